@@ -30,6 +30,7 @@ use crate::membership::stale_data_dir;
 use crate::models::item_rows::ItemRowFetcher;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
+use crate::models::scratch_space::DiskScratchSpace;
 use crate::models::staging::ModelStager;
 use crate::queries::histories::{HistoryCache, HistoryReader};
 use crate::queries::user_exposure::ExposureCache;
@@ -156,6 +157,7 @@ struct NodeStorage {
     journal: Journal,
     store: StateStore,
     part_store: Arc<PartStore>,
+    scratch: Arc<DiskScratchSpace>,
 }
 
 /// The components that the node's services and background tasks share.
@@ -168,6 +170,7 @@ struct SharedComponents {
     models: Arc<LoadedModels>,
     product_directories: Arc<ProductDirectories>,
     part_store: Arc<PartStore>,
+    scratch: Arc<DiskScratchSpace>,
     training_snapshots: Arc<TrainingSnapshots>,
     /// See [`ModelStager::has_restored_counts`].
     has_restored_counts: Arc<AtomicBool>,
@@ -415,6 +418,7 @@ impl NodeDependencies {
             models: Arc::default(),
             product_directories: Arc::default(),
             part_store: storage.part_store.clone(),
+            scratch: storage.scratch.clone(),
             training_snapshots: Arc::default(),
             has_restored_counts: Arc::default(),
         };
@@ -552,6 +556,7 @@ impl NodeDependencies {
                 serving_runtime: tokio::runtime::Handle::current(),
             }),
             checkpoints: Arc::new(DiskCheckpoints::open(&self.platform, &self.settings.data_dir.join("checkpoints"))?),
+            scratch: shared.scratch.clone(),
             memory: Arc::new(TrainingMemory {
                 configured_bytes: self.settings.train.memory_bytes_max,
                 replicas: shared.replicas.clone(),
@@ -1001,5 +1006,6 @@ fn open_storage(
     let store = store.map_err(Error::from)?;
     store.set_disk_reserve(reserve.clone());
     let part_store = Arc::new(PartStore::open(platform, &dir.join("parts"))?);
-    Ok(NodeStorage { reserve, journal, store, part_store })
+    let scratch = Arc::new(DiskScratchSpace::open(platform.disk.clone(), &dir.join("scratch"), reserve.bytes())?);
+    Ok(NodeStorage { reserve, journal, store, part_store, scratch })
 }

@@ -27,6 +27,7 @@
 //! | [`audience`] | the limits of an item's audience |
 //! | [`statistics`] | intervals and checks for online experiments |
 //! | [`listing`] | pages of items, users and jobs |
+//! | [`scratch`] | the interface to files that hold derived data outside of memory |
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
 //! | [`merge`] | the steps of merges and erasures that span shards |
@@ -93,6 +94,7 @@ pub mod rules;
 pub mod sabotage;
 pub mod schedule;
 pub mod schema;
+pub mod scratch;
 pub mod shard;
 pub mod split;
 pub mod statistics;

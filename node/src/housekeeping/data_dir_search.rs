@@ -27,6 +27,7 @@ pub enum DataDirFileFormat {
     MetaStore,
     ModelPart,
     Checkpoint,
+    Scratch,
     /// One encoded record, such as a coordinator's cluster metadata.
     Record,
     /// Any UTF-8 text, including empty files and files of zeros.
@@ -45,6 +46,7 @@ impl DataDirFileFormat {
             DataDirFileFormat::MetaStore => "meta_store",
             DataDirFileFormat::ModelPart => "model_part",
             DataDirFileFormat::Checkpoint => "checkpoint",
+            DataDirFileFormat::Scratch => "scratch",
             DataDirFileFormat::Record => "record",
             DataDirFileFormat::Text => "text",
         }
@@ -141,6 +143,7 @@ fn format_from_path(relative_path: &Path) -> Option<DataDirFileFormat> {
         ["meta", "conf" | "db"] | ["meta", "blobs", _] => Some(DataDirFileFormat::MetaStore),
         ["meta", _] if file_name.starts_with("snap.") => Some(DataDirFileFormat::MetaStore),
         ["parts", _] if starts_with_hash(file_name) => Some(DataDirFileFormat::ModelPart),
+        ["scratch", _] if file_name.ends_with(".scratch") => Some(DataDirFileFormat::Scratch),
         ["checkpoints", _] if starts_with_hash(file_name) => Some(DataDirFileFormat::Checkpoint),
         [_] | ["journal", _] if file_name.ends_with(".bin") => Some(DataDirFileFormat::Record),
         _ => None,

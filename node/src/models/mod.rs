@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `part_store` | stores model parts and transfers them between nodes |
 //! | `staging` | loads model versions and builds their indexes |
+//! | `scratch_space` | keeps large data of indexes and jobs in temporary files |
 //! | `item_rows` | fetches a model's item rows from local or remote replicas |
 //! | `product_refresher` | keeps this node's directory of the items' products current |
 
 pub mod item_rows;
 pub mod part_store;
 pub(crate) mod product_refresher;
+pub mod scratch_space;
 pub mod staging;

@@ -14,6 +14,7 @@ mod membership_reconciler;
 mod memory_monitor;
 mod part_store;
 mod recovery_check;
+mod scratch_space;
 mod settings;
 mod shard_service;
 mod split;

@@ -13,16 +13,14 @@ const MAX_REPLAY_BYTES: u64 = 512 << 20;
 pub(super) fn estimate_composite_memory(share: &WorkerShare, channels: &[MemoryEstimate]) -> MemoryEstimate {
     let mut total = MemoryEstimate { index_bytes: share.owned_items() * INDEX_BYTES_PER_ITEM, ..Default::default() };
     for channel in channels {
-        // An owner retains each channel's parts while it trains the next.
+        // An owner retains each channel's parts in scratch files, and loads them to continue from them.
         total.part_bytes += channel.part_bytes;
-        total.training_bytes = total.training_bytes.max(total.part_bytes + channel.training_bytes);
+        total.training_bytes = total.training_bytes.max(channel.part_bytes + channel.training_bytes);
         total.index_bytes += channel.index_bytes;
     }
-    // The refit of the last channel continues from its evaluated parts, which are retained until then.
-    total.training_bytes += channels.last().map_or(0, |channel| channel.part_bytes);
-    // Each owner indexes only its own items, while the last channel's session is still open.
-    let last_channel_bytes = channels.last().map_or(0, |channel| channel.training_bytes);
+
+    // Each owner indexes only its own items.
     let replay_bytes = (share.users * REPLAY_BYTES_PER_USER).min(MAX_REPLAY_BYTES);
-    total.evaluation_bytes = last_channel_bytes + total.index_bytes + replay_bytes;
+    total.evaluation_bytes = total.index_bytes + replay_bytes;
     total
 }

@@ -115,11 +115,6 @@ impl CompositePart {
         }
         Ok(Self { channels, activity, repeaters })
     }
-
-    /// Returns the size of the channels' parts.
-    pub(crate) fn channel_bytes(&self) -> usize {
-        self.channels.iter().map(|(_, section)| section.len()).sum()
-    }
 }
 
 /// One channel's encoded part, with the range of its items that an index holds. A part can reach beyond a shard.

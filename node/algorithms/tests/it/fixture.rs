@@ -1,6 +1,7 @@
 //! An in-process cluster of workers, a transport that encodes every message, and a small synthetic dataset.
 mod live_version;
 mod plans;
+mod scratch_space;
 
 pub(crate) use plans::*;
 
@@ -30,6 +31,7 @@ use docent_types::{
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use live_version::ServedVersions;
+use scratch_space::FakeScratchSpace;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -521,6 +523,8 @@ pub(crate) struct TrainingFixture {
     pub(crate) parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
     pub(crate) served: Arc<ServedVersions>,
     pub(crate) checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
+    /// The scratch files of worker 2. The other workers keep everything in memory.
+    pub(crate) scratch: Arc<FakeScratchSpace>,
     memories: BTreeMap<u64, Arc<FakeNodeMemory>>,
 }
 
@@ -553,6 +557,8 @@ impl TrainingFixture {
         let states: Arc<DatasetHistory> = Arc::default();
         states.push(data);
         let served: Arc<ServedVersions> = Arc::default();
+        let scratch: Arc<FakeScratchSpace> = Arc::default();
+        let full_scratch = Arc::new(FakeScratchSpace { is_full: true, ..FakeScratchSpace::default() });
         let worker = |node: u64| {
             let store = Arc::new(FakeNodeStore {
                 states: states.clone(),
@@ -576,6 +582,7 @@ impl TrainingFixture {
                 source: store,
                 live_recommender: served.clone(),
                 checkpoints,
+                scratch: if node == 2 { scratch.clone() } else { full_scratch.clone() },
                 memory: memories[&node].clone(),
                 transport: network.clone(),
                 clock: Arc::new(docent_runtime::SystemClock::default()),
@@ -583,7 +590,7 @@ impl TrainingFixture {
             (node, Arc::new(TrainingWorker::new(options, dependencies).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
-        Self { states, network, parts, served, checkpoint_stores, memories }
+        Self { states, network, parts, served, checkpoint_stores, scratch, memories }
     }
 
     /// Delivers every request twice, and asserts that both responses are equal.

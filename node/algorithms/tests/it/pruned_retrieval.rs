@@ -11,6 +11,7 @@ use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::{Item, ItemState};
 use docent_types::{ItemId, SLOTS, SlotRange};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const ITEM_COUNT: u32 = 600;
 
@@ -24,7 +25,9 @@ async fn a_pruned_model_is_the_same_on_any_number_of_workers_and_reports_its_rec
     let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
     for plan in [blend_plan, |assignment| with_settings(hybrid_plan(assignment), "trees=2")] {
         let one = train_on_one_node(&data, |assignment| pruned(plan(assignment))).await;
-        let many = TrainingFixture::healthy(4, &data).run(pruned(plan(random_assignment(4, 1)))).await.unwrap();
+        let cluster = TrainingFixture::healthy(4, &data);
+        let many = cluster.run(pruned(plan(random_assignment(4, 1)))).await.unwrap();
+        assert!(cluster.scratch.whole_reads.load(Ordering::Relaxed) > 0, "parts should wait in scratch files");
         assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 
         let vector_recall = one.metrics["candidates.vector_recall"];

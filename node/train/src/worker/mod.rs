@@ -35,6 +35,7 @@ use compute_thread::ComputeThread;
 use docent_model::TrainingKernel;
 use docent_runtime::cpu_share::SchedulerStats;
 use docent_runtime::{BlockingExecutor, Clock};
+use docent_types::scratch::ScratchSpace;
 use futures::future::BoxFuture;
 use history_cache::TrainingHistoryCache;
 use memory_check::JobBudget;
@@ -57,6 +58,8 @@ pub struct WorkerDependencies {
     /// Queries the live version, for the comparison with the new model.
     pub live_recommender: Arc<dyn LiveRecommender>,
     pub checkpoints: Arc<dyn CheckpointStore>,
+    /// Takes large results that only a later phase reads.
+    pub scratch: Arc<dyn ScratchSpace>,
     /// Limits the memory of a job.
     pub memory: Arc<dyn NodeMemory>,
     pub transport: Arc<dyn WorkerTransport>,

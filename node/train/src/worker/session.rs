@@ -18,6 +18,7 @@ use crate::{
 use bytes::Bytes;
 use docent_model::{TrainingKernel, reduction_tree::ReductionNode};
 use docent_runtime::Clock;
+use docent_types::scratch::ScratchSpace;
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::{Mutex, MutexGuard};
 use std::{
@@ -158,6 +159,11 @@ impl TrainingSession {
     /// Returns the clock. It may be used for metrics, but must not affect the model.
     pub fn clock(&self) -> Arc<dyn Clock> {
         self.context.dependencies.clock.clone()
+    }
+
+    /// Returns the node's space for temporary files. Use it on the compute thread.
+    pub fn scratch_space(&self) -> Arc<dyn ScratchSpace> {
+        self.context.dependencies.scratch.clone()
     }
 
     /// Queues `work` on the compute thread and waits for its result.

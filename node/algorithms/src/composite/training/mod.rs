@@ -29,6 +29,7 @@ mod owners;
 mod replay;
 mod replay_points;
 mod retained;
+mod retained_bytes;
 mod shown_lists;
 mod statistics;
 mod timeline;

@@ -5,6 +5,7 @@
 //! divided among owners, once the owners' responses are merged.
 
 use super::like_log::LikeLogs;
+use super::retained::AssembledPart;
 use super::statistics::visit_trained_items;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::{CandidateList, Channel};
@@ -30,7 +31,9 @@ use std::sync::Arc;
 
 /// The approximate size of the parts that are indexed together. Parts and their index are both in memory until the
 /// index is complete, so this bounds the memory that building needs beyond the index itself.
-const SEGMENT_BYTES: usize = 384 << 20;
+const MAX_SEGMENT_BYTES: usize = 384 << 20;
+/// The last segments are smaller, down to this size, because most of the index is in memory by then.
+const MIN_SEGMENT_BYTES: usize = 192 << 20;
 /// The number of untrained items with a date that a replay can propose, 1,024 in total.
 const DATED_ITEMS_PER_VIRTUAL_WORKER: usize = 16;
 
@@ -178,16 +181,19 @@ pub(super) struct OwnerIndex {
 impl OwnerIndex {
     /// Indexes the parts of the owner's virtual workers, with the metadata that their items had in the training
     /// snapshot.
-    pub(super) fn build(input: &OwnerIndexInput<'_>, parts: BTreeMap<u16, CompositePart>) -> Result<Self, TrainError> {
+    pub(super) fn build(input: &OwnerIndexInput<'_>, parts: BTreeMap<u16, AssembledPart>) -> Result<Self, TrainError> {
         let mut segments = Vec::new();
+        let mut remaining_bytes: usize = parts.values().map(AssembledPart::channel_bytes).sum();
         let mut parts = parts.into_iter().peekable();
         while parts.peek().is_some() {
             let mut segment_parts = BTreeMap::new();
+            let segment_bytes = (remaining_bytes / 2).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
             let mut bytes = 0;
-            while let Some((virtual_worker, part)) = parts.next_if(|_| bytes < SEGMENT_BYTES) {
+            while let Some((virtual_worker, part)) = parts.next_if(|_| bytes < segment_bytes) {
                 bytes += part.channel_bytes();
-                segment_parts.insert(virtual_worker, part);
+                segment_parts.insert(virtual_worker, part.load()?);
             }
+            remaining_bytes -= bytes;
             segments.push(IndexSegment::build(input, segment_parts)?);
         }
         Ok(OwnerIndex { segments })

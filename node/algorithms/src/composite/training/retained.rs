@@ -1,18 +1,53 @@
-//! The model parts that an owner keeps in memory from one run of an attempt to the next.
+//! The model parts that an owner keeps from one run of an attempt to the next.
 
+use super::retained_bytes::RetainedBytes;
 use crate::channels::EarlierParts;
 use crate::composite::CompositePreset;
-use crate::part::CompositePart;
+use crate::part::{ChannelSections, CompositePart, ItemActivity};
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_train::worker::TrainingSession;
 use docent_train::{PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, WorkerAssignment};
+use docent_types::scratch::ScratchSpace;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Encoded parts, by virtual worker and by the name of their channel.
-type PartsByChannel = BTreeMap<(u16, &'static str), Bytes>;
+type PartsByChannel = BTreeMap<(u16, &'static str), RetainedBytes>;
+
+/// A [`CompositePart`] that waits to be indexed or stored.
+#[derive(Clone)]
+pub(super) struct AssembledPart {
+    pub(super) channels: Vec<(&'static str, RetainedBytes)>,
+    pub(super) activity: Vec<ItemActivity>,
+    pub(super) repeaters: Vec<u32>,
+}
+
+impl AssembledPart {
+    /// Returns the size of the channels' parts.
+    pub(super) fn channel_bytes(&self) -> usize {
+        self.channels.iter().map(|(_, section)| section.size_bytes()).sum()
+    }
+
+    /// Empties the section of a channel.
+    pub(super) fn clear_channel(&mut self, channel: &str) {
+        for (name, section) in &mut self.channels {
+            if *name == channel {
+                *section = RetainedBytes::InMemory(Bytes::new());
+            }
+        }
+    }
+
+    /// Reads the channels' parts. May block.
+    pub(super) fn load(self) -> Result<CompositePart, TrainError> {
+        let mut channels = ChannelSections::default();
+        for (name, section) in self.channels {
+            channels.insert(name, section.load()?);
+        }
+        Ok(CompositePart { channels, activity: self.activity, repeaters: self.repeaters })
+    }
+}
 
 /// What earlier runs of an attempt retain for later ones.
 #[derive(Default)]
@@ -41,14 +76,15 @@ impl RetainedParts {
 pub(super) struct RetainingPartSink {
     pub(super) retained: Arc<RetainedParts>,
     pub(super) channel: &'static str,
+    pub(super) scratch: Arc<dyn ScratchSpace>,
 }
 
 impl PartSink for RetainingPartSink {
     fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
-        for (part, mut bytes) in parts {
+        for (part, bytes) in parts {
             if let Some((first_slot, _)) = part.slots {
-                bytes.shrink_to_fit();
-                self.retained.parts.lock().insert((first_slot / SLOTS_PER_VIRTUAL_WORKER, self.channel), bytes.into());
+                let bytes = RetainedBytes::spill(&*self.scratch, bytes.into());
+                self.retained.parts.lock().insert((first_slot / SLOTS_PER_VIRTUAL_WORKER, self.channel), bytes);
             }
         }
         Ok(())
@@ -73,7 +109,7 @@ impl EarlierChannelParts {
         Ok(Self { session, retained, preset, channel })
     }
 
-    async fn fetch_part(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
+    async fn fetch_part(&self, virtual_worker: u16) -> Result<RetainedBytes, TrainError> {
         let retained = self.retained.earlier.lock().get(&(virtual_worker, self.channel)).cloned();
         match retained {
             Some(part) => Ok(part),
@@ -83,22 +119,22 @@ impl EarlierChannelParts {
     }
 
     /// Reads one of the parent's parts, and retains the data of this channel and of the later ones.
-    async fn fetch_from_parent(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
+    async fn fetch_from_parent(&self, virtual_worker: u16) -> Result<RetainedBytes, TrainError> {
         let stored = Bytes::from(self.session.fetch_parent_part(virtual_worker).await?);
         let retained = self.retained.clone();
         let preset = self.preset;
         let own_channel = self.channel;
+        let scratch = self.session.scratch_space();
         let work = move || {
             let channels = CompositePart::decode(&stored)?.channels;
-            let mut earlier = retained.earlier.lock();
             let names = preset.trained_channels().map(|channel| channel.name());
             for name in names.skip_while(|name| *name != own_channel) {
                 if let Some(bytes) = channels.get(name) {
-                    // A copy can be freed as soon as its channel has been updated.
-                    earlier.insert((virtual_worker, name), Bytes::copy_from_slice(bytes));
+                    let section = RetainedBytes::spill(&*scratch, bytes.clone());
+                    retained.earlier.lock().insert((virtual_worker, name), section);
                 }
             }
-            let part = earlier.get(&(virtual_worker, own_channel)).cloned();
+            let part = retained.earlier.lock().get(&(virtual_worker, own_channel)).cloned();
             part.ok_or_else(|| {
                 TrainError::Input(format!("the version to continue from lacks the channel {own_channel:?}"))
             })
@@ -115,7 +151,9 @@ impl EarlierParts for EarlierChannelParts {
         for virtual_worker in WorkerAssignment::virtual_workers_on(owners, self.session.node()) {
             parts.push(self.fetch_part(virtual_worker).await?);
         }
-        Ok(parts)
+        self.session
+            .compute(move || parts.iter().map(RetainedBytes::load).collect::<Result<Vec<Bytes>, TrainError>>())
+            .await?
     }
 
     fn release(&self) {

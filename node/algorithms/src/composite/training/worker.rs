@@ -12,7 +12,8 @@ use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
 use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
-use super::retained::{RetainedParts, RetainingPartSink};
+use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
+use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::content::TextAnalysis;
@@ -26,7 +27,7 @@ use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
 use crate::first_release;
-use crate::part::{ChannelSections, CompositePart, ItemActivity, PartFormatError, VectorPart, decode_exact};
+use crate::part::{ChannelSections, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::features::windows::{self, DailyLikes};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
@@ -55,13 +56,13 @@ const MAX_CONCURRENT_PULLS: usize = 4;
 /// The results of a session's phases.
 #[derive(Default)]
 struct PhaseResults {
-    blobs: BTreeMap<CompositeBlob, Bytes>,
+    blobs: BTreeMap<CompositeBlob, RetainedBytes>,
     /// This worker's likes by context, until those of frequent features have been selected.
     context_likes: Option<Arc<ContextLikes>>,
     /// The shown lists of this worker's users, until the ranker has been fitted.
     shown_lists: Arc<ShownListSample>,
     /// The parts of this owner's virtual workers.
-    parts: BTreeMap<u16, CompositePart>,
+    parts: BTreeMap<u16, AssembledPart>,
     /// The version that is being evaluated.
     model: Option<Arc<ModelParameters>>,
     index: Option<Arc<OwnerIndex>>,
@@ -107,6 +108,15 @@ impl CompositeWorker {
 
     fn serve(&self, blob: CompositeBlob, bytes: Vec<u8>) {
         self.results.lock().blobs.insert(blob, bytes.into());
+    }
+
+    /// Returns a blob that an earlier phase has built.
+    async fn load_blob(&self, blob: CompositeBlob) -> Result<Bytes, TrainError> {
+        let retained = self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?;
+        match retained {
+            RetainedBytes::InMemory(bytes) => Ok(bytes),
+            in_file => self.session.compute(move || in_file.load()).await?,
+        }
     }
 
     /// Pulls a blob and decodes it on the compute thread.
@@ -304,6 +314,7 @@ impl CompositeWorker {
         let has_statistics = self.options.is_some() && !is_incremental;
         let analysis = TextAnalysis::for_format(self.session.request.cluster_format);
         let retained = self.retained.clone();
+        let scratch = self.session.scratch_space();
         let threads = self.session.threads();
 
         let work = move || {
@@ -314,28 +325,30 @@ impl CompositeWorker {
                     ids.clone().map(|id| repeater_counts.get(&fingerprint(id)).copied().unwrap_or(0)).collect();
                 let activity: Vec<ItemActivity> =
                     ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
-                let mut channels = ChannelSections::default();
+                let mut channels = Vec::with_capacity(channel_names.len());
                 for &name in &channel_names {
                     let section = match retained.parts.lock().get(&(virtual_worker, name)) {
                         Some(trained) => trained.clone(),
-                        None if name == SequenceChannel.name() => {
-                            inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default()
-                        }
+                        None if name == SequenceChannel.name() => RetainedBytes::InMemory(
+                            inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default(),
+                        ),
                         None => return Err(too_early()),
                     };
-                    channels.insert(name, section);
+                    channels.push((name, section));
                 }
                 let mut summary = Vec::new();
                 if has_statistics {
-                    let rows = VectorPart::decode(channels.require(VectorChannel.name())?)?;
+                    let vectors = retained.parts.lock().get(&(virtual_worker, VectorChannel.name())).cloned();
+                    let rows = VectorPart::decode(&vectors.ok_or_else(too_early)?.load()?)?;
                     summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity, analysis)?);
                 }
-                Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity, repeaters }, summary))
+                let summary = RetainedBytes::spill(&*scratch, summary.into());
+                Ok::<_, TrainError>((virtual_worker, AssembledPart { channels, activity, repeaters }, summary))
             })
         };
         for assembled in self.session.compute(work).await? {
             let (virtual_worker, part, summary) = assembled?;
-            self.serve(CompositeBlob::ItemSummary(virtual_worker), summary);
+            self.results.lock().blobs.insert(CompositeBlob::ItemSummary(virtual_worker), summary);
             self.results.lock().parts.insert(virtual_worker, part);
         }
         self.retained.parts.lock().clear();
@@ -449,8 +462,10 @@ impl CompositeWorker {
         });
         for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
             let users = replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
-            let encoded = self.session.compute(move || wire::encode(&users)).await?;
-            self.serve(CompositeBlob::Examples(*virtual_worker), encoded);
+            let scratch = self.session.scratch_space();
+            let encode = move || RetainedBytes::spill(&*scratch, wire::encode(&users).into());
+            let encoded = self.session.compute(encode).await?;
+            self.results.lock().blobs.insert(CompositeBlob::Examples(*virtual_worker), encoded);
             self.session.finish_unit_of_work(replayer.evaluation.users.side.virtual_workers.len());
         }
         Ok(())
@@ -497,7 +512,7 @@ impl CompositeWorker {
         let work = move || {
             writer.write_parts(|virtual_worker, _| {
                 let part = results.lock().parts.get(&virtual_worker).cloned().ok_or_else(too_early)?;
-                Ok((part.encode(cluster_format).map_err(PartFormatError::into_diverged)?, ()))
+                Ok((part.load()?.encode(cluster_format).map_err(PartFormatError::into_diverged)?, ()))
             })
         };
         let stored = self.session.compute(work).await??;
@@ -574,7 +589,7 @@ impl WorkerTrainer for CompositeWorker {
             CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
-            _ => self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?,
+            _ => self.load_blob(blob).await?,
         };
         Ok(bytes.into())
     }
@@ -590,7 +605,11 @@ impl WorkerTrainer for CompositeWorker {
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let request = &self.session.request;
         let channel = self.preset.channel_for_run(request.key.run).name();
-        writer.sink = Arc::new(RetainingPartSink { retained: self.retained.clone(), channel });
+        writer.sink = Arc::new(RetainingPartSink {
+            retained: self.retained.clone(),
+            channel,
+            scratch: self.session.scratch_space(),
+        });
         let output = self.channel.publish(writer).await?;
         self.retained.release_earlier(channel);
         let may_be_refitted = request.hold_out.is_some() && !request.is_incremental();

@@ -56,7 +56,7 @@ impl CompositeWorker {
     /// Empties the sequence channel of the assembled parts.
     pub(super) fn drop_sequence_parts(&self) {
         for part in self.results.lock().parts.values_mut() {
-            part.channels.insert(SequenceChannel.name(), Bytes::new());
+            part.clear_channel(SequenceChannel.name());
         }
     }
 }

@@ -1,0 +1,50 @@
+//! Encoded results that wait for a later phase of a job, in a scratch file if they are large.
+
+use bytes::Bytes;
+use docent_train::TrainError;
+use docent_types::scratch::{ScratchAccess, ScratchFile, ScratchSpace};
+use std::sync::Arc;
+
+/// Immutable bytes. Clones share them.
+#[derive(Clone)]
+pub(super) enum RetainedBytes {
+    InMemory(Bytes),
+    InFile { file: Arc<dyn ScratchFile>, size_bytes: usize },
+}
+
+impl From<Vec<u8>> for RetainedBytes {
+    fn from(bytes: Vec<u8>) -> RetainedBytes {
+        RetainedBytes::InMemory(bytes.into())
+    }
+}
+
+impl RetainedBytes {
+    /// Moves `bytes` to a scratch file, unless the space declines them. May block.
+    pub(super) fn spill(scratch: &dyn ScratchSpace, bytes: Bytes) -> RetainedBytes {
+        match scratch.store(ScratchAccess::Whole, bytes.len() as u64, &mut std::iter::once(bytes.clone())) {
+            Some(file) => RetainedBytes::InFile { file: Arc::from(file), size_bytes: bytes.len() },
+            // A copy keeps neither spare capacity nor the rest of a larger buffer alive.
+            None => RetainedBytes::InMemory(Bytes::copy_from_slice(&bytes)),
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            RetainedBytes::InMemory(bytes) => bytes.len(),
+            RetainedBytes::InFile { size_bytes, .. } => *size_bytes,
+        }
+    }
+
+    /// Returns the bytes. May block.
+    pub(super) fn load(&self) -> Result<Bytes, TrainError> {
+        match self {
+            RetainedBytes::InMemory(bytes) => Ok(bytes.clone()),
+            RetainedBytes::InFile { file, size_bytes } => {
+                let mut bytes = vec![0_u8; *size_bytes];
+                let read = file.read_exact_at(&mut bytes, 0);
+                read.map_err(|error| TrainError::Sink(format!("cannot read a scratch file: {error}")))?;
+                Ok(bytes.into())
+            }
+        }
+    }
+}

@@ -687,6 +687,7 @@ impl NodeDependencies {
             product_directories: shared.product_directories.clone(),
             part_store: shared.part_store.clone(),
             peer_client: shared.peer_client.clone(),
+            scratch: shared.scratch.clone(),
             staged: staged_sender,
             has_restored_counts: shared.has_restored_counts.clone(),
             node: shared.node_id,

@@ -49,7 +49,7 @@ pub use exclusions::{ExclusionSet, Exclusions};
 #[cfg(feature = "faiss")]
 pub use hnsw::HnswSegment;
 pub use items::neighbours::{NeighbourIndex, NeighbourScores};
-pub use items::posting_lists::{NeighbourEdge, PostingLists, SourceItems};
+pub use items::posting_lists::{NeighbourEdge, PostingLists, ReadPostings, SourceItems};
 pub use items::{ItemIndex, ScoredItem, VectorQuery};
 pub use ivf::IvfIndex;
 pub use limits::{MAX_COMPONENT, MAX_DIM};

@@ -10,6 +10,7 @@ use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KEY};
 use docent_types::item::{Item, ItemState};
 use docent_types::query::FeatureContribution;
+use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSpec;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -325,6 +326,8 @@ pub struct ShardItems<'a> {
     /// The vector search engine.
     pub engine: SearchEngineKind,
     pub settings: &'a IndexSettings,
+    /// Where large data may be kept, or `None` to keep the whole index in memory.
+    pub scratch: Option<&'a dyn ScratchSpace>,
     /// Visits every item of the shard.
     pub for_each_item: &'a ForEachItem<'a>,
 }

@@ -30,6 +30,7 @@ use docent_shard::view::StateView;
 use docent_types::burst::SuspectedBurst;
 use docent_types::item::ItemState;
 use docent_types::query::ScoredItem;
+use docent_types::scratch::ScratchSpace;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantId};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
@@ -353,6 +354,7 @@ impl ItemTable {
         &self,
         loaded: &LoadedModel,
         parts: Vec<PartBytes>,
+        scratch: &dyn ScratchSpace,
         view: impl Fn() -> Result<Arc<dyn StateView>>,
     ) -> Result<()> {
         let version = loaded.version;
@@ -361,6 +363,7 @@ impl ItemTable {
             slots: self.slots,
             engine: self.engine,
             settings: &self.settings,
+            scratch: Some(scratch),
             for_each_item: &|visit| self.for_each_item(&*initial_view, |state| visit(&state)),
         };
         let index = match &loaded.product_attribute {

@@ -4,6 +4,7 @@
 use crate::internal_error;
 use crate::membership::coordinators::StagedModels;
 use crate::models::part_store::{PartStore, part_file_name};
+use crate::models::scratch_space::DiskScratchSpace;
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use docent_rpc::PeerClient;
@@ -38,6 +39,7 @@ pub struct ModelStager {
     pub product_directories: Arc<ProductDirectories>,
     pub part_store: Arc<PartStore>,
     pub peer_client: Arc<dyn PeerClient>,
+    pub scratch: Arc<DiskScratchSpace>,
     /// Publishes the staged models to the heartbeat.
     pub staged: watch::Sender<StagedModels>,
     pub node: NodeId,
@@ -52,6 +54,7 @@ impl ModelStager {
     pub async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
         let mut failure_counts: BTreeMap<u64, u32> = BTreeMap::new();
         loop {
+            self.scratch.check_readable()?;
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             let required = required_versions(&cluster_metadata);
             for version in &required {
@@ -188,8 +191,9 @@ impl ModelStager {
         let replica = replica.clone();
         let items = items.clone();
         let loaded = loaded.clone();
+        let scratch = self.scratch.clone();
         self.run_blocking(move || {
-            items.serving.stage_version(&loaded, parts, || replica.view())?;
+            items.serving.stage_version(&loaded, parts, &*scratch, || replica.view())?;
             items.serving.index(loaded.version)?.run_probe_query(loaded.version)
         })
         .await

@@ -50,6 +50,7 @@ use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::worker::TrainingSession;
 use docent_types::Result;
+use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSettings;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -193,6 +194,8 @@ pub struct ChannelInput<'a> {
     pub vectors: &'a Arc<ItemVectors>,
     /// The shard's fraction of the catalog, from 0 to 1.
     pub catalog_share: f64,
+    /// Where large data may be kept, or `None` to keep the whole index in memory.
+    pub scratch: Option<&'a dyn ScratchSpace>,
 }
 
 /// A channel's index of the items of one shard.

@@ -163,7 +163,14 @@ impl CompositeIndex {
                     ranges.push(PartRange { bytes, items: &vector_part.items, in_shard, first_number });
                 }
             }
-            let input = ChannelInput { model: &model, items: &items, parts: &ranges, vectors: &vectors, catalog_share };
+            let input = ChannelInput {
+                model: &model,
+                items: &items,
+                parts: &ranges,
+                vectors: &vectors,
+                catalog_share,
+                scratch: shard.scratch,
+            };
             channels.push(channel.build_index(&input)?);
         }
         drop(parts);

@@ -187,7 +187,8 @@ fn build_shard_retriever(
         Ok(())
     };
     let settings = IndexSettings::default();
-    let shard_items = ShardItems { slots, engine: SearchEngineKind::Exact, settings: &settings, for_each_item: items };
+    let shard_items =
+        ShardItems { slots, engine: SearchEngineKind::Exact, settings: &settings, scratch: None, for_each_item: items };
     model.build_retriever(parts.collect(), &shard_items).unwrap()
 }
 

@@ -28,6 +28,7 @@ async fn a_pruned_model_is_the_same_on_any_number_of_workers_and_reports_its_rec
         let cluster = TrainingFixture::healthy(4, &data);
         let many = cluster.run(pruned(plan(random_assignment(4, 1)))).await.unwrap();
         assert!(cluster.scratch.whole_reads.load(Ordering::Relaxed) > 0, "parts should wait in scratch files");
+        assert!(cluster.scratch.random_reads.load(Ordering::Relaxed) > 0, "edges should be read from scratch files");
         assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 
         let vector_recall = one.metrics["candidates.vector_recall"];
@@ -65,7 +66,10 @@ async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -
         let slots = SlotRange { first: 0, end: SLOTS };
         let settings = &IndexSettings::default();
         model
-            .build_retriever(parts, &ShardItems { slots, engine: SearchEngineKind::Auto, settings, for_each_item })
+            .build_retriever(
+                parts,
+                &ShardItems { slots, engine: SearchEngineKind::Auto, settings, scratch: None, for_each_item },
+            )
             .unwrap()
     }
 }

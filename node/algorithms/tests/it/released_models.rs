@@ -146,6 +146,7 @@ impl ModelFiles {
             slots: SlotRange { first: 0, end: SLOTS },
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
+            scratch: None,
             for_each_item: &visit_released_items,
         };
         let index = model.build_retriever(parts.collect(), &shard).unwrap();

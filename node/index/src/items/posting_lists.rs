@@ -3,8 +3,14 @@
 //! A history can have thousands of sources, and reading their lists is memory-bound. A source is therefore located by
 //! the leading bits of its fingerprint instead of by a binary search, and each list is contiguous.
 
+mod external;
+
+pub use external::ReadPostings;
+
 use crate::exact::prefetch;
 use crate::sparse_scores::SparseScores;
+use external::ExternalLists;
+use std::borrow::Cow;
 
 /// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
 const DISLIKE_WEIGHT: f32 = 0.25;
@@ -46,6 +52,8 @@ pub struct PostingLists {
     shift: u32,
     /// One more than the largest target.
     target_count: usize,
+    /// Replaces the four arrays after [`Self::spill`].
+    external: Option<ExternalLists>,
 }
 
 impl PostingLists {
@@ -107,7 +115,7 @@ impl PostingLists {
         for bucket in 1..buckets.len() {
             buckets[bucket] += buckets[bucket - 1];
         }
-        Self { sources, starts, postings, buckets, shift, target_count }
+        Self { sources, starts, postings, buckets, shift, target_count, external: None }
     }
 
     fn bucket(&self, source: u64) -> usize {
@@ -115,13 +123,18 @@ impl PostingLists {
     }
 
     /// Returns a source's postings, which are empty for an unknown source.
-    fn postings_for(&self, source: u64) -> &[(u32, f32)] {
+    fn postings_for(&self, source: u64) -> Cow<'_, [(u32, f32)]> {
         let bucket = self.bucket(source);
+        if let Some(external) = &self.external {
+            return Cow::Owned(external.postings(bucket, source, self.target_count));
+        }
         let bucket_start = self.buckets[bucket] as usize;
         let bucket_end = self.buckets[bucket + 1] as usize;
-        let Ok(offset) = self.sources[bucket_start..bucket_end].binary_search(&source) else { return &[] };
+        let Ok(offset) = self.sources[bucket_start..bucket_end].binary_search(&source) else {
+            return Cow::Borrowed(&[]);
+        };
         let source_index = bucket_start + offset;
-        &self.postings[self.starts[source_index]..self.starts[source_index + 1]]
+        Cow::Borrowed(&self.postings[self.starts[source_index]..self.starts[source_index + 1]])
     }
 
     /// Scores the targets of a history. Sources may be in any order, and duplicate or unknown ones are ignored.
@@ -138,7 +151,7 @@ impl PostingLists {
     pub fn score_weighted_history(&self, liked: &[(u64, f32)], disliked: &[u64]) -> SparseScores {
         let mut scores = self.score_weighted_sources(liked);
         for source in distinct(disliked) {
-            for (target, weight) in self.postings_for(source) {
+            for (target, weight) in self.postings_for(source).iter() {
                 scores.subtract_down_to_zero(*target, DISLIKE_WEIGHT * weight);
             }
         }
@@ -152,25 +165,27 @@ impl PostingLists {
         // Reading a list takes three dependent accesses to memory. Each is started for all sources before the next, so
         // that the waits overlap.
         let weighted = sources.iter().filter(|(_, factor)| *factor > 0.0);
-        for (source, _) in weighted.clone() {
-            prefetch(&self.buckets[self.bucket(*source)]);
-        }
-        for (source, _) in weighted.clone() {
-            let bucket_start = self.buckets[self.bucket(*source)] as usize;
-            prefetch(&self.starts[bucket_start]);
-            if let Some(first_source) = self.sources.get(bucket_start) {
-                prefetch(first_source);
+        if self.external.is_none() {
+            for (source, _) in weighted.clone() {
+                prefetch(&self.buckets[self.bucket(*source)]);
+            }
+            for (source, _) in weighted.clone() {
+                let bucket_start = self.buckets[self.bucket(*source)] as usize;
+                prefetch(&self.starts[bucket_start]);
+                if let Some(first_source) = self.sources.get(bucket_start) {
+                    prefetch(first_source);
+                }
             }
         }
         let lists: Vec<_> = weighted.map(|(source, factor)| (self.postings_for(*source), *factor)).collect();
         for (postings, _) in &lists {
-            prefetch(*postings);
+            prefetch(&postings[..]);
         }
 
         let posting_count = lists.iter().map(|(postings, _)| postings.len()).sum();
         let mut scores = SparseScores::new(posting_count, self.target_count);
         for (postings, factor) in lists {
-            scores.add_all(postings, factor);
+            scores.add_all(&postings, factor);
         }
         scores
     }
@@ -227,7 +242,7 @@ mod tests {
             let lists = PostingLists::from_sorted_runs(runs.collect(), edge_count);
             for (index, source) in (0u32..).zip(&sources) {
                 let expected: Vec<_> = (0..=index % 4).map(|target| (target, index as f32)).collect();
-                prop_assert_eq!(lists.postings_for(*source), expected);
+                prop_assert_eq!(lists.postings_for(*source).into_owned(), expected);
             }
             for other in others.iter().filter(|other| !sources.contains(other)) {
                 prop_assert!(lists.postings_for(*other).is_empty());

@@ -6,12 +6,14 @@ use crate::channels::{
     Continuation, EarlierParts,
 };
 use crate::composite::{CompositeQuery, IndexedItems, SHORT_TERM};
-use crate::part::{EncodedNeighbours, PartRange};
-use docent_index::{NeighbourEdge, PostingLists, SparseScores};
-use docent_train::TrainError;
+use crate::part::EncodedNeighbours;
+use bytes::Bytes;
+use docent_index::{NeighbourEdge, PostingLists, ReadPostings, SparseScores};
 use docent_train::algorithm::{TrainableAlgorithm, WorkerTrainer};
 use docent_train::worker::TrainingSession;
+use docent_train::{TrainError, VIRTUAL_WORKERS};
 use docent_types::Result;
+use docent_types::scratch::ScratchAccess;
 use docent_types::training::AlgorithmSettings;
 use std::sync::Arc;
 
@@ -28,7 +30,7 @@ impl Channel for GraphChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(GraphIndex(merge_neighbour_parts(input.parts)?)))
+        Ok(Box::new(GraphIndex(merge_neighbour_parts(input)?)))
     }
 }
 
@@ -52,8 +54,9 @@ impl ChannelTrainer for GraphChannel {
 }
 
 /// Merges the edges of some neighbour parts into one list per source. The parts are read in place, because their edges
-/// are most of a model's bytes.
-pub(crate) fn merge_neighbour_parts(parts: &[PartRange<'_>]) -> Result<PostingLists> {
+/// are most of a model's bytes. For the same reason, the lists of a large model move to a scratch file.
+pub(crate) fn merge_neighbour_parts(input: &ChannelInput<'_>) -> Result<PostingLists> {
+    let parts = input.parts;
     let mut runs = Vec::with_capacity(parts.len());
     let mut edge_count = 0;
     for part in parts {
@@ -65,7 +68,15 @@ pub(crate) fn merge_neighbour_parts(parts: &[PartRange<'_>]) -> Result<PostingLi
             Some(NeighbourEdge { source: edge.source, target, weight: edge.weight })
         }));
     }
-    Ok(PostingLists::from_sorted_runs(runs, edge_count))
+    let mut lists = PostingLists::from_sorted_runs(runs, edge_count);
+    lists.spill(|size_bytes, chunks| {
+        let catalog_bytes = size_bytes * u64::from(VIRTUAL_WORKERS) / parts.len().max(1) as u64;
+        let access = ScratchAccess::Random { catalog_bytes };
+        let file = input.scratch?.store(access, size_bytes, &mut chunks.map(Bytes::from))?;
+        let read: ReadPostings = Box::new(move |buffer, offset| file.read_exact_at(buffer, offset));
+        Some(read)
+    });
+    Ok(lists)
 }
 
 #[derive(Debug)]

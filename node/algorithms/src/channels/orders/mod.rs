@@ -51,7 +51,7 @@ impl Channel for OrdersChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(OrdersIndex(merge_neighbour_parts(input.parts)?)))
+        Ok(Box::new(OrdersIndex(merge_neighbour_parts(input)?)))
     }
 }
 

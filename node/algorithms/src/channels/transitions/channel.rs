@@ -33,7 +33,7 @@ impl Channel for TransitionsChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(TransitionsIndex(merge_neighbour_parts(input.parts)?)))
+        Ok(Box::new(TransitionsIndex(merge_neighbour_parts(input)?)))
     }
 }
 

@@ -308,8 +308,13 @@ mod tests {
             Ok(())
         };
         let settings = IndexSettings::default();
-        let items =
-            ShardItems { slots: ALL, engine: SearchEngineKind::Exact, settings: &settings, for_each_item: &items };
+        let items = ShardItems {
+            slots: ALL,
+            engine: SearchEngineKind::Exact,
+            settings: &settings,
+            scratch: None,
+            for_each_item: &items,
+        };
         ModelIndex::build(version, parts(trained), &items).unwrap()
     }
 

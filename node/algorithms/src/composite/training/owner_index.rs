@@ -23,6 +23,7 @@ use docent_train::shuffle::ItemSide;
 use docent_train::worker::ItemNumbering;
 use docent_train::{ItemInput, SLOTS, TrainError, wire};
 use docent_types::item::{Item, ItemState};
+use docent_types::scratch::ScratchSpace;
 use docent_types::{Error, ErrorKind, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
@@ -128,6 +129,7 @@ pub(super) struct OwnerIndexInput<'a> {
     pub(super) model: &'a Arc<ModelParameters>,
     pub(super) side: &'a ItemSide,
     pub(super) metadata: &'a dyn ItemInput,
+    pub(super) scratch: &'a dyn ScratchSpace,
     pub(super) numbering: &'a ItemNumbering,
     /// `None` if the replay has no live counts.
     pub(super) likes: Option<&'a LikeLogs>,
@@ -346,6 +348,7 @@ impl IndexSegment {
             slots: SlotRange { first: 0, end: SLOTS },
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
+            scratch: Some(input.scratch),
             for_each_item,
         };
         let mut model_numbers = Vec::new();

@@ -416,6 +416,7 @@ impl CompositeWorker {
 
         let side = session.items()?;
         let metadata = session.item_input()?;
+        let scratch = session.scratch_space();
         let likes = self.pull_like_logs(&side).await?;
         let shown_items = self.pull_shown_items().await?;
         let results = self.results.clone();
@@ -434,6 +435,7 @@ impl CompositeWorker {
                 model: &model,
                 side: &side,
                 metadata: &*metadata,
+                scratch: &*scratch,
                 numbering: &numbering,
                 likes: likes.as_ref(),
                 shown_items: &shown_items,

@@ -470,7 +470,14 @@ impl CoordinatorHandler {
     }
 
     async fn propose_activation(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<CoordinatorResponse> {
-        match self.propose(command, deadline).await? {
+        let to_reload = self.leader_view.with_state(|state| version_to_reload(state.metadata(), &command));
+        let outcome = self.propose(command, deadline).await;
+        if outcome.is_err()
+            && let Some(version) = to_reload
+        {
+            self.propose(CoordinatorCommand::Stage(version), deadline).await?;
+        }
+        match outcome? {
             CommandOutput::Activated(activation) => Ok(CoordinatorResponse::Activated(activation)),
             other => Err(unexpected_output(&other)),
         }
@@ -488,6 +495,15 @@ impl CoordinatorHandler {
     fn metadata_index_response(&self) -> CoordinatorResponse {
         CoordinatorResponse::MetadataIndex(self.leader_view.with_state(|state| state.metadata().index))
     }
+}
+
+/// Returns the rollback target if `activation` asks for it while it is unloaded.
+fn version_to_reload(metadata: &ClusterMetadata, activation: &CoordinatorCommand) -> Option<u64> {
+    let version = match activation {
+        CoordinatorCommand::ActivateManually(version) => *version,
+        _ => metadata.collection.live?.previous?,
+    };
+    metadata.is_unloaded_rollback_target(version).then_some(version)
 }
 
 /// Checks that the caller may make the request. A coordinator may make any, because it could issue any certificate.

@@ -348,6 +348,9 @@ impl ClusterMetadata {
 
     /// Returns true if the nodes have loaded a version, so that it can serve requests.
     pub fn is_version_loaded(&self, version: u64) -> bool {
+        if self.is_unloaded_rollback_target(version) {
+            return false;
+        }
         match self.collection.models.get(&version).map(|model| model.state) {
             Some(ModelState::Live | ModelState::Staged) => true,
             Some(ModelState::Retired) => {

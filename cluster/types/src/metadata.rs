@@ -5,6 +5,7 @@
 
 mod layout;
 mod lineage;
+mod rollback_target;
 
 pub use layout::PackedMetadata;
 pub use lineage::{
@@ -184,7 +185,8 @@ pub struct ModelActivation {
 pub enum ModelState {
     /// The version is trained, evaluated and registered. Replicas are downloading, verifying and testing it.
     Validated,
-    /// Enough replicas of every shard have loaded it, so it can be activated.
+    /// Enough replicas of every shard have loaded it, so it can be activated. An unloaded rollback target also has this
+    /// state from the moment at which an operator asks for it.
     Staged,
     /// The version serves queries.
     Live,

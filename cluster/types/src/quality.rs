@@ -280,6 +280,9 @@ impl ClusterMetadata {
     /// compared.
     /// Previously live versions are exempt, so a rollback is always possible.
     pub fn worse_than_live_reason(&self, model: &RegisteredModel) -> Option<String> {
+        if self.collection.live.is_some_and(|live| live.previous == Some(model.version)) {
+            return None;
+        }
         match self.compare_with_live(model).filter(|_| has_never_been_live(model))? {
             QualityVerdict::Worse(text) => Some(text),
             QualityVerdict::NotWorse(_) | QualityVerdict::Inconclusive(_) => None,

@@ -100,6 +100,12 @@ impl CoordinatorState {
     pub(super) fn stage(&mut self, version: u64) -> ApplyResult {
         match self.model(version)?.state {
             ModelState::Validated => {}
+            ModelState::Retired if self.metadata.is_unloaded_rollback_target(version) => {
+                let model = self.model_mut(version)?;
+                model.state = ModelState::Staged;
+                model.activate = false;
+                return Ok(CommandEffect::Changed(CommandOutput::Done));
+            }
             ModelState::Staged => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             state => {
                 return Err(conflict(format!(
@@ -133,6 +139,11 @@ impl CoordinatorState {
     }
 
     pub(super) fn activate(&mut self, version: u64) -> ApplyResult {
+        if self.metadata.is_unloaded_rollback_target(version) {
+            return Err(conflict(format!(
+                "version {version} was unloaded to save memory and is now being loaded; repeat the request in a minute"
+            )));
+        }
         let state = self.model(version)?.state;
         let previous = self.metadata.collection.live.and_then(|live| live.previous);
         match state {
@@ -195,10 +206,12 @@ impl CoordinatorState {
             auto_activate_above: old_activation.map_or(0, |live| live.auto_activate_above),
         };
         let metadata = self.metadata_mut();
+        let old_target = old_activation.and_then(|live| live.previous);
         for (number, model) in &mut metadata.collection.models {
+            let is_reloaded_target = old_target == Some(*number) && model.state == ModelState::Staged;
             if *number == version {
                 model.state = ModelState::Live;
-            } else if model.state == ModelState::Live {
+            } else if model.state == ModelState::Live || is_reloaded_target {
                 model.state = ModelState::Retired;
             }
         }

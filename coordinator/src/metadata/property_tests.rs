@@ -321,6 +321,32 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
 }
 
 #[test]
+fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded_again() {
+    let mut log = MetadataFixture::with_nodes(2);
+    for _ in 0..2 {
+        let version = log.train(TrainSettings::default());
+        log.stage_everywhere(version);
+        log.expect_ok(CoordinatorCommand::Stage(version));
+        log.expect_ok(CoordinatorCommand::AutoActivate(version));
+    }
+    log.state.model_mut(1).unwrap().parts[0].bytes = 1 << 30;
+    log.state.metadata_mut().upgrade.finalized_format = Some(docent_types::codec::NUMBERED_FIELDS_FORMAT);
+    assert!(log.state.metadata().is_version_loaded(1));
+
+    log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
+    assert_eq!(log.state.metadata().evicted_rollback_target(), Some(1));
+    assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
+
+    log.state.model_mut(1).unwrap().staged.clear();
+    log.expect_ok(CoordinatorCommand::Stage(1));
+    assert_eq!(log.state.metadata().evicted_rollback_target(), None);
+    assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
+    log.stage_everywhere(1);
+    log.expect_ok(CoordinatorCommand::Rollback);
+    assert!(log.state.metadata().is_version_loaded(2), "a small target should stay loaded during the job");
+}
+
+#[test]
 fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     let mut log = MetadataFixture::with_nodes(2);
     for _ in 0..6 {

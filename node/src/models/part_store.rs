@@ -227,7 +227,7 @@ impl PartStore {
         result
     }
 
-    async fn download_if_missing(
+    pub(super) async fn download_if_missing(
         &self,
         hash: &[u8; 32],
         size_bytes: u64,

@@ -19,12 +19,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Pause before a failed staging is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between rechecks of a staged version. Its indexes must be rebuilt after a Raft snapshot is installed,
 /// or when many items have changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long an evicted rollback target stays loaded. It may just have been live, and gateways may still ask for it.
+const EVICTION_DELAY: Duration = Duration::from_secs(10);
 /// How long a part that no model references stays on disk.
 const UNREFERENCED_PART_RETENTION: Duration = Duration::from_secs(600);
 /// The number of attempts after which a corrupt or unsupported version is reported as failed.
@@ -53,6 +56,8 @@ impl ModelStager {
     /// Follows the cluster metadata for the life of the process.
     pub async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
         let mut failure_counts: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut evicted_version = None;
+        let mut evicted_at = Instant::now();
         loop {
             self.scratch.check_readable()?;
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
@@ -67,7 +72,18 @@ impl ModelStager {
 
             // Staging may take long. Use the newest metadata, so that a version added meanwhile is not collected.
             let newest_metadata = metadata_watch.borrow().clone();
-            self.collect_garbage(&newest_metadata)?;
+            if evicted_version != newest_metadata.evicted_rollback_target() {
+                evicted_version = newest_metadata.evicted_rollback_target();
+                evicted_at = Instant::now();
+            }
+            let mut loaded_versions = required_versions(&newest_metadata);
+            if evicted_at.elapsed() < EVICTION_DELAY {
+                loaded_versions.extend(evicted_version);
+            }
+            self.collect_garbage(&newest_metadata, &loaded_versions)?;
+            if let Err(error) = self.download_evicted_parts(&newest_metadata).await {
+                tracing::debug!(%error, "the parts of the rollback target are not downloaded yet");
+            }
 
             let is_complete = required.iter().all(|version| self.is_staged(&cluster_metadata, *version));
             metrics::gauge!("docent_models_staged").set(self.models.all().len() as f64);
@@ -202,9 +218,25 @@ impl ModelStager {
     /// Returns the verified bytes of a part. A missing part is requested from its recorded holders, and then from every
     /// alive node.
     async fn fetch_part(&self, cluster_metadata: &ClusterMetadata, part: &ModelPart) -> Result<Vec<u8>> {
-        let alive_nodes = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id);
-        let holders: Vec<NodeId> = part.holders.iter().copied().chain(alive_nodes).collect();
+        let holders = possible_holders(cluster_metadata, part);
         self.part_store.fetch(&part.hash, part.bytes, &holders, &*self.peer_client).await
+    }
+
+    /// Downloads the parts of an evicted rollback target for this node's replicas, so that they survive moves.
+    async fn download_evicted_parts(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
+        let Some(version) = cluster_metadata.evicted_rollback_target() else { return Ok(()) };
+        let Some(model) = cluster_metadata.collection.models.get(&version) else { return Ok(()) };
+        let mut parts = vec![&model.global];
+        for replica in self.replicas.all() {
+            if matches!(replica.state, ReplicaState::Items(_)) {
+                parts.extend(model.parts.iter().filter(|part| part.slots.overlaps(replica.slots)));
+            }
+        }
+        for part in parts {
+            let holders = possible_holders(cluster_metadata, part);
+            self.part_store.download_if_missing(&part.hash, part.bytes, &holders, &*self.peer_client).await?;
+        }
+        Ok(())
     }
 
     async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
@@ -212,8 +244,7 @@ impl ModelStager {
     }
 
     /// Drops the models, indexes and parts of versions that are no longer required.
-    fn collect_garbage(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
-        let required = &required_versions(cluster_metadata);
+    fn collect_garbage(&self, cluster_metadata: &ClusterMetadata, required: &BTreeSet<u64>) -> Result<()> {
         self.models.retain(|version| required.contains(&version));
         for replica in self.replicas.all() {
             if let ReplicaState::Items(items) = &replica.state {
@@ -234,19 +265,26 @@ impl ModelStager {
         if is_training || cluster_metadata.is_restore_pending() {
             return Ok(());
         }
+        let evicted_version = cluster_metadata.evicted_rollback_target();
         let referenced_parts: BTreeSet<String> = cluster_metadata
             .collection
             .models
             .values()
-            .filter(|model| required.contains(&model.version))
+            .filter(|model| required.contains(&model.version) || evicted_version == Some(model.version))
             .flat_map(|model| model.parts.iter().chain([&model.global]).map(|part| part_file_name(&part.hash)))
             .collect();
         self.part_store.retain(|name| referenced_parts.contains(name), UNREFERENCED_PART_RETENTION)
     }
 }
 
-/// Returns the versions that a node must be able to serve: the live one, its rollback target, those awaiting
-/// activation, and those of experiments.
+/// Returns the recorded holders of a part, followed by every alive node.
+fn possible_holders(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> Vec<NodeId> {
+    let alive_nodes = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id);
+    part.holders.iter().copied().chain(alive_nodes).collect()
+}
+
+/// Returns the versions that a node must be able to serve: the live one, its rollback target unless that is
+/// evicted, those awaiting activation, and those of experiments.
 pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
     let mut required: BTreeSet<u64> = cluster_metadata
         .collection
@@ -257,7 +295,9 @@ pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<
         .collect();
     if let Some(live) = cluster_metadata.collection.live {
         required.insert(live.version);
-        required.extend(live.previous);
+        if cluster_metadata.evicted_rollback_target().is_none() {
+            required.extend(live.previous);
+        }
     }
     required.extend(cluster_metadata.experiment_versions());
     required

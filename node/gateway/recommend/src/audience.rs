@@ -290,8 +290,10 @@ impl<'a> RecommendHandlers<'a> {
 
     /// Tells the client whether a failed scan can be continued. Nodes keep the live version and the one before it.
     fn describe_scan_error(self, error: Error, version: u64) -> Error {
-        let live = self.gateway.routing_metadata().collection.live;
-        if live.is_some_and(|live| live.version != version && live.previous != Some(version)) {
+        let metadata = self.gateway.routing_metadata();
+        let is_superseded =
+            metadata.collection.live.is_some_and(|live| live.version != version && live.previous != Some(version));
+        if is_superseded || metadata.is_unloaded_rollback_target(version) {
             let message = format!("model version {version} was unloaded during the scan; start again without a cursor");
             return Error::new(ErrorKind::Conflict, message);
         }

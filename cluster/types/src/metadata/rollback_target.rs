@@ -1,0 +1,49 @@
+//! Decides when a large rollback target gives its memory to the next version (decision 0120).
+//!
+//! Such a target keeps its parts on disk. A request to return to it makes it [`ModelState::Staged`], so that the nodes
+//! load it again, and is refused until they have.
+
+use super::{ClusterMetadata, ModelState, RegisteredModel};
+use crate::codec::NUMBERED_FIELDS_FORMAT;
+
+/// A rollback target whose parts are smaller than this always stays loaded. The coordinators' state depends on it.
+const MIN_LARGE_MODEL_BYTES: u64 = 512 << 20;
+
+impl ClusterMetadata {
+    /// Returns the rollback target if it is one that nodes may unload.
+    fn large_rollback_target(&self) -> Option<&RegisteredModel> {
+        let model = self.collection.models.get(&self.collection.live?.previous?)?;
+        let bytes = model.parts.iter().map(|part| part.bytes).fold(0, u64::saturating_add);
+        // A coordinator of 0.1.0 would activate the version without checking that it is loaded.
+        let can_unload = bytes >= MIN_LARGE_MODEL_BYTES
+            && self.format() >= NUMBERED_FIELDS_FORMAT
+            && !self.experiment_versions().contains(&model.version);
+        can_unload.then_some(model)
+    }
+
+    /// Returns the rollback target if nodes are to unload it, because a new version is being trained or waits to go live.
+    pub fn evicted_rollback_target(&self) -> Option<u64> {
+        let target = self.large_rollback_target()?;
+        let live_version = self.collection.live?.version;
+        let is_training = self.jobs.values().any(|job| !job.state.is_finished());
+        let mut newer = self.collection.models.values().filter(|model| model.version > live_version);
+        let has_waiting_version = newer.any(|model| matches!(model.state, ModelState::Validated | ModelState::Staged));
+        (target.state == ModelState::Retired && (is_training || has_waiting_version)).then_some(target.version)
+    }
+
+    /// Returns true if `version` is a rollback target that is evicted, or that some shard has not loaded again. As for a
+    /// new version, two replicas of each shard are enough.
+    pub fn is_unloaded_rollback_target(&self, version: u64) -> bool {
+        let Some(target) = self.large_rollback_target().filter(|target| target.version == version) else {
+            return false;
+        };
+        for shard in self.collection.shards.values() {
+            let alive = shard.replicas.iter().filter(|replica| self.is_node_alive(replica.node));
+            let staged = alive.clone().filter(|replica| target.staged.contains(&(shard.id, replica.node)));
+            if staged.count() < alive.count().min(2) {
+                return true;
+            }
+        }
+        self.evicted_rollback_target().is_some()
+    }
+}

@@ -86,7 +86,7 @@ pub struct JournalSettings {
 
 impl Default for JournalSettings {
     fn default() -> Self {
-        JournalSettings { segment_bytes_max: 64 << 20, queue_records_max: 16_384, cache_bytes_max: 64 << 20 }
+        JournalSettings { segment_bytes_max: 64 << 20, queue_records_max: 16_384, cache_bytes_max: 16 << 20 }
     }
 }
 

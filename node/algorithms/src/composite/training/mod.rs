@@ -6,6 +6,7 @@
 //! | `message` | the phases, and the blobs that workers pull from each other |
 //! | `worker` | one worker's side of the phases |
 //! | `retained` | the parts that an owner keeps from one run to the next |
+//! | `retained_bytes` | results that wait for a later phase, in scratch files if they are large |
 //! | `statistics` | fitting the vocabulary and the context priors from the workers' summaries |
 //! | `owner_index` | an item owner's share of the evaluated version, which answers the calls of user workers |
 //! | `owners` | a user worker's client of all owners |

@@ -27,7 +27,7 @@ use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::BackupActivityChange;
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
-use docent_types::metadata::ClusterMetadata;
+use docent_types::metadata::{ClusterMetadata, reloading_version};
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::purge::PurgeReport;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
@@ -470,12 +470,12 @@ impl CoordinatorHandler {
     }
 
     async fn propose_activation(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let to_reload = self.leader_view.with_state(|state| version_to_reload(state.metadata(), &command));
         let outcome = self.propose(command, deadline).await;
-        if outcome.is_err()
-            && let Some(version) = to_reload
+        if let Some(version) = outcome.as_ref().err().and_then(reloading_version)
+            && let Err(error) = self.propose(CoordinatorCommand::Stage(version), deadline).await
         {
-            self.propose(CoordinatorCommand::Stage(version), deadline).await?;
+            // The version may have been loaded in the meantime. Otherwise the caller's next request tries again.
+            tracing::warn!(version, %error, "cannot start to reload the rollback target");
         }
         match outcome? {
             CommandOutput::Activated(activation) => Ok(CoordinatorResponse::Activated(activation)),
@@ -495,15 +495,6 @@ impl CoordinatorHandler {
     fn metadata_index_response(&self) -> CoordinatorResponse {
         CoordinatorResponse::MetadataIndex(self.leader_view.with_state(|state| state.metadata().index))
     }
-}
-
-/// Returns the rollback target if `activation` asks for it while it is unloaded.
-fn version_to_reload(metadata: &ClusterMetadata, activation: &CoordinatorCommand) -> Option<u64> {
-    let version = match activation {
-        CoordinatorCommand::ActivateManually(version) => *version,
-        _ => metadata.collection.live?.previous?,
-    };
-    metadata.is_unloaded_rollback_target(version).then_some(version)
 }
 
 /// Checks that the caller may make the request. A coordinator may make any, because it could issue any certificate.

@@ -12,6 +12,7 @@ pub use lineage::{
     GENERATION_SHIFT, MAX_GENERATION, MetadataPosition, MetadataTimeline, REPLICA_ID_SHIFT, is_outdated_metadata_error,
     outdated_metadata_error,
 };
+pub use rollback_target::{reloading_error, reloading_version};
 
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};

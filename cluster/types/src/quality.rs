@@ -267,6 +267,9 @@ impl ClusterMetadata {
             return Some(format!("the newer version {} is already live", live.version));
         }
         if live.auto_activate_above >= model.version {
+            if let Some(target) = self.requested_rollback_target() {
+                return Some(format!("a rollback to version {target} was requested after this one was trained"));
+            }
             return Some(format!("version {} was activated manually after this one was trained", live.version));
         }
         // An expired chain may hold the data of erased users, so even a worse model replaces it.

@@ -147,6 +147,12 @@ impl CoordinatorState {
 
     fn check_version_is_loaded(&self, version: u64) -> Result<()> {
         let state = model_state_name(self.model(version)?.state);
+        if self.metadata.is_unloaded_rollback_target(version) {
+            return Err(conflict(format!(
+                "version {version} is unloaded while a newer version is in training or waits to go live; choose \
+                 another one"
+            )));
+        }
         if !self.metadata.is_version_loaded(version) {
             let needs = "an arm needs a staged version, the live one or the previous live one";
             return Err(conflict(format!("version {version} is {state}; {needs}")));

@@ -7,7 +7,9 @@
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
-use docent_types::metadata::{ClusterMetadata, JobState, ModelActivation, ModelState, RegisteredModel};
+use docent_types::metadata::{
+    ClusterMetadata, JobState, ModelActivation, ModelState, RegisteredModel, reloading_error,
+};
 use docent_types::{Error, NodeId, ShardId};
 
 impl CoordinatorState {
@@ -101,10 +103,7 @@ impl CoordinatorState {
         match self.model(version)?.state {
             ModelState::Validated => {}
             ModelState::Retired if self.metadata.is_unloaded_rollback_target(version) => {
-                let model = self.model_mut(version)?;
-                model.state = ModelState::Staged;
-                model.activate = false;
-                return Ok(CommandEffect::Changed(CommandOutput::Done));
+                return self.reload_rollback_target(version);
             }
             ModelState::Staged => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             state => {
@@ -116,6 +115,21 @@ impl CoordinatorState {
         }
         self.model_mut(version)?.state = ModelState::Staged;
         self.advance_scheduled_arms(version);
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    /// Has the nodes load an unloaded rollback target again, so that an operator can activate it.
+    fn reload_rollback_target(&mut self, version: u64) -> ApplyResult {
+        let model = self.model_mut(version)?;
+        model.state = ModelState::Staged;
+        model.activate = false;
+        // A node may have unloaded it since its last heartbeat. The others report it again with their next one.
+        model.staged.clear();
+        // If a waiting version went live during the reload, the target's parts would be released.
+        let last_version = self.bookkeeping.last_version;
+        if let Some(live) = &mut self.metadata_mut().collection.live {
+            live.auto_activate_above = last_version;
+        }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -140,9 +154,7 @@ impl CoordinatorState {
 
     pub(super) fn activate(&mut self, version: u64) -> ApplyResult {
         if self.metadata.is_unloaded_rollback_target(version) {
-            return Err(conflict(format!(
-                "version {version} was unloaded to save memory and is now being loaded; repeat the request in a minute"
-            )));
+            return Err(reloading_error(version));
         }
         let state = self.model(version)?.state;
         let previous = self.metadata.collection.live.and_then(|live| live.previous);

@@ -320,8 +320,8 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
     assert_eq!(states, [ModelState::Retired, ModelState::Retired, ModelState::Live]);
 }
 
-#[test]
-fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded_again() {
+/// Returns a cluster in which version 2 is live, and its rollback target has 1 GiB.
+fn with_large_rollback_target() -> MetadataFixture {
     let mut log = MetadataFixture::with_nodes(2);
     for _ in 0..2 {
         let version = log.train(TrainSettings::default());
@@ -331,13 +331,33 @@ fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded
     }
     log.state.model_mut(1).unwrap().parts[0].bytes = 1 << 30;
     log.state.metadata_mut().upgrade.finalized_format = Some(docent_types::codec::NUMBERED_FIELDS_FORMAT);
+    log
+}
+
+#[test]
+fn a_waiting_version_replaces_a_reloading_rollback_target_only_by_hand() {
+    let mut log = with_large_rollback_target();
+    let waiting = log.train(TrainSettings { activate: true, ..TrainSettings::default() });
+    assert_eq!(log.state.metadata().version_going_live(), Some(waiting));
+    assert_eq!(reloading_version(&log.apply(CoordinatorCommand::Rollback).unwrap_err()), Some(1));
+    log.expect_ok(CoordinatorCommand::Stage(1));
+    log.expect_ok(CoordinatorCommand::Stage(waiting));
+    assert_eq!(log.state.metadata().version_going_live(), None);
+
+    log.expect_ok(CoordinatorCommand::ActivateManually(waiting));
+    let error = log.apply(CoordinatorCommand::ActivateManually(1)).unwrap_err();
+    assert_eq!(reloading_version(&error), None, "a client must stop waiting for a version that is gone");
+}
+
+#[test]
+fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded_again() {
+    let mut log = with_large_rollback_target();
     assert!(log.state.metadata().is_version_loaded(1));
 
     log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
     assert_eq!(log.state.metadata().evicted_rollback_target(), Some(1));
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
 
-    log.state.model_mut(1).unwrap().staged.clear();
     log.expect_ok(CoordinatorCommand::Stage(1));
     assert_eq!(log.state.metadata().evicted_rollback_target(), None);
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);

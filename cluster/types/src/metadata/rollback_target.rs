@@ -5,11 +5,33 @@
 
 use super::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::codec::NUMBERED_FIELDS_FORMAT;
+use crate::error::{Error, ErrorKind};
 
 /// A rollback target whose parts are smaller than this always stays loaded. The coordinators' state depends on it.
 const MIN_LARGE_MODEL_BYTES: u64 = 512 << 20;
+/// Precedes the version in a [`reloading_error`]. Clients of other releases look for this text, so it must not change.
+const RELOADING_PREFIX: &str = "the nodes are reloading version ";
+
+/// Returns the error for a request to activate a rollback target that is not loaded.
+pub fn reloading_error(version: u64) -> Error {
+    let message = format!("{RELOADING_PREFIX}{version}, which was unloaded to save memory; activate it in a minute");
+    Error::new(ErrorKind::Conflict, message)
+}
+
+/// Returns the version that a [`reloading_error`] names, or `None` for any other error.
+pub fn reloading_version(error: &Error) -> Option<u64> {
+    let (_, rest) = error.message.split_once(RELOADING_PREFIX)?;
+    let (version, _) = rest.split_once(',')?;
+    version.parse().ok()
+}
 
 impl ClusterMetadata {
+    /// Returns the rollback target if an operator has asked for it while it was unloaded.
+    pub fn requested_rollback_target(&self) -> Option<u64> {
+        let target = self.collection.models.get(&self.collection.live?.previous?)?;
+        (target.state == ModelState::Staged).then_some(target.version)
+    }
+
     /// Returns the rollback target if it is one that nodes may unload.
     fn large_rollback_target(&self) -> Option<&RegisteredModel> {
         let model = self.collection.models.get(&self.collection.live?.previous?)?;
@@ -21,7 +43,7 @@ impl ClusterMetadata {
         can_unload.then_some(model)
     }
 
-    /// Returns the rollback target if nodes are to unload it, because a new version is being trained or waits to go live.
+    /// Returns the rollback target if nodes are to unload it, because a new version is in training or waits to go live.
     pub fn evicted_rollback_target(&self) -> Option<u64> {
         let target = self.large_rollback_target()?;
         let live_version = self.collection.live?.version;

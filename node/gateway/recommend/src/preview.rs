@@ -104,6 +104,7 @@ fn check_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
         return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
     };
     let reason = match model.state {
+        ModelState::Staged if !metadata.is_version_loaded(version) => "is being reloaded; try again in a minute",
         ModelState::Live | ModelState::Staged => return Ok(()),
         ModelState::Retired if metadata.is_version_loaded(version) => return Ok(()),
         ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",

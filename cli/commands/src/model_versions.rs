@@ -1,16 +1,54 @@
 //! Lists and activates the cluster's model versions, for the commands that share these calls.
 
+use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
-use docent_types::Result;
+use docent_types::metadata::reloading_version;
+use docent_types::{Error, ErrorKind, Result};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The pause between attempts to activate a version that the nodes are reloading.
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a command waits for that reload.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Fetches all model versions.
 pub(crate) async fn fetch_all(cluster: &ClusterClient) -> Result<Vec<v1::Model>> {
     Ok(cluster.call_idempotent(GrpcClient::list_models, v1::ListModelsRequest {}).await?.models)
 }
 
-/// Makes a version live. With `force`, it does so even if the version was held back for its quality.
+/// Makes a version live. With `force`, it does so even if the version was held back for its quality. If it
+/// is an unloaded rollback target, this waits until the nodes have loaded it.
 pub(crate) async fn activate(cluster: &ClusterClient, version: u64, force: bool) -> Result<v1::ActivateModelResponse> {
-    let request = v1::ActivateModelRequest { version, force };
-    cluster.call_idempotent(GrpcClient::activate_model, request).await
+    let started_at = Instant::now();
+    let mut has_printed_note = false;
+    while started_at.elapsed() < RELOAD_TIMEOUT {
+        let request = v1::ActivateModelRequest { version, force };
+        match cluster.call_idempotent(GrpcClient::activate_model, request).await {
+            Err(error) if reloading_version(&error).is_some() => {}
+            outcome => return outcome,
+        }
+        if !has_printed_note {
+            output::print_note(format!("waiting for the nodes to load version {version} again"));
+            has_printed_note = true;
+        }
+        tokio::time::sleep(RELOAD_POLL_INTERVAL).await;
+    }
+    let message = format!(
+        "the nodes have not loaded version {version} after {} minutes, so it is not live; check their logs, and run \
+         `docent models activate {version}`",
+        RELOAD_TIMEOUT.as_secs() / 60
+    );
+    Err(Error::new(ErrorKind::Conflict, message))
+}
+
+/// Makes the previous version live, and waits for the nodes if they have to load it first.
+pub(crate) async fn roll_back(cluster: &ClusterClient) -> Result<v1::ActivateModelResponse> {
+    let outcome = cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await;
+    match outcome.as_ref().err().and_then(reloading_version) {
+        // A repeated rollback would undo that of another operator, so the version is named.
+        Some(version) => activate(cluster, version, false).await,
+        None => outcome,
+    }
 }

@@ -6,7 +6,7 @@ use crate::http_types;
 use crate::model_summary;
 use crate::model_versions;
 use crate::output;
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::ClusterClient;
 use docent_proto::v1;
 use serde_json::json;
 
@@ -37,7 +37,7 @@ pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
             print_live_version(flags, &live);
         }
         ModelsCommand::Rollback => {
-            let live = cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await?;
+            let live = model_versions::roll_back(&cluster).await?;
             print_live_version(flags, &live);
         }
     }

@@ -885,7 +885,7 @@ operations! {
             RollbackModel: post("/v1/models:rollback", "roll_back_model")
                 .summary("Roll back to the previous live version")
                 .returns::<ActivateModelResponse>("The previous version is live on all nodes")
-                .error(Conflict, "There is no previous version"),
+                .error(Conflict, "There is no previous version, or the nodes are reloading it"),
         }
     }
 

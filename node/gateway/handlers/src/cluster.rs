@@ -162,7 +162,7 @@ impl<'a> ClusterHandlers<'a> {
     /// Makes the previous version live.
     ///
     /// # Errors
-    /// `Conflict` if there is no previous version.
+    /// `Conflict` if there is no previous version, or if the nodes must load it again first.
     pub fn rollback_model(self) -> BoxFuture<'a, Result<ModelActivation>> {
         self.gateway.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback))
     }

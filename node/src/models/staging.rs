@@ -56,8 +56,7 @@ impl ModelStager {
     /// Follows the cluster metadata for the life of the process.
     pub async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
         let mut failure_counts: BTreeMap<u64, u32> = BTreeMap::new();
-        let mut evicted_version = None;
-        let mut evicted_at = Instant::now();
+        let mut eviction = EvictionTimer::default();
         loop {
             self.scratch.check_readable()?;
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
@@ -72,14 +71,7 @@ impl ModelStager {
 
             // Staging may take long. Use the newest metadata, so that a version added meanwhile is not collected.
             let newest_metadata = metadata_watch.borrow().clone();
-            if evicted_version != newest_metadata.evicted_rollback_target() {
-                evicted_version = newest_metadata.evicted_rollback_target();
-                evicted_at = Instant::now();
-            }
-            let mut loaded_versions = required_versions(&newest_metadata);
-            if evicted_at.elapsed() < EVICTION_DELAY {
-                loaded_versions.extend(evicted_version);
-            }
+            let loaded_versions = eviction.versions_to_keep_loaded(&newest_metadata, Instant::now());
             self.collect_garbage(&newest_metadata, &loaded_versions)?;
             if let Err(error) = self.download_evicted_parts(&newest_metadata).await {
                 tracing::debug!(%error, "the parts of the rollback target are not downloaded yet");
@@ -265,16 +257,46 @@ impl ModelStager {
         if is_training || cluster_metadata.is_restore_pending() {
             return Ok(());
         }
-        let evicted_version = cluster_metadata.evicted_rollback_target();
+        let stored = stored_versions(cluster_metadata);
         let referenced_parts: BTreeSet<String> = cluster_metadata
             .collection
             .models
             .values()
-            .filter(|model| required.contains(&model.version) || evicted_version == Some(model.version))
+            .filter(|model| stored.contains(&model.version))
             .flat_map(|model| model.parts.iter().chain([&model.global]).map(|part| part_file_name(&part.hash)))
             .collect();
         self.part_store.retain(|name| referenced_parts.contains(name), UNREFERENCED_PART_RETENTION)
     }
+}
+
+/// Delays the unloading of an evicted rollback target.
+#[derive(Default)]
+pub struct EvictionTimer {
+    evicted_version: Option<u64>,
+    unload_at: Option<Instant>,
+}
+
+impl EvictionTimer {
+    /// Returns the required versions, and the rollback target if it was evicted only moments before `now`.
+    pub fn versions_to_keep_loaded(&mut self, cluster_metadata: &ClusterMetadata, now: Instant) -> BTreeSet<u64> {
+        let evicted_version = cluster_metadata.evicted_rollback_target();
+        if self.evicted_version != evicted_version {
+            self.evicted_version = evicted_version;
+            self.unload_at = Some(now + EVICTION_DELAY);
+        }
+        let mut versions = required_versions(cluster_metadata);
+        if self.unload_at.is_some_and(|unload_at| now < unload_at) {
+            versions.extend(evicted_version);
+        }
+        versions
+    }
+}
+
+/// Returns the versions whose parts stay on disk: the required ones and an evicted rollback target.
+pub fn stored_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
+    let mut versions = required_versions(cluster_metadata);
+    versions.extend(cluster_metadata.evicted_rollback_target());
+    versions
 }
 
 /// Returns the recorded holders of a part, followed by every alive node.

@@ -18,5 +18,6 @@ mod scratch_space;
 mod settings;
 mod shard_service;
 mod split;
+mod staging;
 mod stubs;
 mod system_memory;

@@ -1,0 +1,68 @@
+//! Tests when a node unloads a rollback target, and when it loads it again.
+
+use docent_node::models::staging::{EvictionTimer, stored_versions};
+use docent_types::codec::{BASE_FORMAT, NUMBERED_FIELDS_FORMAT};
+use docent_types::metadata::{ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel};
+use docent_types::training::TrainSettings;
+use docent_types::{Keyspace, SLOTS, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
+    let slots = SlotRange { first: 0, end: SLOTS };
+    let part = ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes, holders: Vec::new() };
+    RegisteredModel {
+        version,
+        state,
+        job: version,
+        settings: TrainSettings::default(),
+        requested_algorithm: None,
+        schema_revision: 0,
+        anonymity_threshold: 1,
+        product_attribute: None,
+        full_run_ms: 0,
+        snapshot_positions: Vec::new(),
+        parts: vec![part.clone()],
+        global: part,
+        metrics: BTreeMap::new(),
+        parent: None,
+        created_ms: 0,
+        staged: BTreeSet::new(),
+        activate: true,
+        error: None,
+    }
+}
+
+/// Returns metadata in which version 1 is the rollback target, 2 is live, and 3 waits to go live.
+fn three_versions(target_state: ModelState, bytes: u64, format: u8) -> ClusterMetadata {
+    let mut metadata = ClusterMetadata::default();
+    for (version, state) in [(1, target_state), (2, ModelState::Live), (3, ModelState::Validated)] {
+        metadata.collection.models.insert(version, model(version, state, bytes));
+    }
+    metadata.collection.live =
+        Some(ModelActivation { version: 2, epoch: 2, previous: Some(1), auto_activate_above: 0 });
+    metadata.upgrade.finalized_format = Some(format);
+    metadata
+}
+
+#[test]
+fn an_evicted_target_is_unloaded_after_a_delay_keeps_its_parts_and_is_reloaded_on_request() {
+    let evicted = three_versions(ModelState::Retired, 1 << 30, NUMBERED_FIELDS_FORMAT);
+    let mut timer = EvictionTimer::default();
+    let start = Instant::now();
+    let later = start + Duration::from_secs(60);
+    assert_eq!(timer.versions_to_keep_loaded(&evicted, start), BTreeSet::from([1, 2, 3]));
+    assert_eq!(timer.versions_to_keep_loaded(&evicted, later), BTreeSet::from([2, 3]));
+    assert_eq!(stored_versions(&evicted), BTreeSet::from([1, 2, 3]));
+
+    let requested = three_versions(ModelState::Staged, 1 << 30, NUMBERED_FIELDS_FORMAT);
+    assert_eq!(timer.versions_to_keep_loaded(&requested, later), BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
+fn a_target_is_not_evicted_if_it_is_small_or_the_upgrade_is_not_finalized() {
+    for (bytes, format) in [(1 << 20, NUMBERED_FIELDS_FORMAT), (1 << 30, BASE_FORMAT)] {
+        assert_eq!(three_versions(ModelState::Retired, bytes, format).evicted_rollback_target(), None);
+    }
+}

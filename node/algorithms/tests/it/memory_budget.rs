@@ -5,6 +5,7 @@ use crate::fixture::{
 use docent_train::{JobPlan, TrainError, TrainRequest, WorkerAssignment, plan::ItemSelection};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
@@ -74,4 +75,20 @@ async fn an_aborted_job_fails_with_the_reason_in_every_attempt_and_the_next_job_
     assert_eq!(outcome.unwrap_err(), reason);
     assert_eq!(cluster.run(JobPlan { job_epoch: plan.job_epoch + 1, ..plan.clone() }).await.unwrap_err(), reason);
     cluster.run(JobPlan { job: plan.job + 1, ..plan }).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_purge_deletes_the_scratch_files_of_a_job_whose_driver_died() {
+    let cluster = TrainingFixture::healthy(2, &TestDataset::planted(200, 60));
+    let wait_until_has_files = async |expected: bool| {
+        while cluster.scratch.has_files() != expected {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        _ = cluster.run(hybrid_plan(WorkerAssignment::single_node(2))) => panic!("the job wrote no scratch file"),
+        () = wait_until_has_files(true) => {}
+    }
+    cluster.worker(2).purge(|_| false).unwrap();
+    tokio::time::timeout(Duration::from_secs(30), wait_until_has_files(false)).await.unwrap();
 }

@@ -201,8 +201,9 @@ impl TrainingWorker {
         self.registry.lock().abort(job, reason);
     }
 
-    /// Deletes the checkpoints of jobs that are no longer running, and expires cached histories. Call it periodically.
+    /// Deletes the sessions and checkpoints of finished jobs, and expires cached histories. Call it periodically.
     pub fn evict_finished_jobs(&self, is_running: impl Fn(u64) -> bool) {
+        self.registry.lock().close_finished(&is_running);
         self.context.history_cache.expire(self.context.dependencies.clock.monotonic());
         if self.context.checkpoint_index.retain(is_running)
             && let Err(error) = self.context.delete_unreferenced_states()
@@ -211,12 +212,13 @@ impl TrainingWorker {
         }
     }
 
-    /// Drops the cached histories and deletes the checkpoints of jobs that are no longer running, because both may
+    /// Drops the cached histories, and the sessions, scratch files and checkpoints of finished jobs, because all may
     /// include users who have been erased since.
     ///
     /// # Errors
     /// [`TrainError::Sink`] if a checkpoint cannot be deleted.
     pub fn purge(&self, is_running: impl Fn(u64) -> bool) -> Result<(), TrainError> {
+        self.registry.lock().close_finished(&is_running);
         self.context.history_cache.clear();
         if self.context.checkpoint_index.retain(is_running) {
             self.context.delete_unreferenced_states()?;

@@ -89,6 +89,11 @@ impl SessionRegistry {
         self.stop_sessions(|open_key| open_key.job == key.job && *open_key <= key);
     }
 
+    /// Closes the sessions of finished jobs, which are still open if their driver died or could not reach this worker.
+    pub(super) fn close_finished(&mut self, is_running: impl Fn(u64) -> bool) {
+        self.stop_sessions(|open_key| !is_running(open_key.job));
+    }
+
     /// Closes all of the job's sessions, and rejects its further requests with `reason`.
     pub(super) fn abort(&mut self, job: u64, reason: TrainError) {
         self.aborted = Some((job, reason));

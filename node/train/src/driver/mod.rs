@@ -242,13 +242,23 @@ impl<'a> JobContext<'a> {
     /// Loads and shuffles the input of a run ([`SessionKey::run`]) and trains its model, resuming from `saved` if
     /// given.
     pub async fn train(&mut self, run: u8, saved: Option<SavedCheckpoint>) -> Result<TrainedModel, TrainError> {
+        let trainer = self.algorithm.driver_trainer(&self.open_session_request(run))?;
+        self.train_with(trainer, run, saved).await
+    }
+
+    /// Like [`JobContext::train`], but with a `trainer` that the caller has prepared for this run.
+    pub async fn train_with(
+        &mut self,
+        mut trainer: Box<dyn DriverTrainer>,
+        run: u8,
+        saved: Option<SavedCheckpoint>,
+    ) -> Result<TrainedModel, TrainError> {
         // Workers with cached users may respond without ever yielding, so cancellation might otherwise go unnoticed.
         if self.cancel.is_cancelled() {
             return Err(TrainError::Cancelled);
         }
         let request = self.open_session_request(run);
         let key = request.key;
-        let mut trainer = self.algorithm.driver_trainer(&request)?;
         self.run = run;
         self.epochs = trainer.epochs();
         self.activity = trainer.activity();
@@ -275,7 +285,8 @@ impl<'a> JobContext<'a> {
         self.plan.settings.evaluation.is_some() && run < self.algorithm.model_count()
     }
 
-    fn open_session_request(&self, run: u8) -> OpenSessionRequest {
+    /// Returns the request with which the workers open their sessions for `run`.
+    pub fn open_session_request(&self, run: u8) -> OpenSessionRequest {
         let plan = self.plan;
         let is_evaluation = self.is_evaluation_run(run);
         OpenSessionRequest {

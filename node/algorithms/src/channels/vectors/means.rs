@@ -7,11 +7,13 @@ use docent_model::{
 };
 use docent_train::driver::{JobContext, ShuffledInput};
 use docent_train::message::BlobId;
+use docent_train::shuffle::ItemSide;
 use docent_train::user_side::ItemKey;
 use docent_train::worker::{PartWriter, PublishedOutput, TrainingSession};
 use docent_train::{ItemInfo, TrainError, VIRTUAL_WORKERS, wire};
 use docent_types::item::Item;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The maximum number of categories that get a mean. The largest categories are chosen.
@@ -103,19 +105,27 @@ pub(crate) async fn publish(
     rows: Arc<Vec<f32>>,
     dim: u16,
 ) -> Result<PublishedOutput, TrainError> {
-    let input = session.item_input()?;
     let width = usize::from(dim);
+    let select_all = move |side: &ItemSide, range: &Range<usize>| {
+        (PartItem::from_item_side(side, range), rows[range.start * width..range.end * width].to_vec())
+    };
+    publish_selected(session, writer, dim, select_all).await
+}
+
+/// Like [`publish`], but `select` returns the items and the vectors of the part for a range of the owner's rows.
+pub(crate) async fn publish_selected(
+    session: &TrainingSession,
+    writer: PartWriter,
+    dim: u16,
+    select: impl Fn(&ItemSide, &Range<usize>) -> (Vec<PartItem>, Vec<f32>) + Send + Sync + 'static,
+) -> Result<PublishedOutput, TrainError> {
+    let input = session.item_input()?;
     let work = move || {
         writer.write_parts(|virtual_worker, range| {
-            let vectors = rows[range.start * width..range.end * width].to_vec();
-            let sums =
-                sum_by_category(input.items(virtual_worker)?, &writer.items.items[range.clone()], &vectors, width);
-            let part = part::VectorPart {
-                dim,
-                slots: PartWriter::slots(virtual_worker),
-                items: PartItem::from_item_side(&writer.items, range),
-                vectors,
-            };
+            let (items, vectors) = select(&writer.items, range);
+            let keys: Vec<ItemKey> = items.iter().map(|item| (item.slot, item.id.clone())).collect();
+            let sums = sum_by_category(input.items(virtual_worker)?, &keys, &vectors, usize::from(dim));
+            let part = part::VectorPart { dim, slots: PartWriter::slots(virtual_worker), items, vectors };
             let bytes = part.encode().map_err(part::PartFormatError::into_diverged)?;
             Ok((bytes, ReductionNode { level: 0, index: virtual_worker, value: sums }))
         })

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 pub const STATUS: &str = "sequence.status";
 /// The number of training events of users whose events have an order.
 pub const ORDERED_EVENTS: &str = "sequence.ordered_events";
+/// The number of events that the evaluated model predicted in each epoch: the newest that the budget allows.
+pub const TRAINED_EVENTS: &str = "sequence.trained_events";
 /// The number of epochs that the budget allows.
 pub const EPOCHS: &str = "sequence.epochs";
-/// The estimated CPU seconds of training. If the budget was too small, it is the smallest budget that would do.
+/// The estimated CPU seconds of those epochs. For [`SequenceStatus::OverBudget`], the smallest budget that would do.
 pub const CPU_SECONDS: &str = "sequence.cpu_seconds";
 /// The cross-validated gain in [`COMPARISON_METRIC`] that the model gives the linear ranker, and its standard error.
 pub const GAIN_METRICS: [&str; 2] = ["sequence.gain", "sequence.gain.standard_error"];
@@ -25,7 +27,7 @@ pub enum SequenceStatus {
     Dropped = 2,
     /// It was skipped because too few events have an order.
     TooFewEvents = 3,
-    /// It was skipped because the budget allows too few epochs.
+    /// It was skipped because the budget allowed too few epochs. Only versions that 0.1.0 trained have this status.
     OverBudget = 4,
 }
 
@@ -49,7 +51,10 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Option<String> {
     let gain = format!("{gain:+.4} (+-{:.4}) in {COMPARISON_METRIC}", SIGNIFICANCE_STANDARD_ERRORS * error);
     let outcome = match SequenceStatus::from_metrics(metrics)? {
         SequenceStatus::Disabled => "skipped, because sequence_budget is 0".to_owned(),
-        SequenceStatus::Kept => format!("kept, after {} epochs: {gain}", metrics.get(EPOCHS)?),
+        SequenceStatus::Kept => {
+            let events = metrics.get(TRAINED_EVENTS).map(|count| format!(" on {count} events")).unwrap_or_default();
+            format!("kept, after {} epochs{events}: {gain}", metrics.get(EPOCHS)?)
+        }
         SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker: {gain}"),
         SequenceStatus::TooFewEvents => {
             format!(

@@ -15,7 +15,9 @@ use docent_train::{
     message::{AlgorithmMessage, SessionKey},
     wire,
 };
-use docent_types::quality::sequence::SequenceStatus;
+use docent_types::quality::sequence::{SequenceStatus, TRAINED_EVENTS};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[tokio::test]
 async fn the_next_item_is_learned_from_the_order_of_events() {
@@ -59,9 +61,9 @@ async fn dense_weights_that_are_invalid_or_of_an_earlier_step_are_rejected() {
     assert!(matches!(set_weights(0, &weights).await, Err(TrainError::OutOfOrder { .. })));
 }
 
-/// A hybrid whose budget allows five epochs of the sequence model, however small the data is.
+/// A hybrid that trains a sequence model, however small the data is.
 fn sequence_hybrid_plan(assignment: WorkerAssignment) -> JobPlan {
-    with_settings(hybrid_plan(assignment), "trees=0 replay_points=512 sequence_budget=4 sequence_min_events=1")
+    with_settings(hybrid_plan(assignment), "trees=0 replay_points=512 sequence_min_events=1")
 }
 
 fn status(outcome: &JobResult) -> SequenceStatus {
@@ -75,6 +77,24 @@ fn sequence_parts(cluster: &TrainingFixture, outcome: &JobResult) -> Vec<Bytes> 
     outcome.parts[..64].iter().map(|part| decode(part).channels.get("sequence").unwrap().clone()).collect()
 }
 
+/// Returns the unit row of each item in a hybrid's sequence model.
+fn sequence_rows(cluster: &TrainingFixture, outcome: &JobResult) -> BTreeMap<Arc<str>, Vec<f32>> {
+    let mut rows = BTreeMap::new();
+    for bytes in sequence_parts(cluster, outcome) {
+        let part = part::VectorPart::decode(&bytes).unwrap();
+        for (index, item) in part.items.iter().enumerate() {
+            let (_bias, row) = part.vector(index).unwrap().split_last().unwrap();
+            rows.insert(item.id.clone(), row.to_vec());
+        }
+    }
+    rows
+}
+
+fn sequence_global(outcome: &JobResult) -> SequenceGlobal {
+    let global = CompositeGlobal::decode(&outcome.global).unwrap();
+    SequenceGlobal::decode(global.channels.get("sequence").unwrap()).unwrap()
+}
+
 /// The evaluation run of a hybrid's sequence channel.
 const SEQUENCE_RUN: u8 = 3;
 
@@ -85,12 +105,23 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     let cluster = TrainingFixture::healthy(1, &data);
     let kept = cluster.run(sequence_hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
     assert_eq!(status(&kept), SequenceStatus::Kept, "{:?}", kept.metrics);
-    let global = CompositeGlobal::decode(&kept.global).unwrap().channels.get("sequence").unwrap().clone();
-    assert_eq!(SequenceGlobal::decode(&global).unwrap().settings.base.epochs, 5, "the budget limits the epochs");
+    let refitted = sequence_global(&kept);
+    let refitted_rows = sequence_rows(&cluster, &kept);
+
+    // The refit continues from the evaluated model, with fewer epochs.
+    let mut without_refit = sequence_hybrid_plan(WorkerAssignment::single_node(1));
+    without_refit.settings.evaluation.as_mut().unwrap().retrain = false;
+    let other_cluster = TrainingFixture::healthy(1, &data);
+    let evaluated = other_cluster.run(without_refit).await.unwrap();
+    assert_eq!(refitted.dense, sequence_global(&evaluated).dense);
+    assert!(refitted.settings.base.epochs < sequence_global(&evaluated).settings.base.epochs);
+    let evaluated_rows = sequence_rows(&other_cluster, &evaluated);
+    let similarity_sum: f32 = evaluated_rows.iter().map(|(id, row)| dot(row, &refitted_rows[id])).sum();
+    assert!(evaluated_rows != refitted_rows && similarity_sum > 0.7 * evaluated_rows.len() as f32, "{similarity_sum}");
 
     let is_mid_refit = |request: &TrainRequest| {
         let is_refit = matches!(request, TrainRequest::Algorithm { key, .. } if key.run > SEQUENCE_RUN);
-        is_refit && matches!(phase(request), Some(GradientRequest::ApplyGradients { position }) if position.epoch == 4)
+        is_refit && matches!(phase(request), Some(GradientRequest::ApplyGradients { position }) if position.step == 8)
     };
     let three = TrainingFixture::new(3, &data, Box::new(move |node, request| node == 3 && is_mid_refit(request)));
     assert!(three.run(with_checkpoints(sequence_hybrid_plan(random_assignment(3, 0)), 3)).await.is_err());
@@ -98,13 +129,28 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     let resumed = three.run(second_attempt).await.unwrap();
     assert_eq!((hashes(&resumed), &resumed.metrics), (hashes(&kept), &kept.metrics));
 
-    // The incremental job has items that the parent's sequence model lacks.
-    let grown = TrainingFixture::healthy(2, &TestDataset::walks(600, 12, 22));
-    grown.parts.lock().unwrap().clone_from(&cluster.parts.lock().unwrap());
-    grown.parts.lock().unwrap().insert(*blake3::hash(&kept.global).as_bytes(), kept.global.to_vec());
-    let child = grown.run(continuing(sequence_hybrid_plan(random_assignment(2, 0)), 6, &kept, 0)).await.unwrap();
-    assert_eq!(CompositeGlobal::decode(&child.global).unwrap().channels.get("sequence"), Some(&global));
-    assert_eq!(sequence_parts(&grown, &child), sequence_parts(&cluster, &kept));
+    cluster.parts.lock().unwrap().insert(*blake3::hash(&kept.global).as_bytes(), kept.global.to_vec());
+    let incremental_plan = |job| continuing(sequence_hybrid_plan(WorkerAssignment::single_node(1)), job, &kept, 1);
+    let unchanged = cluster.run(incremental_plan(6)).await.unwrap();
+    assert_eq!(unchanged.metrics[TRAINED_EVENTS], 0.0);
+    assert_eq!(sequence_parts(&cluster, &unchanged), sequence_parts(&cluster, &kept));
+
+    // A new item joins the group of item 0, which follows the group of item 11.
+    let mut grown = TestDataset::clone(&data);
+    for user in &mut grown.users {
+        let (last_item, _, time_ms) = user.positives.last().unwrap().clone();
+        if last_item.strip_prefix("item-").unwrap().parse::<u32>().unwrap() % 12 == 11 {
+            user.positives.push(("item-240".into(), 1.0, time_ms + 60_000));
+        }
+    }
+    cluster.states.push(&Arc::new(grown));
+    let child = cluster.run(incremental_plan(7)).await.unwrap();
+    assert!(child.metrics[TRAINED_EVENTS] < kept.metrics[TRAINED_EVENTS] / 3.0, "{:?}", child.metrics);
+    assert_eq!(sequence_global(&child).dense, refitted.dense);
+    let rows = sequence_rows(&cluster, &child);
+    let similarity = |item: &str| dot(&rows["item-240"], &rows[item]);
+    assert!(similarity("item-0") > similarity("item-8") + 0.1, "{}", similarity("item-0"));
+    assert!(dot(&rows["item-6"], &refitted_rows["item-6"]) > 0.9);
 }
 
 #[tokio::test]
@@ -113,7 +159,6 @@ async fn a_sequence_model_that_is_skipped_or_dropped_leaves_nothing_in_the_versi
     let data = TestDataset::walks(25, 60, 1);
     for (settings, expected) in [
         ("sequence_budget=0", SequenceStatus::Disabled),
-        ("sequence_budget=1", SequenceStatus::OverBudget),
         ("sequence_min_events=1000", SequenceStatus::TooFewEvents),
         ("cold_start_holdout=false", SequenceStatus::Dropped),
     ] {

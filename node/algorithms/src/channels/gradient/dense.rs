@@ -15,8 +15,10 @@ pub(super) struct DenseOptimizer {
 }
 
 impl DenseOptimizer {
-    pub(super) fn new(settings: SequenceHyperparameters) -> Self {
-        Self { settings, adam: AdamOptimizer::new(SequenceEncoder::initial_weights(&settings)) }
+    /// Starts from `weights`, or from those of an untrained encoder.
+    pub(super) fn new(settings: SequenceHyperparameters, weights: Option<Vec<f32>>) -> Self {
+        let weights = weights.unwrap_or_else(|| SequenceEncoder::initial_weights(&settings));
+        Self { settings, adam: AdamOptimizer::new(weights) }
     }
 
     pub(super) fn weights(&self) -> &[f32] {

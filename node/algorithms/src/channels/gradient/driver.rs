@@ -20,6 +20,9 @@ use std::ops::Range;
 /// The driver's state during a run.
 pub(super) struct GradientDriver {
     run: GradientRunSettings,
+    /// The dense weights of a sequence model that the run continues. They stay as they are, because Adam takes steps of
+    /// full length however few events there are, and the ranker was fitted with these weights.
+    frozen_weights: Option<Vec<f32>>,
     /// The dense weights of a sequence model, once training has finished.
     dense: Option<DenseOptimizer>,
 }
@@ -50,16 +53,20 @@ impl DriverTrainer for GradientDriver {
         input: &ShuffledInput,
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError> {
-        self.broadcast_sampling_masses(job, input).await?;
         let key = input.key;
+        job.locate_items(input).await?;
+        if self.run.popularity_bias > 0.0 {
+            let request = GradientRequest::ComputePriors { items: input.item_counts.clone() }.to_request(key);
+            job.exchange(&job.plan.assignment.nodes(), &request).await?;
+        }
         let mut state = start.trainer_state::<GradientDriverState>()?;
         let target_count =
-            if self.run.sequence.is_some() { prepare_windows(job, input).await? } else { input.counts.positives };
+            if self.run.sequence.is_some() { self.prepare_windows(job, input).await? } else { input.counts.positives };
+        self.broadcast_sampling_masses(job, input).await?;
         let steps = plan::steps_per_epoch(&self.run.settings, target_count);
-        self.run = self.run.within_step_limit(steps);
         job.set_epoch_count(self.epochs());
         if let Some(sequence) = self.run.sequence {
-            state.dense.get_or_insert_with(|| DenseOptimizer::new(sequence));
+            state.dense.get_or_insert_with(|| DenseOptimizer::new(sequence, self.frozen_weights.clone()));
         }
         let epochs = u32::from(self.epochs());
         if self.run.staleness > 0 {
@@ -72,7 +79,10 @@ impl DriverTrainer for GradientDriver {
             }
             let mut sums = run_step(job, input, position).await?;
             if let Some(dense) = &mut state.dense {
-                dense.apply(position, &sums.split_off(sums.len().min(2)))?;
+                let gradient = sums.split_off(sums.len().min(2));
+                if self.frozen_weights.is_none() {
+                    dense.apply(position, &gradient)?;
+                }
             }
             let loss = loss_and_weight(&sums)?;
             state.record_step_loss(job, position, loss)?;
@@ -94,8 +104,7 @@ impl DriverTrainer for GradientDriver {
     ) -> Result<Vec<u8>, TrainError> {
         let settings = self.run.settings;
         let DatasetCounts { users, items, positives, .. } = input.counts;
-        // A popularity bias is appended to each published row.
-        let means = MeanVectors::gather(job, input, settings.dim + u16::from(self.run.popularity_bias > 0.0)).await?;
+        let means = MeanVectors::gather(job, input, self.run.published_dim()).await?;
         let numerics = NUMERICS_VERSION.to_owned();
         let bytes = match &self.dense {
             None => SoftmaxGlobal { settings, numerics, users, items, positives, loss, means }.encode(),
@@ -109,8 +118,32 @@ impl DriverTrainer for GradientDriver {
 }
 
 impl GradientDriver {
-    pub(super) fn new(run: GradientRunSettings) -> Self {
-        Self { run, dense: None }
+    pub(super) fn new(run: GradientRunSettings, frozen_weights: Option<Vec<f32>>) -> Self {
+        Self { run, frozen_weights, dense: None }
+    }
+
+    /// Has the user workers cut their histories into windows, and fits the run to its budget if it has one. Returns the
+    /// number of events to predict.
+    async fn prepare_windows(&mut self, job: &mut JobContext<'_>, input: &ShuffledInput) -> Result<u64, TrainError> {
+        let item_count = input.counts.items;
+        let max_events = self.run.budget.map_or(u64::MAX, |budget| budget.max_events(item_count));
+        let request = GradientRequest::PrepareWindows { max_events }.to_request(input.key);
+        let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?;
+        let event_count = sums.first().map_or(0, |count| *count as u64);
+        let Some(budget) = self.run.budget else { return Ok(event_count) };
+
+        let schedule = budget.schedule(item_count, event_count);
+        if job.is_evaluation_run(input.key.run) {
+            schedule.record(&mut job.evaluation_results.metrics);
+        }
+        self.run.settings.epochs = schedule.epochs;
+        self.run.settings.negatives = schedule.negatives;
+        if let Some(sequence) = &mut self.run.sequence {
+            sequence.base = self.run.settings;
+        }
+        let request = GradientRequest::SetSchedule { epochs: schedule.epochs, negatives: schedule.negatives };
+        job.broadcast(&job.plan.assignment.item_nodes(), &request.to_request(input.key)).await?;
+        Ok(event_count)
     }
 
     /// Runs the remaining epochs with bounded staleness. Workers are in sync only between epochs, so checkpoints are
@@ -136,19 +169,13 @@ impl GradientDriver {
     }
 
     /// Prepares negative sampling. Each owner samples among its own items, so it needs to know every virtual worker's
-    /// share of the sampling distribution. Also locates the items and computes the popularity priors.
+    /// share of the sampling distribution.
     async fn broadcast_sampling_masses(
         &self,
         job: &mut JobContext<'_>,
         input: &ShuffledInput,
     ) -> Result<(), TrainError> {
         let key = input.key;
-        job.locate_items(input).await?;
-        if self.run.popularity_bias > 0.0 {
-            let request = GradientRequest::ComputePriors { items: input.item_counts.clone() }.to_request(key);
-            job.exchange(&job.plan.assignment.nodes(), &request).await?;
-        }
-
         let owners = job.plan.assignment.item_nodes();
         let responses =
             job.broadcast_and_decode(&owners, &GradientRequest::ComputeSamplingMasses.to_request(key)).await?;
@@ -180,13 +207,6 @@ impl GradientDriverState {
         }
         Ok(())
     }
-}
-
-/// Has the user workers cut their histories into windows. Returns the number of events to predict.
-async fn prepare_windows(job: &mut JobContext<'_>, input: &ShuffledInput) -> Result<u64, TrainError> {
-    let request = GradientRequest::PrepareWindows.to_request(input.key);
-    let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?;
-    Ok(sums.first().map_or(0, |count| *count as u64))
 }
 
 /// Runs one synchronous step. Returns the sums of loss and example weight, followed by the gradient of the dense

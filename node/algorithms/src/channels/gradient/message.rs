@@ -52,7 +52,10 @@ pub enum GradientRequest {
     ApplyGradients { position: StepPosition },
     /// Cuts this worker's histories into the windows of a sequence model. The response is `Summed`: the number of
     /// events to predict.
-    PrepareWindows,
+    PrepareWindows {
+        /// The limit for all workers together. Each virtual worker keeps its share of it, newest events first.
+        max_events: u64,
+    },
     /// Sets a user worker's encoder for a step. The final weights are sent for the step after the last. The response is
     /// `Done`.
     SetDenseWeights {
@@ -61,6 +64,8 @@ pub enum GradientRequest {
         #[serde(with = "docent_train::packed")]
         weights: Bytes,
     },
+    /// Tells an owner what the run's budget allows, before [`Self::PrepareSampler`]. The response is `Done`.
+    SetSchedule { epochs: u16, negatives: u32 },
 }
 
 impl AlgorithmMessage for GradientRequest {

@@ -16,6 +16,7 @@ mod bounded_staleness;
 mod dense;
 mod driver;
 mod global;
+mod item_rows;
 mod message;
 mod popularity_priors;
 mod pull;
@@ -27,6 +28,8 @@ mod worker;
 pub use global::{SequenceGlobal, SoftmaxGlobal};
 pub use message::{GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
+use crate::channels::EarlierParts;
+use crate::channels::sequence::RunBudget;
 use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, memory::estimate_vector_memory,
 };
@@ -90,27 +93,38 @@ pub(super) struct GradientRunSettings {
     pub(super) popularity_bias: f32,
     pub(super) loss: LossKind,
     pub(super) staleness: u32,
-    /// The run has fewer epochs than the settings say if they would take more steps than this.
-    pub(super) max_steps: u32,
+    /// Only this many items of each virtual worker are trained and published, the most liked ones. A limit requires a
+    /// sequence model with a popularity prior.
+    pub(super) max_items_per_part: usize,
+    /// If set, it chooses the events of a sequence model, and replaces the settings' epochs and negatives.
+    pub(super) budget: Option<RunBudget>,
 }
 
 impl GradientRunSettings {
-    /// Returns the settings with as many epochs as fit in `max_steps`, but at least one.
-    fn within_step_limit(mut self, steps_per_epoch: u32) -> Self {
-        let affordable_epochs = u16::try_from(self.max_steps / steps_per_epoch.max(1)).unwrap_or(u16::MAX);
-        self.settings.epochs = self.settings.epochs.min(affordable_epochs.max(1));
-        if let Some(sequence) = &mut self.sequence {
-            sequence.base = self.settings;
-        }
-        self
+    /// Returns the length of a published row, which ends in a popularity bias if the run has one.
+    fn published_dim(&self) -> u16 {
+        self.settings.dim + u16::from(self.popularity_bias > 0.0)
     }
 
     pub(super) fn driver_trainer(self) -> Box<dyn DriverTrainer> {
-        Box::new(driver::GradientDriver::new(self))
+        Box::new(driver::GradientDriver::new(self, None))
+    }
+
+    /// Creates the driver's side of a run that trains only the item rows of a sequence model with these dense weights.
+    pub(super) fn continued_driver_trainer(self, dense_weights: Vec<f32>) -> Box<dyn DriverTrainer> {
+        Box::new(driver::GradientDriver::new(self, Some(dense_weights)))
     }
 
     pub(super) fn worker_trainer(self, session: Arc<TrainingSession>) -> Arc<dyn WorkerTrainer> {
-        Arc::new(worker::GradientWorker::new(self, session))
+        Arc::new(worker::GradientWorker::new(self, session, None))
+    }
+
+    pub(super) fn continued_worker_trainer(
+        self,
+        session: Arc<TrainingSession>,
+        earlier: Arc<dyn EarlierParts>,
+    ) -> Arc<dyn WorkerTrainer> {
+        Arc::new(worker::GradientWorker::new(self, session, Some(earlier)))
     }
 
     pub(super) fn estimate_memory(&self, share: &WorkerShare) -> MemoryEstimate {
@@ -145,7 +159,8 @@ fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunS
         popularity_bias: options.popularity_bias,
         loss: if options.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax },
         staleness: options.staleness,
-        max_steps: u32::MAX,
+        max_items_per_part: usize::MAX,
+        budget: None,
     })
 }
 

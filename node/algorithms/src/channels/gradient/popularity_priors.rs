@@ -1,21 +1,41 @@
 //! Popularity priors of items (`docent_model::softmax::popularity_prior`). They are computed once per run, used in
 //! every step, and appended as a bias to the rows that are evaluated and published.
 
+use super::GradientRunSettings;
+use super::item_rows::most_liked;
 use super::worker::GradientWorker;
 use crate::channels::vectors::ranker::VectorRanker;
 use docent_model::softmax::{SoftmaxHyperparameters, append_biases, popularity_prior};
 use docent_train::worker::ItemNumbering;
-use docent_train::{TrainError, TrainResponse};
+use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS};
 use std::sync::Arc;
 
 /// The popularity prior of each item.
 pub(super) struct PopularityPriors {
-    exponent: f32,
     /// Indexed by item number.
     by_item: Vec<f32>,
+    /// Whether the item with each number is liked enough to be trained.
+    is_selected: Vec<bool>,
 }
 
 impl PopularityPriors {
+    fn new(run: &GradientRunSettings, numbering: &ItemNumbering, positives: &[u32]) -> Self {
+        let mut is_selected = vec![false; positives.len()];
+        for virtual_worker in 0..VIRTUAL_WORKERS {
+            let numbers = numbering.range_for_virtual_worker(virtual_worker);
+            for index in most_liked(&positives[numbers.clone()], run.max_items_per_part) {
+                is_selected[numbers.start + index] = true;
+            }
+        }
+        let by_item = positives.iter().map(|count| popularity_prior(run.popularity_bias, *count)).collect();
+        Self { by_item, is_selected }
+    }
+
+    /// Returns true if the item with this number is trained and published.
+    pub(super) fn is_selected(&self, item: u32) -> bool {
+        self.is_selected.get(item as usize).copied().unwrap_or(false)
+    }
+
     /// Returns the priors of the items with these numbers.
     pub(super) fn for_items(&self, items: &[u32]) -> Result<Vec<f32>, TrainError> {
         let priors: Option<Vec<f32>> = items.iter().map(|item| self.by_item.get(*item as usize).copied()).collect();
@@ -39,21 +59,10 @@ impl GradientWorker {
             return Err(TrainError::Invalid("popularity_bias must be above 0 and at most 2".into()));
         }
         let positives = self.session.fetch_positive_counts(numbering).await?;
-        let by_item = positives.into_iter().map(|positives| popularity_prior(exponent, positives)).collect();
-        self.state.lock().priors = Some(Arc::new(PopularityPriors { exponent, by_item }));
+        let run = self.run;
+        let numbering = numbering.clone();
+        let priors = self.session.compute(move || PopularityPriors::new(&run, &numbering, &positives)).await?;
+        self.state.lock().priors = Some(Arc::new(priors));
         Ok(self.session.exchanged_response())
-    }
-
-    /// Returns this owner's rows as they are published, with their biases if any, and the length of a row.
-    pub(super) fn published_rows(&self) -> Result<(Vec<f32>, u16), TrainError> {
-        let settings = &self.run.settings;
-        let rows = self.trained_rows()?;
-        let side = self.session.items()?;
-        let Some(priors) = self.state.lock().priors.clone() else { return Ok((rows, settings.dim)) };
-        let owned_priors = (0..side.items.len()).map(|row| {
-            let positives = u32::try_from(side.adjacency.row(row).0.len()).unwrap_or(u32::MAX);
-            popularity_prior(priors.exponent, positives)
-        });
-        Ok((append_biases(settings, &rows, owned_priors), settings.dim + 1))
     }
 }

@@ -3,15 +3,21 @@
 //! The driver tags the dense weights with their step, so rows and weights of different steps are never combined.
 
 use super::StepPosition;
+use super::popularity_priors::PopularityPriors;
 use super::worker::{GradientWorker, HistorySource};
-use crate::channels::sequence::events::{SERVING_SALT, ordered_items};
+use crate::channels::sequence::events::{
+    SERVING_SALT, SequenceEvent, first_new_like_ms, keep_newest_targets, ordered_events,
+};
 use bytes::Bytes;
 use docent_model::sequence::{self, SequenceEncoder, SequenceHyperparameters};
 use docent_model::{AdjacencyMatrix, TrainingKernel, reduction_tree::ReductionNode};
 use docent_train::user_side::UserSide;
-use docent_train::{TrainError, TrainResponse, wire};
+use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, wire};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// The number of events before a user's new likes that an incremental job reads as their context.
+const CONTEXT_EVENTS: usize = 4;
 
 /// A user worker's state for a sequence model.
 #[derive(Default)]
@@ -29,16 +35,49 @@ pub(super) struct EventWindows {
     pub(super) virtual_workers: Vec<(u16, Range<usize>)>,
 }
 
+/// Chooses the events that a run trains on.
+struct EventSelection {
+    /// The number of events that each virtual worker may predict.
+    max_targets: usize,
+    /// In an incremental job, the log position of the parent's training snapshot for each virtual worker.
+    parent_positions: Vec<u64>,
+    /// The number of each referenced item.
+    item_numbers: Arc<Vec<u32>>,
+    priors: Option<Arc<PopularityPriors>>,
+}
+
+impl EventSelection {
+    /// Returns the selected events of the `users` of one virtual worker.
+    fn histories(&self, side: &UserSide, virtual_worker: u16, users: Range<usize>) -> Vec<Vec<SequenceEvent>> {
+        let mut histories = Vec::new();
+        for user in users {
+            let start_ms = match self.parent_positions.get(usize::from(virtual_worker)) {
+                Some(position) => first_new_like_ms(side, user, *position),
+                None => Some(i64::MIN),
+            };
+            let Some(start_ms) = start_ms else { continue };
+            let mut events = ordered_events(side, user, side.user_hashes[user]);
+            if let Some(priors) = &self.priors {
+                events.retain(|event| priors.is_selected(self.item_numbers[event.item as usize]));
+            }
+            let old_count = events.partition_point(|event| event.time_ms < start_ms);
+            events.drain(..old_count.saturating_sub(CONTEXT_EVENTS));
+            histories.push(events);
+        }
+        keep_newest_targets(&mut histories, self.max_targets);
+        histories
+    }
+}
+
 impl EventWindows {
-    fn new(side: &UserSide, length: u16) -> Self {
+    fn new(side: &UserSide, length: u16, selection: &EventSelection) -> Self {
         let mut matrix = AdjacencyMatrix::new();
         let mut virtual_workers = Vec::new();
         for (virtual_worker, users) in &side.virtual_workers {
             let first_row = matrix.row_count();
-            for user in users.clone() {
-                let items = ordered_items(side, user, side.user_hashes[user]);
-                for window in sequence::windows(items.len(), length) {
-                    matrix.push_row(items[window].iter().map(|item| (*item, 1.0)));
+            for events in selection.histories(side, *virtual_worker, users.clone()) {
+                for window in sequence::windows(events.len(), length) {
+                    matrix.push_row(events[window].iter().map(|event| (event.item, 1.0)));
                 }
             }
             virtual_workers.push((*virtual_worker, first_row..matrix.row_count()));
@@ -58,10 +97,19 @@ impl GradientWorker {
     }
 
     /// Cuts the users' histories into windows. The response holds the number of events to predict.
-    pub(super) async fn prepare_windows(&self) -> Result<TrainResponse, TrainError> {
+    pub(super) async fn prepare_windows(&self, max_events: u64) -> Result<TrainResponse, TrainError> {
         let length = self.sequence_settings()?.length;
         let users = self.session.users()?;
-        let windows = Arc::new(self.session.compute(move || EventWindows::new(&users.side, length)).await?);
+        let request = &self.session.request;
+        let parent = request.parent.as_ref().filter(|_| request.is_incremental());
+        let priors = self.state.lock().priors.clone();
+        let selection = EventSelection {
+            max_targets: usize::try_from(max_events / u64::from(VIRTUAL_WORKERS)).unwrap_or(usize::MAX),
+            parent_positions: parent.map(|parent| parent.snapshot_positions.clone()).unwrap_or_default(),
+            item_numbers: self.session.item_numbers()?,
+            priors,
+        };
+        let windows = Arc::new(self.session.compute(move || EventWindows::new(&users.side, length, &selection)).await?);
         let counts = windows.virtual_workers.iter().map(|(virtual_worker, rows)| ReductionNode {
             level: 0,
             index: *virtual_worker,
@@ -126,9 +174,9 @@ pub(super) fn encode_users<'r>(
 ) -> Result<Vec<f32>, TrainError> {
     let mut vectors = vec![0.0; side.adjacency.row_count() * encoder.dim()];
     for (user, vector) in vectors.chunks_exact_mut(encoder.dim()).enumerate() {
-        let items = ordered_items(side, user, SERVING_SALT);
-        let newest = &items[items.len().saturating_sub(length.into())..];
-        let rows = newest.iter().map(|item| row_of(*item)).collect::<Result<Vec<_>, _>>()?;
+        let events = ordered_events(side, user, SERVING_SALT);
+        let newest = &events[events.len().saturating_sub(length.into())..];
+        let rows = newest.iter().map(|event| row_of(event.item)).collect::<Result<Vec<_>, _>>()?;
         if !rows.is_empty() {
             vector.copy_from_slice(encoder.encode(kernel, &rows)?.vector());
         }

@@ -8,12 +8,14 @@
 
 use super::{
     GradientBlob, GradientRequest, GradientRunSettings, SamplingMassesResponse, StepPosition,
+    item_rows::{SelectedRows, initial_rows},
     popularity_priors::PopularityPriors,
     pull::{MiniBatch, NegativesHeader, PulledRows, StepItemNumbers, StepRows},
     push::{OutgoingPush, PushDecoder},
     sequences::{EventWindows, SequenceState, encode_users},
     versioned_rows::VersionedRows,
 };
+use crate::channels::EarlierParts;
 use crate::channels::vectors::{means, ranker::VectorRanker};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,7 +26,6 @@ use docent_model::{
     softmax::{
         SoftmaxHyperparameters, VIRTUAL_WORKERS,
         adagrad::AdagradTable,
-        initial_row,
         negative_sampling::{NegativeSampler, VirtualWorkerSampler, sampling_mass},
         negatives::{self, GradientPush},
         plan,
@@ -55,6 +56,8 @@ const MAX_STEPS_PER_EPOCH: u32 = 1 << 20;
 pub(super) struct GradientWorker {
     pub(super) session: Arc<TrainingSession>,
     pub(super) run: GradientRunSettings,
+    /// The item rows from which the run continues, or `None` if it starts from random rows.
+    earlier: Option<Arc<dyn EarlierParts>>,
     pub(super) state: Mutex<GradientWorkerState>,
 }
 
@@ -74,6 +77,8 @@ pub(super) struct GradientWorkerState {
     scratch: Arc<ScratchBuffers>,
     /// On an owner: its rows.
     pub(super) table: Option<Arc<RwLock<VersionedRows>>>,
+    /// On an owner: the settings with the epochs and negatives that a budget has chosen.
+    scheduled_settings: Option<SoftmaxHyperparameters>,
     /// On an owner: its negative sampler.
     sampler: Option<Arc<OwnerNegativeSampler>>,
 }
@@ -111,8 +116,8 @@ impl HistorySource {
 struct OwnerNegativeSampler {
     /// Decides how many negatives each virtual worker contributes.
     masses: VirtualWorkerSampler,
-    /// For each non-empty virtual worker: its id, the owner's row index of its first item, and its sampler.
-    workers: Vec<(u16, u32, NegativeSampler)>,
+    /// For each non-empty virtual worker: its id, the owner's row indexes of its selected items, and its sampler.
+    workers: Vec<(u16, Vec<usize>, NegativeSampler)>,
 }
 
 impl OwnerNegativeSampler {
@@ -120,10 +125,10 @@ impl OwnerNegativeSampler {
     fn sample(&self, position: StepPosition) -> Vec<(u32, f32)> {
         let counts = self.masses.sample_counts(position.epoch, position.step);
         let mut negatives = Vec::new();
-        for (virtual_worker, first_row, sampler) in &self.workers {
+        for (virtual_worker, rows, sampler) in &self.workers {
             let count = counts.get(usize::from(*virtual_worker)).copied().unwrap_or(0);
             let sampled = sampler.sample(position.epoch, position.step, count);
-            negatives.extend(sampled.into_iter().map(|(item, weight)| (first_row + item, weight)));
+            negatives.extend(sampled.into_iter().map(|(item, weight)| (rows[item as usize] as u32, weight)));
         }
         negatives
     }
@@ -201,20 +206,6 @@ impl GradientTask {
     }
 }
 
-/// Creates an owner's randomly initialized rows.
-fn initial_rows(
-    settings: &SoftmaxHyperparameters,
-    kernel: TrainingKernel,
-    side: &ItemSide,
-) -> Result<AdagradTable, TrainError> {
-    let dim = usize::from(settings.dim);
-    let mut rows = vec![0.0; side.items.len() * dim];
-    for ((_, id), row) in side.items.iter().zip(rows.chunks_exact_mut(dim)) {
-        initial_row(kernel, settings.seed, id, row);
-    }
-    Ok(AdagradTable::new(dim, rows)?)
-}
-
 /// Returns the concatenated vectors of all users under sampled softmax. `row_of` returns a referenced item's row.
 fn pool_users<'r>(
     kernel: TrainingKernel,
@@ -239,7 +230,11 @@ impl WorkerTrainer for GradientWorker {
     async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
         let settings = self.run.settings;
         let kernel = self.session.kernel();
-        let table = self.session.compute(move || initial_rows(&settings, kernel, &items)).await??;
+        let earlier_parts = match &self.earlier {
+            Some(earlier) => earlier.fetch().await?,
+            None => Vec::new(),
+        };
+        let table = self.session.compute(move || initial_rows(&settings, kernel, &items, &earlier_parts)).await??;
         let table = Arc::new(RwLock::new(VersionedRows::new(0, table)));
         *self.state.lock() = GradientWorkerState { table: Some(table), ..GradientWorkerState::default() };
         Ok(PartialSums::new())
@@ -252,7 +247,8 @@ impl WorkerTrainer for GradientWorker {
             GradientRequest::PrepareSampler { masses } => self.prepare_sampler(&masses),
             GradientRequest::ComputeGradients { position } => self.compute_gradients(position).await,
             GradientRequest::ApplyGradients { position } => self.apply_gradients(position).await,
-            GradientRequest::PrepareWindows => self.prepare_windows().await,
+            GradientRequest::PrepareWindows { max_events } => self.prepare_windows(max_events).await,
+            GradientRequest::SetSchedule { epochs, negatives } => self.set_schedule(epochs, negatives),
             GradientRequest::SetDenseWeights { position, weights } => self.set_dense_weights(position, weights).await,
         }
     }
@@ -333,14 +329,34 @@ impl WorkerTrainer for GradientWorker {
     }
 
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
-        let (rows, dim) = self.published_rows()?;
-        means::publish(&self.session, writer, Arc::new(rows), dim).await
+        let run = self.run;
+        let table = self.table()?;
+        let select = move |side: &ItemSide, range: &Range<usize>| {
+            let versioned = table.read();
+            SelectedRows::new(&run, side, range).to_part(&run, side, versioned.table.rows())
+        };
+        means::publish_selected(&self.session, writer, run.published_dim(), select).await
     }
 }
 
 impl GradientWorker {
-    pub(super) fn new(run: GradientRunSettings, session: Arc<TrainingSession>) -> Self {
-        Self { session, run, state: Mutex::default() }
+    pub(super) fn new(
+        run: GradientRunSettings,
+        session: Arc<TrainingSession>,
+        earlier: Option<Arc<dyn EarlierParts>>,
+    ) -> Self {
+        Self { session, run, earlier, state: Mutex::default() }
+    }
+
+    fn set_schedule(&self, epochs: u16, negatives: u32) -> Result<TrainResponse, TrainError> {
+        let settings = SoftmaxHyperparameters { epochs, negatives, ..self.run.settings };
+        settings.validate()?;
+        self.state.lock().scheduled_settings = Some(settings);
+        Ok(TrainResponse::Done)
+    }
+
+    fn scheduled_settings(&self) -> SoftmaxHyperparameters {
+        self.state.lock().scheduled_settings.unwrap_or(self.run.settings)
     }
 
     fn dim(&self) -> usize {
@@ -351,7 +367,7 @@ impl GradientWorker {
     fn compute_sampling_masses(&self) -> Result<TrainResponse, TrainError> {
         let items = self.session.items()?;
         let masses = items.virtual_workers.iter().map(|(virtual_worker, rows)| {
-            (*virtual_worker, sampling_mass(&self.run.settings, &positive_counts(&items, rows)))
+            (*virtual_worker, sampling_mass(&self.run.settings, &SelectedRows::new(&self.run, &items, rows).positives))
         });
         Ok(TrainResponse::Algorithm(SamplingMassesResponse(masses.collect()).to_encoded()))
     }
@@ -364,11 +380,12 @@ impl GradientWorker {
                 "negative sampling needs one sampling mass for each of the {VIRTUAL_WORKERS} virtual workers"
             )));
         }
-        let masses = VirtualWorkerSampler::new(&self.run.settings, masses)?;
+        let masses = VirtualWorkerSampler::new(&self.scheduled_settings(), masses)?;
         let mut workers = Vec::new();
         for (virtual_worker, rows) in items.virtual_workers.iter().filter(|(_, rows)| !rows.is_empty()) {
-            let sampler = NegativeSampler::new(&masses, *virtual_worker, &positive_counts(&items, rows))?;
-            workers.push((*virtual_worker, rows.start as u32, sampler));
+            let selected = SelectedRows::new(&self.run, &items, rows);
+            let sampler = NegativeSampler::new(&masses, *virtual_worker, &selected.positives)?;
+            workers.push((*virtual_worker, selected.rows, sampler));
         }
         self.state.lock().sampler = Some(Arc::new(OwnerNegativeSampler { masses, workers }));
         Ok(TrainResponse::Done)
@@ -474,7 +491,7 @@ impl GradientWorker {
 
     /// Pulls a step's gradients from all user workers, sums them and applies them to this owner's rows.
     async fn apply_gradients(&self, position: StepPosition) -> Result<TrainResponse, TrainError> {
-        let settings = self.run.within_step_limit(position.steps).settings;
+        let settings = self.scheduled_settings();
         let table = self.table()?;
         table.read().check_version(position.version())?;
         let sampler = self.sampler()?;
@@ -581,20 +598,8 @@ impl GradientWorker {
         };
         Ok(BlobContent::Rows { count, row_bytes: dim * 4, pack: Box::new(pack) })
     }
-
-    /// Returns a copy of this owner's current rows.
-    pub(super) fn trained_rows(&self) -> Result<Vec<f32>, TrainError> {
-        let versioned = self.table()?;
-        let versioned = versioned.read();
-        Ok(versioned.table.rows().to_vec())
-    }
 }
 
 fn malformed(node: u64) -> TrainError {
     TrainError::Malformed { node, reason: "the gradients are truncated, unsorted or out of range".into() }
-}
-
-/// Returns the number of positives of each item in a range of an owner's rows.
-fn positive_counts(items: &ItemSide, rows: &Range<usize>) -> Vec<u32> {
-    rows.clone().map(|row| u32::try_from(items.adjacency.row(row).0.len()).unwrap_or(u32::MAX)).collect()
 }

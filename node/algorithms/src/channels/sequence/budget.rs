@@ -3,14 +3,14 @@
 //! The cost is estimated from the number of operations and never measured, because a clock would make the model depend
 //! on the machine.
 
-use docent_model::sequence::SequenceHyperparameters;
-use docent_model::softmax::plan::steps_per_epoch;
-use docent_types::quality::sequence::SequenceStatus;
+use crate::channels::Continuation;
+use docent_types::quality::sequence::{self, SequenceStatus};
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::integer;
+use std::collections::BTreeMap;
 
 docent_types::settings! {
-    /// Decision 0070 has the measurements.
+    /// Decisions 0070 and 0119 have the measurements.
     pub(crate) struct SequenceBudget {
         /// Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off
         sequence_budget: u32 = integer(0, 10_000_000), Fixed("200");
@@ -19,85 +19,122 @@ docent_types::settings! {
     }
 }
 
-/// The rate of a step's matrix products on one core with AVX-512, if the rest of the step is charged to them.
-const OPERATIONS_PER_SECOND: f64 = 70e9;
-/// The evaluation run and the refit each get half of the budget.
-const RUNS_PER_JOB: f64 = 2.0;
-/// A model that the budget allows fewer epochs is not trained.
-const MIN_EPOCHS: u32 = 5;
+/// The approximate CPU seconds that an event costs in each epoch, apart from its negatives.
+const SECONDS_PER_EVENT: f64 = 6e-6;
+/// What each negative adds to that.
+const SECONDS_PER_NEGATIVE: f64 = 6e-9;
+/// The epochs of a run that starts from random rows. If the budget allows fewer than the minimum, the run leaves out
+/// the oldest events.
+const MIN_EPOCHS: u16 = 3;
+const USUAL_EPOCHS: u16 = 4;
+const MAX_EPOCHS: u16 = 8;
+/// Small data gets more than the usual epochs, until the run predicts this many events in all.
+const SMALL_RUN_EVENTS: u64 = 500_000;
+/// The epochs of a run that continues an earlier model. Its minimum is one.
+const MAX_CONTINUED_EPOCHS: u16 = 2;
+/// A larger catalog needs more negatives for some of them to be similar to the target.
+const ITEMS_PER_NEGATIVE: u64 = 64;
+const MIN_NEGATIVES: u64 = 512;
+const MAX_NEGATIVES: u64 = 1_024;
 
-/// The numbers of training events on all workers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct EventCounts {
-    /// The events that follow another one of the same user.
-    pub(crate) all: u64,
-    /// Those of them whose user has events at different times.
-    pub(crate) ordered: u64,
+/// What one run may spend.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunBudget {
+    cpu_seconds: f64,
+    min_epochs: u16,
+    pub(super) max_epochs: u16,
 }
 
-/// What the budget allows on some data.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct SequencePlan {
-    /// [`SequenceStatus::Kept`] if the model is to be trained, and otherwise the reason to skip it.
-    pub(crate) status: SequenceStatus,
-    pub(crate) epochs: u32,
-    /// The estimated cost of these epochs, or of the minimum number if that is more.
-    pub(crate) cpu_seconds: f64,
+/// What a budget allows on some data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunSchedule {
+    pub(crate) epochs: u16,
+    pub(crate) negatives: u32,
+    event_count: u64,
+    cpu_seconds: f64,
 }
 
-/// Estimates the CPU seconds of one step. Each multiply-add of the forward pass has two more in the backward pass.
-fn seconds_per_step(settings: &SequenceHyperparameters) -> f64 {
-    let dim = f64::from(settings.base.dim);
-    let outputs_per_event = f64::from(settings.base.negatives) + 3.0 * dim + 2.0 * f64::from(settings.hidden);
-    6.0 * f64::from(settings.base.batch) * dim * outputs_per_event / OPERATIONS_PER_SECOND
+fn negative_count(item_count: u64) -> u32 {
+    (item_count / ITEMS_PER_NEGATIVE).clamp(MIN_NEGATIVES, MAX_NEGATIVES) as u32
+}
+
+fn seconds_per_event(item_count: u64) -> f64 {
+    SECONDS_PER_EVENT + SECONDS_PER_NEGATIVE * f64::from(negative_count(item_count))
 }
 
 impl SequenceBudget {
-    /// Returns the number of steps that one run may take.
-    pub(super) fn max_steps(&self, settings: &SequenceHyperparameters) -> u32 {
-        (f64::from(self.sequence_budget) / RUNS_PER_JOB / seconds_per_step(settings)) as u32
-    }
-
-    pub(super) fn plan(&self, settings: &SequenceHyperparameters, events: EventCounts) -> SequencePlan {
-        let steps = steps_per_epoch(&settings.base, events.all);
-        let epochs = (self.max_steps(settings) / steps).min(settings.base.epochs.into());
-        let status = if self.sequence_budget == 0 {
+    /// Returns [`SequenceStatus::Kept`] if the model is to be trained, and otherwise the reason to skip it.
+    pub(crate) fn status(&self, ordered_events: u64) -> SequenceStatus {
+        if self.sequence_budget == 0 {
             SequenceStatus::Disabled
-        } else if events.ordered < self.sequence_min_events.into() {
+        } else if ordered_events < u64::from(self.sequence_min_events) {
             SequenceStatus::TooFewEvents
-        } else if epochs < MIN_EPOCHS {
-            SequenceStatus::OverBudget
         } else {
             SequenceStatus::Kept
-        };
-        let step_count = RUNS_PER_JOB * f64::from(epochs.max(MIN_EPOCHS)) * f64::from(steps);
-        SequencePlan { status, epochs, cpu_seconds: (step_count * seconds_per_step(settings)).ceil() }
+        }
+    }
+
+    /// Returns a run's share. A continued run can afford as many events as the run before it.
+    pub(super) fn for_run(&self, continuation: Option<Continuation>) -> RunBudget {
+        let (min_epochs, max_epochs) =
+            if continuation.is_some() { (1, MAX_CONTINUED_EPOCHS) } else { (MIN_EPOCHS, MAX_EPOCHS) };
+        let share = f64::from(min_epochs) / f64::from(MIN_EPOCHS + 1);
+        RunBudget { cpu_seconds: share * f64::from(self.sequence_budget), min_epochs, max_epochs }
+    }
+}
+
+impl RunBudget {
+    /// Returns the number of events that the run can afford to predict in a catalog of this size.
+    pub(crate) fn max_events(&self, item_count: u64) -> u64 {
+        (self.cpu_seconds / f64::from(self.min_epochs) / seconds_per_event(item_count)) as u64
+    }
+
+    /// Plans a run on at most [`Self::max_events`] events.
+    pub(crate) fn schedule(&self, item_count: u64, event_count: u64) -> RunSchedule {
+        let epoch_seconds = event_count.max(1) as f64 * seconds_per_event(item_count);
+        let affordable = (self.cpu_seconds / epoch_seconds) as u16;
+        let useful = u16::try_from(SMALL_RUN_EVENTS / event_count.max(1)).unwrap_or(u16::MAX).max(USUAL_EPOCHS);
+        let epochs = affordable.min(useful).clamp(self.min_epochs, self.max_epochs);
+        let cpu_seconds = f64::from(epochs) * epoch_seconds;
+        RunSchedule { epochs, negatives: negative_count(item_count), event_count, cpu_seconds }
+    }
+}
+
+impl RunSchedule {
+    /// Stores the schedule in a version's metrics.
+    pub(crate) fn record(&self, metrics: &mut BTreeMap<String, f64>) {
+        metrics.insert(sequence::EPOCHS.to_owned(), f64::from(self.epochs));
+        metrics.insert(sequence::TRAINED_EVENTS.to_owned(), self.event_count as f64);
+        metrics.insert(sequence::CPU_SECONDS.to_owned(), self.cpu_seconds.ceil());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::channel::default_hyperparameters;
     use super::*;
 
-    fn plan(sequence_budget: u32, all: u64, ordered: u64) -> SequencePlan {
-        let budget = SequenceBudget { sequence_budget, sequence_min_events: 50_000 };
-        budget.plan(&default_hyperparameters().unwrap(), EventCounts { all, ordered })
+    const BUDGET: SequenceBudget = SequenceBudget { sequence_budget: 200, sequence_min_events: 50_000 };
+
+    fn schedule(continuation: Option<Continuation>, event_count: u64) -> RunSchedule {
+        let item_count = event_count / 20;
+        let budget = BUDGET.for_run(continuation);
+        budget.schedule(item_count, event_count.min(budget.max_events(item_count)))
     }
 
     #[test]
-    fn larger_data_gets_fewer_epochs_until_the_model_is_skipped() {
-        let [small, medium, large] = [150_000, 1_000_000, 5_000_000].map(|events| plan(200, events, events));
-        assert_eq!((small.status, small.epochs), (SequenceStatus::Kept, 20));
-        assert!(medium.status == SequenceStatus::Kept && medium.epochs < 20 && medium.cpu_seconds <= 200.0);
-        assert_eq!(large.status, SequenceStatus::OverBudget);
-        let with_advised_budget = plan(large.cpu_seconds as u32, 5_000_000, 5_000_000);
-        assert_eq!((with_advised_budget.status, with_advised_budget.epochs), (SequenceStatus::Kept, MIN_EPOCHS));
+    fn larger_data_gets_fewer_epochs_and_then_fewer_events_within_the_budget() {
+        let [small, medium, large] = [150_000, 4_000_000, 50_000_000].map(|events| schedule(None, events));
+        assert_eq!((small.epochs, small.event_count), (USUAL_EPOCHS, 150_000));
+        assert_eq!(schedule(None, 50_000).epochs, MAX_EPOCHS);
+        assert!(medium.epochs < USUAL_EPOCHS && medium.event_count == 4_000_000 && medium.negatives > small.negatives);
+        assert_eq!((BUDGET.status(50_000_000), large.epochs), (SequenceStatus::Kept, MIN_EPOCHS));
+        let refit = schedule(Some(Continuation::Refit), 50_000_000);
+        assert!((199.0..=200.0).contains(&(large.cpu_seconds + refit.cpu_seconds)));
     }
 
     #[test]
     fn the_model_is_skipped_without_a_budget_or_without_order() {
-        assert_eq!(plan(0, 150_000, 150_000).status, SequenceStatus::Disabled);
-        assert_eq!(plan(200, 150_000, 100).status, SequenceStatus::TooFewEvents);
+        assert_eq!(SequenceBudget { sequence_budget: 0, ..BUDGET }.status(150_000), SequenceStatus::Disabled);
+        assert_eq!(BUDGET.status(100), SequenceStatus::TooFewEvents);
     }
 }

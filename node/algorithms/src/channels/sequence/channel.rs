@@ -1,11 +1,8 @@
 //! The sequence model as an optional channel of a composite model.
 //!
 //! Unlike those of the other channels, its parts need not list the version's items. They are empty if the version has
-//! no sequence model, and an incremental version has those of its parent.
+//! no sequence model, and in a large catalog they have only the most liked items.
 
-use super::budget::{EventCounts, SequenceBudget, SequencePlan};
-use super::{SequenceAlgorithm, run_settings};
-use crate::channels::gradient::GradientRunSettings;
 use crate::channels::vectors::tail::{TailIndex, TailInput};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
@@ -16,20 +13,12 @@ use crate::part::{PartFormatError, VectorPart};
 use docent_index::{Bitmap, IndexSettings, ItemIndex, SearchEngineKind, prefetch};
 use docent_model::arithmetic::dot;
 use docent_model::blend::top_n;
-use docent_model::sequence::SequenceHyperparameters;
 use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::index_build_error;
-use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
-use docent_train::memory::{MemoryEstimate, WorkerShare};
-use docent_train::message::OpenSessionRequest;
-use docent_train::worker::TrainingSession;
-use docent_train::{TrainError, VIRTUAL_WORKERS};
-use docent_types::quality::sequence::SequenceStatus;
-use docent_types::training::{AlgorithmRegistry, AlgorithmSettings, AlgorithmSpec, RawSettings};
+use docent_train::VIRTUAL_WORKERS;
 use docent_types::{Error, Result};
-use std::sync::Arc;
 
-/// The score that is assumed for an item without a row, such as one that an incremental job has added. Another channel
+/// The score that is assumed for an item without a row, such as a rarely liked one in a large catalog. Another channel
 /// has proposed it, so it is taken to be well above a random item, at 0, and below the best, at about 0.6.
 const SCORE_WITHOUT_ROW: f32 = 0.3;
 /// Under a selective filter, a shard tests this many items beyond the head, and scores this many of those that pass.
@@ -37,30 +26,7 @@ const MAX_TESTED_RUNNERS_UP: usize = 16_384;
 const MAX_SCORED_RUNNERS_UP: usize = 256;
 
 /// Proposes the items that the sequence model predicts next.
-///
-/// It always trains with the default settings, whose keys mean other things in a composite model.
 pub struct SequenceChannel;
-
-fn default_settings() -> Result<AlgorithmSettings> {
-    let registry = AlgorithmRegistry::from_iter([&SequenceAlgorithm as &dyn AlgorithmSpec]);
-    Ok(registry.parse_settings(RawSettings::default())?.algorithm)
-}
-
-pub(super) fn default_hyperparameters() -> Result<SequenceHyperparameters, TrainError> {
-    super::hyperparameters(&default_settings()?, 0)
-}
-
-fn budgeted_run_settings(request: &OpenSessionRequest) -> Result<GradientRunSettings, TrainError> {
-    let max_steps = SequenceBudget::read(&request.algorithm)?.max_steps(&default_hyperparameters()?);
-    Ok(GradientRunSettings { max_steps, ..run_settings(&default_settings()?, request.seed)? })
-}
-
-impl SequenceChannel {
-    /// Decides whether a composite model with these settings trains the channel.
-    pub(crate) fn plan(settings: &AlgorithmSettings, events: EventCounts) -> Result<SequencePlan, TrainError> {
-        Ok(SequenceBudget::read(settings)?.plan(&default_hyperparameters()?, events))
-    }
-}
 
 impl Channel for SequenceChannel {
     fn name(&self) -> &'static str {
@@ -74,35 +40,6 @@ impl Channel for SequenceChannel {
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let Some(model) = &input.model.sequence else { return Ok(Box::new(AbsentChannel)) };
         Ok(Box::new(SequenceIndex::build(input, model.row_len(), model.temperature())?))
-    }
-}
-
-impl ChannelTrainer for SequenceChannel {
-    fn algorithm(&self, _: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
-        Ok(&SequenceAlgorithm)
-    }
-
-    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        Ok(budgeted_run_settings(request)?.driver_trainer())
-    }
-
-    fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        Ok(budgeted_run_settings(&session.request)?.worker_trainer(session))
-    }
-
-    fn has_global_section(&self) -> bool {
-        true
-    }
-
-    /// A channel that is likely to be skipped needs no memory. The events of all workers are extrapolated from this
-    /// one.
-    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
-        let own_events = share.user_positives.saturating_sub(share.users);
-        let events = own_events.saturating_mul(share.total_items) / share.owned_items().max(1);
-        if Self::plan(settings, EventCounts { all: events, ordered: events })?.status != SequenceStatus::Kept {
-            return Ok(MemoryEstimate::default());
-        }
-        SequenceAlgorithm.estimate_memory(&default_settings()?, share)
     }
 }
 

@@ -9,7 +9,7 @@ use docent_serving::algorithm::UserFeedback;
 use docent_train::user_side::UserSide;
 use docent_types::ItemId;
 
-/// The salt with which [`ordered_items`] gives the order of [`newest_items`].
+/// The salt with which [`ordered_events`] gives the order of [`newest_items`].
 pub(crate) const SERVING_SALT: u64 = 0;
 
 /// Returns the key by which simultaneous events are sorted. The odd factor spreads the salt over all bits.
@@ -17,14 +17,52 @@ fn tie_breaker(item_id: &str, salt: u64) -> u64 {
     (fingerprint(item_id) ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Returns the item of each of a user's training events, oldest first, as an index into the referenced items. Items
-/// that are not in the model are left out.
-pub(crate) fn ordered_items(side: &UserSide, user: usize, salt: u64) -> Vec<u32> {
+/// One of a user's training events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SequenceEvent {
+    /// An index into the referenced items.
+    pub(crate) item: u32,
+    pub(crate) time_ms: i64,
+}
+
+/// Returns a user's training events, oldest first. Items that are not in the model are left out.
+pub(crate) fn ordered_events(side: &UserSide, user: usize, salt: u64) -> Vec<SequenceEvent> {
     let timelines = &side.timelines;
     let Some(timeline) = timelines.users.get(user) else { return Vec::new() };
     let mut events = timeline.trained_events(|positive| fingerprint(timelines.item_id(positive)));
     events.sort_by_cached_key(|event| (event.timestamp_ms, tie_breaker(&timelines.items[event.item as usize].1, salt)));
-    events.iter().filter_map(|event| side.referenced_item(user, event.item)).collect()
+    let in_model = events.iter().filter_map(|event| {
+        Some(SequenceEvent { item: side.referenced_item(user, event.item)?, time_ms: event.timestamp_ms })
+    });
+    in_model.collect()
+}
+
+/// Returns the time of the oldest like that a user added after `log_position`, or `None` if there is none.
+pub(crate) fn first_new_like_ms(side: &UserSide, user: usize, log_position: u64) -> Option<i64> {
+    let timeline = side.timelines.users.get(user)?;
+    let first = timeline.trained.iter().find(|positive| positive.first_log_index > log_position)?;
+    Some(first.last_ts_ms)
+}
+
+/// Drops the oldest events of all `histories` until at most `max_targets` follow another event of their history. Among
+/// simultaneous events, those of earlier histories go first, so that the remaining histories stay long.
+pub(crate) fn keep_newest_targets(histories: &mut [Vec<SequenceEvent>], max_targets: usize) {
+    let mut targets: Vec<(i64, usize)> = Vec::new();
+    for (index, history) in histories.iter().enumerate() {
+        targets.extend(history.iter().skip(1).map(|event| (event.time_ms, index)));
+    }
+    if targets.len() <= max_targets {
+        return;
+    }
+    let excess = targets.len() - max_targets;
+    targets.select_nth_unstable(excess - 1);
+    let mut dropped_counts = vec![0_usize; histories.len()];
+    for (_, index) in &targets[..excess] {
+        dropped_counts[*index] += 1;
+    }
+    for (history, count) in histories.iter_mut().zip(dropped_counts) {
+        history.drain(..count);
+    }
 }
 
 /// Returns the items of a user's newest `length` positive events, oldest first.
@@ -48,6 +86,19 @@ mod tests {
     use super::*;
     use docent_shard::{Interaction, LikeEvent};
     use docent_types::visit::EventMoment;
+
+    #[test]
+    fn a_limit_keeps_the_newest_targets_and_the_event_before_them() {
+        let kept_times = |max_targets: usize| -> Vec<Vec<i64>> {
+            let mut histories = [[1, 2, 3], [1, 7, 8], [4, 7, 9]]
+                .map(|times: [i64; 3]| times.map(|time_ms| SequenceEvent { item: 0, time_ms }).to_vec());
+            keep_newest_targets(&mut histories, max_targets);
+            histories.iter().map(|history| history.iter().map(|event| event.time_ms).collect()).collect()
+        };
+        assert_eq!(kept_times(6), [[1, 2, 3], [1, 7, 8], [4, 7, 9]]);
+        assert_eq!(kept_times(3), [vec![3], vec![7, 8], vec![4, 7, 9]]);
+        assert_eq!(kept_times(0), [[3], [8], [9]]);
+    }
 
     #[test]
     fn the_newest_events_are_read_in_order_with_their_repeats() {

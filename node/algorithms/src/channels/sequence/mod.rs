@@ -5,8 +5,9 @@ mod budget;
 mod channel;
 pub(crate) mod events;
 mod model;
+mod trainer;
 
-pub(crate) use budget::{EventCounts, SequenceBudget};
+pub(crate) use budget::{RunBudget, SequenceBudget};
 pub use channel::SequenceChannel;
 pub(crate) use model::SequenceModel;
 
@@ -94,7 +95,8 @@ fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunS
         popularity_bias: SequenceOptions::read(algorithm)?.popularity_bias,
         loss: LossKind::Softmax,
         staleness: 0,
-        max_steps: u32::MAX,
+        max_items_per_part: usize::MAX,
+        budget: None,
     })
 }
 

@@ -1,8 +1,8 @@
 //! The driver's side of a composite model. It trains a version on the holdout split, fits the ranker by replaying the
-//! holdout against that version, and then refits the channels on all data. The vectors continue from the evaluated ones.
+//! holdout against that version, and then refits the channels on all data. The vectors and the sequence model
+//! continue from the evaluated ones.
 //!
-//! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker
-//! and sequence model.
+//! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker.
 //!
 //! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
@@ -10,7 +10,7 @@ use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_wo
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
 use crate::channels::nearby::{NearbyChannel, TravelRange};
-use crate::channels::sequence::{EventCounts, SequenceChannel};
+use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
 use crate::first_release;
@@ -18,7 +18,9 @@ use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
 use docent_train::algorithm::TrainableAlgorithm;
-use docent_train::driver::{JobContext, PhaseProgressRange, SavedCheckpoint, TrainedModel, unexpected_response};
+use docent_train::driver::{
+    JobContext, PhaseProgressRange, SavedCheckpoint, ShuffledInput, TrainedModel, unexpected_response,
+};
 use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
@@ -40,10 +42,11 @@ pub(in crate::composite) async fn run_job(
     let channel_count = preset.model_count();
     let mut saved = job.find_latest_checkpoint().await;
     if job.plan.settings.is_incremental() {
-        let trained = train_channels(preset, job, 0, &mut saved).await?;
+        let trained = train_channels(preset, job, 0, None, &mut saved).await?;
         return finish_incremental_job(job, trained).await;
     }
     let mut evaluated = None;
+    let mut evaluated_sequence: Option<Bytes> = None;
     if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
         && !results.learned_parameters.is_empty()
     {
@@ -51,23 +54,29 @@ pub(in crate::composite) async fn run_job(
         job.evaluation_results.clone_from(results);
         // The models from which the refit continues were only in the memory of that attempt.
         for run in 0..channel_count {
-            if preset.refits_by_continuing(run, &job.plan.settings.algorithm) {
+            if preset.is_sequence_run(run) {
+                if SequenceStatus::from_metrics(&job.evaluation_results.metrics) == Some(SequenceStatus::Kept) {
+                    let trained = train_channel(job, run, &mut saved).await?;
+                    evaluated_sequence = Some(job.build_global_part(&trained).await?.into());
+                }
+            } else if preset.refits_by_continuing(run, &job.plan.settings.algorithm) {
                 train_channel(job, run, &mut saved).await?;
             }
         }
     } else {
-        let mut trained = train_channels(preset, job, 0, &mut saved).await?;
+        let mut trained = train_channels(preset, job, 0, None, &mut saved).await?;
         if trained.last.input.counts.items == 0 {
             job.evaluation_results.learned_parameters = wire::encode(&ModelRanker::Learned(Box::default()));
         } else {
             fit_and_evaluate(job, &mut trained, should_retrain).await?;
         }
+        evaluated_sequence = trained.sections.get(SequenceChannel.name()).cloned();
         evaluated = Some(trained);
     }
 
     let trained = match evaluated {
         Some(trained) if !should_retrain => trained,
-        _ => train_channels(preset, job, channel_count, &mut saved).await?,
+        _ => train_channels(preset, job, channel_count, evaluated_sequence, &mut saved).await?,
     };
     job.report_progress(TrainingPhase::Publish, trained.last.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
@@ -123,22 +132,24 @@ struct TrainedChannels {
 }
 
 /// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels' parts.
+/// In a refit, `evaluated_sequence` is the global section of the evaluated sequence model.
 async fn train_channels(
     preset: &CompositePreset,
     job: &mut JobContext<'_>,
     first_run: u8,
+    evaluated_sequence: Option<Bytes>,
     saved: &mut Option<SavedCheckpoint>,
 ) -> Result<TrainedChannels, TrainError> {
     let mut last: Option<TrainedModel> = None;
     let mut sections = ChannelSections::default();
     for run in first_run..first_run + preset.model_count() {
-        if preset.is_sequence_run(run)
-            && let Some(open_session) = last.as_ref().map(|trained| trained.input.key)
-            && !should_train_sequence(job, run, open_session).await?
-        {
-            continue;
-        }
-        let trained = train_channel(job, run, saved).await?;
+        let trained = match &last {
+            Some(previous) if preset.is_sequence_run(run) => {
+                train_sequence(job, run, &previous.input, evaluated_sequence.clone(), saved).await?
+            }
+            _ => Some(train_channel(job, run, saved).await?),
+        };
+        let Some(trained) = trained else { continue };
         if preset.trainer_for_run(run).has_global_section() {
             sections.insert(preset.channel_for_run(run).name(), job.build_global_part(&trained).await?.into());
         }
@@ -154,31 +165,51 @@ async fn train_channels(
     Ok(TrainedChannels { last: trained, sections })
 }
 
-/// Decides whether the sequence channel's `run` takes place. The evaluation run depends on the budget, and the refit on
-/// whether the ranker uses the model. `open_session` is the session of the run before.
-async fn should_train_sequence(
+/// Trains the sequence channel, or returns `None` if the version gets no sequence model. A refit continues from the
+/// `evaluated` global section, and an incremental job from that of its parent. `previous` is the input of the run before,
+/// whose session is still open.
+async fn train_sequence(
     job: &mut JobContext<'_>,
     run: u8,
-    open_session: SessionKey,
-) -> Result<bool, TrainError> {
-    if job.plan.settings.is_incremental() {
-        return Ok(false);
+    previous: &ShuffledInput,
+    evaluated: Option<Bytes>,
+    saved: &mut Option<SavedCheckpoint>,
+) -> Result<Option<TrainedModel>, TrainError> {
+    let earlier_global = if job.plan.settings.is_incremental() {
+        let chief = chief_worker(&job.plan.assignment);
+        job.fetch_blob(chief, previous.key, CompositeBlob::ParentSequenceGlobal.into()).await?
+    } else if !job.is_evaluation_run(run) {
+        evaluated.unwrap_or_default()
+    } else if should_train_sequence(job, previous.key).await? {
+        return train_channel(job, run, saved).await.map(Some);
+    } else {
+        return Ok(None);
+    };
+    if earlier_global.is_empty() {
+        return Ok(None);
     }
-    if job.is_evaluation_run(run) {
-        let request = CompositeRequest::CountSequenceEvents.to_request(open_session);
-        let [all, ordered] = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?[..] else {
-            return Err(TrainError::Internal("the event counts have an unexpected length".into()));
-        };
-        let events = EventCounts { all: all as u64, ordered: ordered as u64 };
-        let plan = SequenceChannel::plan(&job.plan.settings.algorithm, events)?;
-        let metrics = &mut job.evaluation_results.metrics;
-        plan.status.record(metrics);
-        metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered);
-        metrics.insert(sequence::EPOCHS.to_owned(), plan.epochs.into());
-        metrics.insert(sequence::CPU_SECONDS.to_owned(), plan.cpu_seconds);
+    if previous.counts.items == 0 {
+        let reason = "the sequence model cannot be updated, because no likes remain; train without incremental";
+        return Err(TrainError::Input(reason.into()));
     }
-    // The metrics are part of every checkpoint, so an attempt that resumes at the refit decides as the first one did.
-    Ok(SequenceStatus::from_metrics(&job.evaluation_results.metrics) == Some(SequenceStatus::Kept))
+    let trainer = SequenceChannel::driver_trainer_from(&job.open_session_request(run), &earlier_global)?;
+    let checkpoint = saved.take_if(|saved| saved.run() == run);
+    let trained = job.train_with(trainer, run, checkpoint).await?;
+    job.publish(TrainRequest::Publish(trained.input.key)).await?;
+    Ok(Some(trained))
+}
+
+/// Decides whether a full job trains a sequence model, and records why.
+async fn should_train_sequence(job: &mut JobContext<'_>, open_session: SessionKey) -> Result<bool, TrainError> {
+    let request = CompositeRequest::CountSequenceEvents.to_request(open_session);
+    let [ordered_events] = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?[..] else {
+        return Err(TrainError::Internal("the event counts have an unexpected length".into()));
+    };
+    let status = SequenceBudget::read(&job.plan.settings.algorithm)?.status(ordered_events as u64);
+    let metrics = &mut job.evaluation_results.metrics;
+    status.record(metrics);
+    metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered_events);
+    Ok(status == SequenceStatus::Kept)
 }
 
 /// Trains one channel, resuming from `saved` if that belongs to this run. The owners retain its parts in memory.

@@ -53,7 +53,7 @@ pub enum CompositeRequest {
     /// Takes the place of [`Self::SetRankers`] in an incremental job.
     UseParentRanker,
     /// Asks a user worker, before the sequence channel is trained, for the number of events that it would predict and
-    /// the number of those that have an order. The response is `Summed`.
+    /// that have an order. The response is `Summed`.
     CountSequenceEvents,
     /// Asks an owner to remove the sequence channel's rows from the parts that it is going to publish.
     DropSequenceParts,
@@ -107,6 +107,9 @@ pub enum CompositeBlob {
         /// The slot and the fingerprint of an item, if only the users who also like that item count.
         shared_with: Option<(u16, u64)>,
     },
+    /// Built on request in an incremental job: the global section of the parent's sequence model. It is empty if the
+    /// parent has none.
+    ParentSequenceGlobal,
 }
 
 impl AlgorithmMessage for CompositeBlob {

@@ -304,7 +304,6 @@ impl CompositeWorker {
             let add = |sum: &mut u32, count: &u32| *sum = sum.saturating_add(*count);
             repeater_counts = self.sum_over_users(&side, CompositeBlob::Repeaters, add).await?;
         }
-        let inherited_sequence_parts = self.inherited_sequence_parts(&side).await?;
         let mut channel_names: Vec<&str> = self.preset.trained_channels().map(|channel| channel.name()).collect();
         let allowed_names = self.preset.channel_names(self.session.request.cluster_format);
         channel_names.retain(|name| allowed_names.contains(name));
@@ -329,9 +328,7 @@ impl CompositeWorker {
                 for &name in &channel_names {
                     let section = match retained.parts.lock().get(&(virtual_worker, name)) {
                         Some(trained) => trained.clone(),
-                        None if name == SequenceChannel.name() => RetainedBytes::InMemory(
-                            inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default(),
-                        ),
+                        None if name == SequenceChannel.name() => RetainedBytes::InMemory(Bytes::new()),
                         None => return Err(too_early()),
                     };
                     channels.push((name, section));
@@ -591,6 +588,7 @@ impl WorkerTrainer for CompositeWorker {
             CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
+            CompositeBlob::ParentSequenceGlobal => self.parent_sequence_global().await?,
             _ => self.load_blob(blob).await?,
         };
         Ok(bytes.into())

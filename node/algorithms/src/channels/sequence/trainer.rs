@@ -92,6 +92,16 @@ impl ChannelTrainer for SequenceChannel {
         true
     }
 
+    /// Always fails, because the default would pair the continued rows with untrained dense weights. See
+    /// `SequenceChannel::driver_trainer_from`.
+    fn continued_driver_trainer(
+        &self,
+        _: &OpenSessionRequest,
+        _: Continuation,
+    ) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        Err(TrainError::Internal("a sequence model cannot be continued without its dense weights".into()))
+    }
+
     fn continued_worker_trainer(
         &self,
         session: Arc<TrainingSession>,

@@ -131,8 +131,8 @@ struct TrainedChannels {
     sections: ChannelSections,
 }
 
-/// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels' parts.
-/// In a refit, `evaluated_sequence` is the global section of the evaluated sequence model.
+/// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels'
+/// parts. In a refit, `evaluated_sequence` is the global section of the evaluated sequence model.
 async fn train_channels(
     preset: &CompositePreset,
     job: &mut JobContext<'_>,
@@ -166,8 +166,8 @@ async fn train_channels(
 }
 
 /// Trains the sequence channel, or returns `None` if the version gets no sequence model. A refit continues from the
-/// `evaluated` global section, and an incremental job from that of its parent. `previous` is the input of the run before,
-/// whose session is still open.
+/// `evaluated` global section, and an incremental job from that of its parent. `previous` is the input of the run
+/// before, whose session is still open.
 async fn train_sequence(
     job: &mut JobContext<'_>,
     run: u8,
@@ -189,7 +189,8 @@ async fn train_sequence(
         return Ok(None);
     }
     if previous.counts.items == 0 {
-        let reason = "the sequence model cannot be updated, because no likes remain; train without incremental";
+        // This kind of error is retried, and the job's last attempt is a full run.
+        let reason = "the sequence model cannot be updated, because no likes remain";
         return Err(TrainError::Input(reason.into()));
     }
     let trainer = SequenceChannel::driver_trainer_from(&job.open_session_request(run), &earlier_global)?;

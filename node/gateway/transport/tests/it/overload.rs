@@ -98,7 +98,8 @@ async fn a_key_that_is_revoked_during_the_wait_is_not_served() {
     let caller = gateway.with_principal(principal.unwrap());
 
     let query = async {
-        let mut waiting = caller.recommendations().recommend(request_for_user("ann", 3));
+        let request = RecommendRequest { deadline_ms: 2_000, ..request_for_user("ann", 3) };
+        let mut waiting = caller.recommendations().recommend(request);
         assert!(futures::poll!(&mut waiting).is_pending());
         metadata.send_modify(|metadata| {
             for key in Arc::make_mut(metadata).api_keys.values_mut() {

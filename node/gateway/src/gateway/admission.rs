@@ -162,7 +162,11 @@ impl Gateway {
                 Err(_) => Err(Error::new(ErrorKind::Unavailable, "this node is stopping")),
             }
         };
-        deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await
+        let permit = deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await?;
+        // A list of local replicas may never wait, and would return its permit before the next one asks. All of them
+        // would then queue in the runtime, ahead of short lists.
+        tokio::task::yield_now().await;
+        Ok(permit)
     }
 
     /// Admits an operation that returns a stream or scans a keyspace, like [`Gateway::admit`]. The caller must keep the

@@ -58,6 +58,21 @@ async fn a_long_list_that_waits_for_its_turn_does_not_delay_a_short_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[expect(clippy::disallowed_methods, reason = "the test is about the order of tasks in the runtime")]
+async fn long_lists_that_never_wait_for_a_shard_do_not_run_ahead_of_a_short_one() {
+    let gateway = FakeCluster::new().gateway_with(GatewaySettings::default());
+    let mut long_lists = Vec::new();
+    for _ in 0..10 {
+        let gateway = gateway.clone();
+        long_lists.push(tokio::spawn(async move {
+            let _permit = gateway.acquire_long_list_permit(100, gateway.query_deadline(0)).await.unwrap();
+        }));
+    }
+    let short_list = tokio::spawn(async move { long_lists.iter().filter(|list| list.is_finished()).count() });
+    assert_eq!(short_list.await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_has_waited_for_a_slot_tells_the_shard_that_it_is_late() {
     let fake = FakeCluster::new();
     fake.state().metadata.upgrade.finalized_format = Some(LATE_WRITES_FORMAT);

@@ -14,6 +14,7 @@ import contextlib
 import statistics
 import tempfile
 import time
+import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -33,16 +34,21 @@ def node_cpu_seconds(cluster: SmallCluster) -> float:
     return time.clock_gettime(clock_id)
 
 
+def unique_exclusion() -> list[str]:
+    """Returns an exclusion that changes no list, but keeps a node from reusing an earlier search."""
+    return [uuid.uuid4().hex]
+
+
 def send_queries(cluster: SmallCluster, _round_number: int) -> int:
     for user in range(USER_COUNT):
-        cluster.call("GET", f"/v1/users/u{user}/recommendations?n=20&deadline_ms=30000")
+        small_feed.recommend(cluster, user, exclude_ids=unique_exclusion())
     return USER_COUNT
 
 
 def send_feed_queries(cluster: SmallCluster, round_number: int) -> int:
     first = round_number * FEED_QUERIES_PER_ROUND
     for number in range(first, first + FEED_QUERIES_PER_ROUND):
-        small_feed.recommend(cluster, number % small_feed.ACTIVE_USER_COUNT)
+        small_feed.recommend(cluster, number % small_feed.ACTIVE_USER_COUNT, exclude_ids=unique_exclusion())
     return FEED_QUERIES_PER_ROUND
 
 

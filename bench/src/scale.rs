@@ -8,6 +8,7 @@ use crate::failover::etcd;
 use crate::memory_usage;
 use crate::queries::compare_builds::{measure_cpu_ms, run_cli};
 use crate::queries::query_and_validate;
+use crate::soak::resource_usage::allocated_bytes;
 use crate::traffic::{self, FILTER_ATTRIBUTE, RowFigures, TrafficRow};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
@@ -24,6 +25,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+const MIB: f64 = 1_048_576.0;
 /// The time after which the item shards have fetched the popularity counts of an import.
 const POPULARITY_DELAY: Duration = Duration::from_secs(5);
 /// One event in this many names an item for new events, so popular items get more of them.
@@ -63,6 +65,15 @@ pub(crate) struct ScaleArgs {
     /// Number of training jobs in a row. With 0, the queries return popular items
     #[arg(long, default_value_t = 1)]
     jobs: u64,
+    /// Make the last job an incremental one
+    #[arg(long)]
+    incremental: bool,
+    /// Seconds between the end of the import and the measurement of a node's directory
+    #[arg(long, default_value_t = 0)]
+    rest_seconds: u64,
+    /// Compare the lists of the rows that have a filter with those of an exact search of the embeddings
+    #[arg(long)]
+    exact: bool,
     /// Queries per second while a job trains. Their CPU time counts as the job's
     #[arg(long, default_value_t = 0.0)]
     rate_during_training: f64,
@@ -192,7 +203,7 @@ fn measure_cpu_seconds(cluster: &TestCluster, work: impl FnOnce() -> Result<()>)
 
 fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &GeneratedData) -> Result<RoundFigures> {
     println!("{}{}", program.display(), if is_secure { ", with TLS and keys" } else { "" });
-    let cluster = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         nodes: args.nodes,
         coordinators: 1,
         replication: args.replication(),
@@ -207,6 +218,8 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
 
     let import_seconds = measure_cpu_seconds(&cluster, || import(&cluster, program, data))?;
     record(&mut figures, "import, CPU-us per event", import_seconds / data.event_count as f64 * 1e6);
+    std::thread::sleep(Duration::from_secs(args.rest_seconds));
+    record(&mut figures, "import, MiB on a node's disk", allocated_bytes(&cluster.nodes[0].data_dir) as f64 / MIB);
     add_filter_attribute(&cluster, data)?;
 
     for job in 1..=args.jobs {
@@ -219,7 +232,7 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
                 ensure!(problems == 0, "degraded: {}", response["coverage"]);
                 Ok(())
             };
-            load = Some(train_under_load(&cluster, program, args, send_query)?);
+            load = Some(train_under_load(&cluster, program, args, job, send_query)?);
             Ok(())
         })?;
         let mib_at_peak = memory_usage::node_peaks(&cluster)?;
@@ -238,6 +251,11 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
         std::thread::sleep(POPULARITY_DELAY);
     }
     measure_rows(args, &cluster, data, &mut figures)?;
+    if args.exact {
+        for (row, overlap) in traffic::measure_exact_overlap(&mut cluster, &args.rows, &data.users)? {
+            record(&mut figures, &format!("{}, shared with exact", row.name()), overlap);
+        }
+    }
     Ok(figures)
 }
 
@@ -356,11 +374,15 @@ fn train_under_load(
     cluster: &TestCluster,
     program: &Path,
     args: &ScaleArgs,
+    job: u64,
     send_query: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<LoadResult> {
     let budget_flag = args.sequence_budget.map(|seconds| format!("--sequence-budget={seconds}"));
     let mut command = vec!["train", "--wait", "--force"];
     command.extend(budget_flag.as_deref());
+    if args.incremental && job == args.jobs {
+        command.push("--incremental");
+    }
 
     let rate = args.rate_during_training;
     let is_training = AtomicBool::new(rate > 0.0);
@@ -384,7 +406,7 @@ fn print_model(cluster: &TestCluster, version: u64) -> Result<()> {
     let model = models.iter().find(|model| model["version"] == version).context("the version is not listed")?;
     let bytes: f64 = model["parts"].as_array().into_iter().flatten().filter_map(|part| part["bytes"].as_f64()).sum();
     let hash = blake3::hash(format!("{:?}", jobs::part_hashes(&client, version)?).as_bytes());
-    print!("  version {version} is {}, {:.0} MiB, hash {:.12}", model["state"], bytes / 1_048_576.0, hash.to_hex());
+    print!("  version {version} is {}, {:.0} MiB, hash {:.12}", model["state"], bytes / MIB, hash.to_hex());
     for name in MODEL_METRICS {
         if let Some(value) = model["metrics"][name].as_f64() {
             print!(", {name} {value:.4}");

@@ -4,7 +4,7 @@
 //! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if a node uses more
 //! memory than the reference documentation promises, if a query or a merge fails, or if an acknowledged event is lost.
 
-mod resource_usage;
+pub(crate) mod resource_usage;
 mod visitors;
 
 use crate::cpu_usage::load_average;

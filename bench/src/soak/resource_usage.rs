@@ -52,7 +52,7 @@ impl ResourceUsage {
 }
 
 /// Returns the bytes allocated to the files under `path`. Files that are deleted during the scan are not counted.
-fn allocated_bytes(path: &Path) -> u64 {
+pub(crate) fn allocated_bytes(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     let mut total = 0;

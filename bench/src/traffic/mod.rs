@@ -1,6 +1,9 @@
 //! The kinds of traffic whose cost `docent-bench scale` measures. They use only the API of 0.1.0.
 
 mod closed_loop;
+mod exact_overlap;
+
+pub(crate) use exact_overlap::measure_exact_overlap;
 
 use crate::cpu_usage::CpuUsage;
 use crate::failover::election_timers::EtcdTimers;

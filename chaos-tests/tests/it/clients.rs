@@ -4,7 +4,8 @@
 //! To print the other clients' latencies and each member's peak memory during every attack, run:
 //! `cargo test --release --locked -p docent-chaos --test cluster clients:: -- --nocapture --test-threads 1`
 
-use docent_chaos::client::NodeClient;
+use crate::support::eventually;
+use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::load::{self, LoadResult};
 use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions, docent_binary};
 use serde_json::{Value, json};
@@ -55,6 +56,21 @@ fn put_large_items(client: &NodeClient) {
         let (status, body) = client.put("/v1/items", &json!({ "items": items })).unwrap();
         assert_eq!(status, 200, "{body}");
     }
+}
+
+fn allows_huge_pages(pid: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("THP_enabled:\t1")
+}
+
+/// Adds enough items for the nodes to use huge pages. They rank below the large ones.
+fn put_small_items(client: &NodeClient) {
+    for batch in 0..9 {
+        let items: Vec<Value> = (0..1_000).map(|i| json!({ "item_id": format!("small-{batch}-{i}") })).collect();
+        let (status, body) = client.put("/v1/items", &json!({ "items": items })).unwrap();
+        assert_eq!(status, 200, "{body}");
+    }
+    let popular = item_ids(&client.get("/v1/popular?n=10&deadline_ms=20000").unwrap().1);
+    assert_eq!(popular.iter().filter(|id| id.starts_with('i')).count(), 10, "{popular:?}");
 }
 
 /// Sends normal queries and events through two nodes, for at least the minimum time and for as long as the flag is set.
@@ -232,6 +248,9 @@ fn abusive_clients_crash_no_process_and_do_not_disturb_other_clients() {
     };
     let mut cluster = TestCluster::start(&options).unwrap();
     put_large_items(&cluster.client(0));
+    put_small_items(&cluster.client(0));
+    let node_pid = cluster.nodes[0].pid().unwrap().to_string();
+    eventually("the node allows huge pages", || allows_huge_pages(&node_pid) || !allows_huge_pages("self"));
     send_normal_traffic(&[cluster.client(0), cluster.client(1)], &AtomicBool::new(false)); // connections and caches are warm
     let addr = |file: &str, key: &str| {
         let config = std::fs::read_to_string(cluster.dir().join(file)).unwrap();

@@ -40,6 +40,7 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
 
 /// Runs a node.
 pub async fn run_node(args: &MemberArgs) -> Result<()> {
+    docent_node::models::huge_pages::defer();
     let LoadedSettings { settings, warnings, .. } = member_settings::load::<NodeSettings>(args)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
     let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-node")?;

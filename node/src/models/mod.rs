@@ -5,9 +5,11 @@
 //! | `part_store` | stores model parts and transfers them between nodes |
 //! | `staging` | loads model versions and builds their indexes |
 //! | `scratch_space` | keeps large data of indexes and jobs in temporary files |
+//! | `huge_pages` | turns huge pages on when the catalog is large |
 //! | `item_rows` | fetches a model's item rows from local or remote replicas |
 //! | `product_refresher` | keeps this node's directory of the items' products current |
 
+pub mod huge_pages;
 pub mod item_rows;
 pub mod part_store;
 pub(crate) mod product_refresher;

@@ -3,6 +3,7 @@
 
 use crate::internal_error;
 use crate::membership::coordinators::StagedModels;
+use crate::models::huge_pages;
 use crate::models::part_store::{PartStore, part_file_name};
 use crate::models::scratch_space::DiskScratchSpace;
 use crate::replicas::backup::ensure_not_restoring;
@@ -59,6 +60,7 @@ impl ModelStager {
         let mut eviction = EvictionTimer::default();
         loop {
             self.scratch.check_readable()?;
+            huge_pages::enable_if_useful(|| self.replicas.visible_item_count());
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             let required = required_versions(&cluster_metadata);
             for version in &required {
@@ -188,6 +190,8 @@ impl ModelStager {
         items: &Arc<ItemReplicaState>,
         loaded: &Arc<LoadedModel>,
     ) -> Result<()> {
+        // After a restart, the replica may have opened since the last check.
+        huge_pages::enable_if_useful(|| self.replicas.visible_item_count());
         let mut parts = Vec::new();
         // Any shard may have a variant of any product.
         let needs_all_parts = model.product_attribute.is_some();

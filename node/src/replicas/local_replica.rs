@@ -457,6 +457,17 @@ impl LocalReplicas {
         self.all().iter().filter_map(|replica| Some((replica.shard_id, replica.split.report()?))).collect()
     }
 
+    /// Returns the number of items in this node's replicas that can be recommended.
+    pub fn visible_item_count(&self) -> u64 {
+        let mut count = 0;
+        for replica in self.all() {
+            if let ReplicaState::Items(items) = &replica.state {
+                count += items.serving.visible_count();
+            }
+        }
+        count
+    }
+
     /// Returns the approximate number of events or items in each shard that this node leads.
     pub fn shard_sizes(&self) -> Vec<(ShardId, u64)> {
         let mut sizes = self.event_counts();

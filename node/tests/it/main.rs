@@ -9,6 +9,7 @@ mod cpu_monitor;
 mod data_dir_search;
 mod digest;
 mod disk_monitor;
+mod huge_pages;
 mod job_runner;
 mod membership_reconciler;
 mod memory_monitor;

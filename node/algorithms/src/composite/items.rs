@@ -70,8 +70,9 @@ impl ItemEntry {
 #[derive(Debug, Default)]
 pub struct IndexedItems {
     entries: Vec<ItemEntry>,
-    numbers: HashMap<Arc<str>, u32>,
     numbers_by_fingerprint: HashMap<u64, u32, RandomState>,
+    /// The items whose fingerprint a later item has too.
+    displaced_numbers: HashMap<Arc<str>, u32>,
     /// Each item's number in the subsets that filters produce. It never changes, so it is looked up only once.
     subset_numbers: Vec<AtomicU32>,
     pub(crate) like_counts: LikeCounts,
@@ -83,8 +84,8 @@ impl IndexedItems {
     pub(crate) fn with_capacity(capacity: usize) -> IndexedItems {
         IndexedItems {
             entries: Vec::with_capacity(capacity),
-            numbers: HashMap::with_capacity(capacity),
             numbers_by_fingerprint: HashMap::with_capacity_and_hasher(capacity, RandomState::default()),
+            displaced_numbers: HashMap::new(),
             subset_numbers: Vec::with_capacity(capacity),
             like_counts: LikeCounts::default(),
             is_in_training: false,
@@ -101,7 +102,8 @@ impl IndexedItems {
 
     /// Returns an item's number, or `None` if the shard never had the item.
     pub fn number(&self, id: &str) -> Option<u32> {
-        self.numbers.get(id).copied()
+        let number = self.number_by_fingerprint(fingerprint(id))?;
+        if *self.entry(number).id == *id { Some(number) } else { self.displaced_numbers.get(id).copied() }
     }
 
     /// Returns the number of the item whose id has this fingerprint.
@@ -161,9 +163,10 @@ impl IndexedItems {
     /// Adds a hidden item without metadata and returns its number.
     pub(crate) fn push(&mut self, id: Arc<str>, positives: u32, activity: ItemActivity) -> u32 {
         let number = self.entries.len() as u32;
-        self.numbers.insert(id.clone(), number);
         let fingerprint = fingerprint(&id);
-        self.numbers_by_fingerprint.insert(fingerprint, number);
+        if let Some(displaced) = self.numbers_by_fingerprint.insert(fingerprint, number) {
+            self.displaced_numbers.insert(self.entry(displaced).id.clone(), displaced);
+        }
         self.subset_numbers.push(AtomicU32::new(UNKNOWN_SUBSET_NUMBER));
         self.entries.push(ItemEntry {
             fingerprint,

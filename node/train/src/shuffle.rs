@@ -146,8 +146,10 @@ pub struct ItemSide {
     /// The key of the item in each row.
     pub items: Vec<ItemKey>,
     /// One row per item. Columns are indexes into the *panel*, the table of user rows that this owner fetches from the
-    /// user workers.
+    /// user workers. The rows are empty once the session has released them.
     pub adjacency: AdjacencyMatrix,
+    /// The number of training positives of the item in each row.
+    pub positive_counts: Vec<u32>,
     /// The number of user rows that this owner needs from each user worker. The panel holds them in node order.
     pub panel_row_counts: BTreeMap<u64, usize>,
     /// For each user worker, this owner's row index for every item that the worker references, or `u32::MAX` if the
@@ -206,7 +208,9 @@ pub(crate) fn build_item_side(
     if items.len() >= u32::MAX as usize {
         return Err(TrainError::Input("this worker owns more than 2^32 items".into()));
     }
-    Ok(ItemSide { virtual_workers, items, adjacency, panel_row_counts, row_indexes })
+    let row_lengths = (0..items.len()).map(|row| adjacency.row(row).0.len());
+    let positive_counts = row_lengths.map(|length| u32::try_from(length).unwrap_or(u32::MAX)).collect();
+    Ok(ItemSide { virtual_workers, items, adjacency, positive_counts, panel_row_counts, row_indexes })
 }
 
 /// The items of one virtual worker.

@@ -221,7 +221,7 @@ impl CompositeIndex {
 
     /// Makes the index count likes as they were at the time of each query. `states` returns the chronological counts of
     /// the item with a fingerprint, and `catalog` holds those of all items together.
-    pub(super) fn replay_likes(&self, states: impl Fn(u64) -> Vec<DecayedLikes>, catalog: Vec<DecayedLikes>) {
+    pub(super) fn replay_likes(&self, states: impl Fn(u64) -> Vec<DecayedLikes>, catalog: Arc<[DecayedLikes]>) {
         let items = &mut self.state.write().items;
         let item_states = items.iter().map(|(_, entry)| states(entry.fingerprint)).collect();
         items.like_counts = LikeCounts::Replayed(CountHistory::new(item_states, catalog));

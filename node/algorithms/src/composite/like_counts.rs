@@ -7,6 +7,7 @@ use docent_model::trend::{DecayedLikes, Horizon, ItemLikeTrend};
 use docent_serving::algorithm::LikeBucket;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The horizons that have a list of leaders.
 pub(crate) const LEADER_HORIZONS: [Horizon; 3] = [Horizon::Hours, Horizon::Day, Horizon::Week];
@@ -168,7 +169,7 @@ impl LiveCounts {
 pub(crate) struct CountHistory {
     /// By item number, the item's successive states.
     items: Vec<Vec<DecayedLikes>>,
-    catalog: Vec<DecayedLikes>,
+    catalog: Arc<[DecayedLikes]>,
     /// Ascending times, each with the leaders just before it.
     checkpoints: Vec<(i64, [Leaders; LEADER_HORIZONS.len()])>,
 }
@@ -180,7 +181,7 @@ fn before(states: &[DecayedLikes], time_ms: i64) -> DecayedLikes {
 
 impl CountHistory {
     /// Indexes the chronological states of each item and of the catalog. All begin with a state at the same time.
-    pub(super) fn new(items: Vec<Vec<DecayedLikes>>, catalog: Vec<DecayedLikes>) -> CountHistory {
+    pub(super) fn new(items: Vec<Vec<DecayedLikes>>, catalog: Arc<[DecayedLikes]>) -> CountHistory {
         // An item without further likes only falls behind, so it cannot become a leader later.
         let start = catalog.first().copied().unwrap_or_default();
         let min_levels = LEADER_HORIZONS.map(|horizon| (horizon, leader_level(&start, horizon)));
@@ -239,7 +240,7 @@ mod tests {
         let old = vec![likes(&[(1, 10)])];
         let rising = vec![likes(&[(1, 1)]), likes(&[(1, 1), (3, 50)])];
         let catalog = vec![likes(&[(1, 11)]), likes(&[(1, 11), (3, 50)])];
-        let counts = LikeCounts::Replayed(CountHistory::new(vec![old, rising], catalog));
+        let counts = LikeCounts::Replayed(CountHistory::new(vec![old, rising], catalog.into()));
         assert_eq!([1, 3, 4].map(|day| leaders(&counts, day)), [None, Some(vec![0, 1]), Some(vec![1, 0])]);
         let surge = |day: i64| counts.at(day * DAY_MS).unwrap().trend(1).surge;
         assert!(surge(3) == 0.0 && surge(4) > 0.0);

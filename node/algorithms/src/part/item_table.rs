@@ -35,7 +35,7 @@ impl PartItem {
             .clone()
             .map(|row| {
                 let (slot, id) = side.items[row].clone();
-                PartItem { slot, id, positives: u32::try_from(side.adjacency.row(row).0.len()).unwrap_or(u32::MAX) }
+                PartItem { slot, id, positives: side.positive_counts[row] }
             })
             .collect()
     }

@@ -100,7 +100,7 @@ fn worker_share(users: Option<&UserSide>, items: &ItemSide) -> WorkerShare {
     let owned_virtual_workers = items.virtual_workers.len().max(1) as u64;
     let mut share = WorkerShare {
         history_length_per_positive: f64::INFINITY,
-        owned_item_positives: (0..items.items.len()).map(|row| items.adjacency.row(row).0.len() as u32).collect(),
+        owned_item_positives: items.positive_counts.clone(),
         referencing_users: items.panel_row_counts.values().sum::<usize>() as u64,
         total_items: items.items.len() as u64 * u64::from(VIRTUAL_WORKERS) / owned_virtual_workers,
         ..WorkerShare::default()

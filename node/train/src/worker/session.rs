@@ -297,6 +297,17 @@ impl TrainingSession {
             .ok_or_else(|| TrainError::out_of_order("read the items", "the shuffle has not run yet"))
     }
 
+    /// Frees the entries of [`ItemSide::adjacency`], which only training reads. Does nothing while a phase uses them.
+    pub fn release_item_adjacency(&self) {
+        let mut state = self.state();
+        let Some(side) = state.items.as_mut().and_then(Arc::get_mut) else { return };
+        // The rows remain, because a delayed copy of an earlier request may still index them.
+        side.adjacency = docent_model::AdjacencyMatrix::with_capacity(side.items.len(), 0);
+        for _ in &side.items {
+            side.adjacency.push_row([]);
+        }
+    }
+
     /// Returns the bytes pulled since the last response, and resets the count.
     pub(super) fn take_bytes_pulled(&self) -> u64 {
         self.bytes_pulled.swap(0, Ordering::Relaxed)
@@ -516,7 +527,7 @@ impl TrainingSession {
             BlobId::PositiveCounts => {
                 let items = self.items()?;
                 let count = items.items.len();
-                let positives = move |row| u32::try_from(items.adjacency.row(row).0.len()).unwrap_or(u32::MAX);
+                let positives = move |row: usize| items.positive_counts[row];
                 Ok(BlobContent::from_rows(count, 4, move |row, bytes| bytes.extend(positives(row).to_le_bytes())))
             }
             BlobId::ExposureCounts => {

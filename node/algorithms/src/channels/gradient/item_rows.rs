@@ -34,9 +34,8 @@ pub(super) struct SelectedRows {
 
 impl SelectedRows {
     pub(super) fn new(run: &GradientRunSettings, side: &ItemSide, range: &Range<usize>) -> Self {
-        let positives: Vec<u32> =
-            range.clone().map(|row| u32::try_from(side.adjacency.row(row).0.len()).unwrap_or(u32::MAX)).collect();
-        let indexes = most_liked(&positives, run.max_items_per_part);
+        let positives = &side.positive_counts[range.clone()];
+        let indexes = most_liked(positives, run.max_items_per_part);
         Self {
             rows: indexes.iter().map(|index| range.start + index).collect(),
             positives: indexes.iter().map(|index| positives[*index]).collect(),

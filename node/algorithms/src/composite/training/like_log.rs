@@ -8,8 +8,10 @@ use docent_model::trend::{DecayedLikes, HORIZON_COUNT, decay_factors};
 use docent_placement::hash::fingerprint;
 use docent_train::SLOTS_PER_VIRTUAL_WORKER;
 use docent_train::timeline::UserTimelines;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The value of one like in the fixed-point sums of decayed likes.
 const FIXED_POINT_ONE: f64 = (1 << 24) as f64;
@@ -56,11 +58,6 @@ impl LikeLog {
         self.later.extend(&other.later);
     }
 
-    /// Returns the time of the newest like of the replayed period.
-    pub(super) fn last_ms(&self) -> Option<i64> {
-        self.later.iter().map(|(time_ms, _)| *time_ms).max()
-    }
-
     /// Returns the counts just before `start_ms`, and after each later time with a like.
     pub(super) fn states(&self, start_ms: i64) -> Vec<DecayedLikes> {
         let decayed = self.earlier_decayed.map(|sum| sum as f64 / FIXED_POINT_ONE);
@@ -83,12 +80,32 @@ impl LikeLog {
 }
 
 /// The likes of some items by fingerprint, and those of the catalog.
-#[derive(Default)]
 pub(super) struct LikeLogs {
     /// The start of the replayed period, in Unix milliseconds.
-    pub(super) start_ms: i64,
-    pub(super) items: BTreeMap<u64, LikeLog>,
-    pub(super) catalog: LikeLog,
+    start_ms: i64,
+    /// A tree, because it shrinks as the logs are taken out.
+    items: Mutex<BTreeMap<u64, LikeLog>>,
+    /// The catalog's [states](LikeLog::states), which all segments of an index share.
+    pub(super) catalog_states: Arc<[DecayedLikes]>,
+    /// The time of the newest like of the replayed period.
+    pub(super) last_ms: Option<i64>,
+}
+
+impl LikeLogs {
+    pub(super) fn new(start_ms: i64, items: impl IntoIterator<Item = (u64, LikeLog)>, catalog: &LikeLog) -> LikeLogs {
+        LikeLogs {
+            start_ms,
+            items: Mutex::new(items.into_iter().collect()),
+            catalog_states: catalog.states(start_ms).into(),
+            last_ms: catalog.later.iter().map(|(time_ms, _)| *time_ms).max(),
+        }
+    }
+
+    /// Removes an item's log and returns its [states](LikeLog::states), or none for an item without likes.
+    pub(super) fn take_item_states(&self, fingerprint: u64) -> Vec<DecayedLikes> {
+        let log = self.items.lock().remove(&fingerprint);
+        log.map(|log| log.states(self.start_ms)).unwrap_or_default()
+    }
 }
 
 /// Values by item fingerprint, grouped by the items' virtual workers.

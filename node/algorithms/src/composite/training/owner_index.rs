@@ -34,7 +34,9 @@ use std::sync::Arc;
 /// index is complete, so this bounds the memory that building needs beyond the index itself.
 const MAX_SEGMENT_BYTES: usize = 384 << 20;
 /// The last segments are smaller, down to this size, because most of the index is in memory by then.
-const MIN_SEGMENT_BYTES: usize = 192 << 20;
+const MIN_SEGMENT_BYTES: usize = 96 << 20;
+/// A model of up to this size is not divided, because each segment makes the replay slower.
+const MIN_FIRST_SEGMENT_BYTES: usize = 192 << 20;
 /// The number of untrained items with a date that a replay can propose, 1,024 in total.
 const DATED_ITEMS_PER_VIRTUAL_WORKER: usize = 16;
 
@@ -189,7 +191,8 @@ impl OwnerIndex {
         let mut parts = parts.into_iter().peekable();
         while parts.peek().is_some() {
             let mut segment_parts = BTreeMap::new();
-            let segment_bytes = (remaining_bytes / 2).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
+            let min_bytes = if segments.is_empty() { MIN_FIRST_SEGMENT_BYTES } else { MIN_SEGMENT_BYTES };
+            let segment_bytes = (remaining_bytes / 2).clamp(min_bytes, MAX_SEGMENT_BYTES);
             let mut bytes = 0;
             while let Some((virtual_worker, part)) = parts.next_if(|_| bytes < segment_bytes) {
                 bytes += part.channel_bytes();
@@ -324,7 +327,7 @@ impl IndexSegment {
             .filter(|(virtual_worker, _)| parts.contains_key(virtual_worker))
             .collect();
         let has_fresh_channel = input.model.channel_section(FreshChannel.name()).is_some();
-        let dated_until_ms = input.likes.filter(|_| has_fresh_channel).and_then(|likes| likes.catalog.last_ms());
+        let dated_until_ms = input.likes.filter(|_| has_fresh_channel).and_then(|likes| likes.last_ms);
         let mut untrained: BTreeMap<u32, Item> = BTreeMap::new();
         for (virtual_worker, rows) in &virtual_workers {
             untrained.extend(input.untrained_items(*virtual_worker, rows.clone(), dated_until_ms)?);
@@ -365,9 +368,8 @@ impl IndexSegment {
         let index =
             CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard, true);
         let index = index.map_err(|error| TrainError::Input(error.message))?;
-        if let Some(LikeLogs { start_ms, items, catalog }) = input.likes {
-            let states = |fingerprint| items.get(&fingerprint).map(|log| log.states(*start_ms)).unwrap_or_default();
-            index.replay_likes(states, catalog.states(*start_ms));
+        if let Some(likes) = input.likes {
+            index.replay_likes(|fingerprint| likes.take_item_states(fingerprint), likes.catalog_states.clone());
         }
         Ok(IndexSegment { index, model_numbers, number_ranges, untrained_numbers })
     }

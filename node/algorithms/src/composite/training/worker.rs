@@ -42,6 +42,7 @@ use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, Partia
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates};
 use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, wire};
+use docent_types::scratch::ScratchSpace;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -69,14 +70,18 @@ struct PhaseResults {
     cross_fitted_rankers: Option<[ModelRanker; 2]>,
 }
 
-impl PhaseResults {
-    /// Serves one blob for each virtual worker, with the values of its items.
-    fn serve_each<T: Serialize>(&mut self, blob: fn(u16) -> CompositeBlob, mut values: ByVirtualWorker<T>) {
-        for virtual_worker in 0..VIRTUAL_WORKERS {
-            let encoded = wire::encode(&values.remove(&virtual_worker).unwrap_or_default());
-            self.blobs.insert(blob(virtual_worker), encoded.into());
-        }
+/// Encodes one blob for each virtual worker, with the values of its items. May block.
+fn encode_item_blobs<T: Serialize>(
+    scratch: &dyn ScratchSpace,
+    blob: fn(u16) -> CompositeBlob,
+    mut values: ByVirtualWorker<T>,
+) -> BTreeMap<CompositeBlob, RetainedBytes> {
+    let mut blobs = BTreeMap::new();
+    for virtual_worker in 0..VIRTUAL_WORKERS {
+        let encoded = wire::encode(&values.remove(&virtual_worker).unwrap_or_default());
+        blobs.insert(blob(virtual_worker), RetainedBytes::spill(scratch, encoded.into()));
     }
+    blobs
 }
 
 /// One worker's state during one run of a composite model.
@@ -206,15 +211,16 @@ impl CompositeWorker {
         let replay_start_ms = self.replay_start_ms();
         let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         let results = self.results.clone();
+        let scratch = self.session.scratch_space();
         let work = move || {
             let repeaters = like_log::count_repeaters(&users.side.timelines);
-            results.lock().serve_each(CompositeBlob::Repeaters, repeaters);
+            let mut blobs = encode_item_blobs(&*scratch, CompositeBlob::Repeaters, repeaters);
             if let Some(start_ms) = replay_start_ms {
                 let (items, catalog) = like_log::log_likes(&users.side.timelines, &event_types, start_ms);
-                let mut results = results.lock();
-                results.serve_each(CompositeBlob::ItemLikes, items);
-                results.blobs.insert(CompositeBlob::CatalogLikes, wire::encode(&catalog).into());
+                blobs.extend(encode_item_blobs(&*scratch, CompositeBlob::ItemLikes, items));
+                blobs.insert(CompositeBlob::CatalogLikes, wire::encode(&catalog).into());
             }
+            results.lock().blobs.extend(blobs);
             if needs_daily_likes {
                 let mut days = windows::count_daily_likes(&users.side.timelines);
                 for virtual_worker in 0..VIRTUAL_WORKERS {
@@ -285,13 +291,11 @@ impl CompositeWorker {
     async fn pull_like_logs(&self, side: &ItemSide) -> Result<Option<LikeLogs>, TrainError> {
         let Some(start_ms) = self.replay_start_ms() else { return Ok(None) };
         let items = self.sum_over_users(side, CompositeBlob::ItemLikes, LikeLog::merge).await?;
-        // These are held at the peak of a job, and up to half of a hash table is unused.
-        let items = self.session.compute(move || BTreeMap::from_iter(items)).await?;
         let mut catalog = LikeLog::default();
         for node in self.session.request.assignment.user_nodes() {
             catalog.merge(&self.pull(node, CompositeBlob::CatalogLikes).await?);
         }
-        Ok(Some(LikeLogs { start_ms, items, catalog }))
+        self.session.compute(move || Some(LikeLogs::new(start_ms, items, &catalog))).await
     }
 
     /// Combines the channels' parts with the items' activity, and summarizes the items for the chief worker.
@@ -411,6 +415,8 @@ impl CompositeWorker {
             return Ok(());
         }
 
+        // A job needs most memory while it holds this index.
+        session.release_item_adjacency();
         let side = session.items()?;
         let metadata = session.item_input()?;
         let scratch = session.scratch_space();

@@ -28,7 +28,7 @@ impl CompositeWorker {
         let results = self.results.clone();
         let work = move || {
             for (virtual_worker, rows) in &side.virtual_workers {
-                let of_row = |row: usize| (fingerprint(&side.items[row].1), side.adjacency.row(row).0.len() as u32);
+                let of_row = |row: usize| (fingerprint(&side.items[row].1), side.positive_counts[row]);
                 let positives = rows.clone().map(of_row).collect();
                 let mut results = results.lock();
                 let activity = &results.parts.get(virtual_worker).ok_or_else(too_early)?.activity;

@@ -9,6 +9,7 @@ use docent_model::ranker::{
 use docent_train::TrainError;
 use forust_ml::binning::bin_matrix;
 use forust_ml::constraints::ConstraintMap;
+use forust_ml::data::JaggedMatrix;
 use forust_ml::gradientbooster::GrowPolicy;
 use forust_ml::sampler::SampleMethod;
 use forust_ml::splitter::MissingImputerSplitter;
@@ -16,6 +17,8 @@ use forust_ml::{Matrix, tree};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const BINS: u16 = 64;
+/// forust bins 64-bit floats, and those of all features together would be the largest allocation of a small job.
+const FEATURES_BINNED_AT_ONCE: usize = 8;
 /// With fewer examples than this, no trees are fitted.
 const MIN_EXAMPLES: usize = 50;
 /// The largest expected number of candidates, besides the hits, that the trees see of each example.
@@ -40,18 +43,8 @@ pub(super) fn fit_boosted_trees(
         return Ok(ranker);
     }
 
-    // forust expects a column-major matrix.
-    let mut values = vec![0.0_f64; rows * features.len()];
-    for (row, candidate) in examples.iter().flat_map(|example| example.candidates.unpack()).enumerate() {
-        for (column, feature) in features.iter().enumerate() {
-            values[column * rows + row] = f64::from(candidate[*feature]);
-        }
-    }
-    let binned = bin_matrix(&Matrix::new(&values, rows, features.len()), &vec![1.0; rows], BINS, f64::NAN, false);
-    let binned =
-        binned.map_err(|error| TrainError::Diverged(format!("the ranker's features cannot be binned: {error}")))?;
-    drop(values);
-    let data = Matrix::new(&binned.binned_data, rows, features.len());
+    let binned = bin_features(&examples, &features, rows)?;
+    let data = Matrix::new(&binned.bins, rows, features.len());
     let columns = Vec::from_iter(0..features.len());
     for _ in 0..trees {
         if stop.load(Ordering::Relaxed) {
@@ -82,6 +75,34 @@ pub(super) fn fit_boosted_trees(
         ranker.trees.push(tree);
     }
     Ok(ranker)
+}
+
+/// The features of all candidates, divided into at most about [`BINS`] ranges each.
+struct BinnedFeatures {
+    /// A column-major matrix with a row for each candidate and a column for each feature.
+    bins: Vec<u16>,
+    /// The boundaries of each column's bins.
+    cuts: JaggedMatrix<f64>,
+}
+
+/// Bins some `features` of the examples, which have `rows` candidates in all.
+fn bin_features(examples: &[RankingExample], features: &[usize], rows: usize) -> Result<BinnedFeatures, TrainError> {
+    let weights = vec![1.0; rows];
+    let mut bins = Vec::with_capacity(rows * features.len());
+    let mut cuts = Vec::with_capacity(features.len());
+    for group in features.chunks(FEATURES_BINNED_AT_ONCE) {
+        let mut values = vec![0.0_f64; rows * group.len()];
+        for (row, candidate) in examples.iter().flat_map(|example| example.candidates.unpack()).enumerate() {
+            for (column, feature) in group.iter().enumerate() {
+                values[column * rows + row] = f64::from(candidate[*feature]);
+            }
+        }
+        let binned = bin_matrix(&Matrix::new(&values, rows, group.len()), &weights, BINS, f64::NAN, false)
+            .map_err(|error| TrainError::Diverged(format!("the ranker's features cannot be binned: {error}")))?;
+        bins.extend(binned.binned_data);
+        cuts.extend((0..group.len()).map(|column| binned.cuts.get_col(column).to_vec()));
+    }
+    Ok(BinnedFeatures { bins, cuts: JaggedMatrix::from_vecs(&cuts) })
 }
 
 /// Returns the features that differ between any two candidates. A constant feature cannot split anything.

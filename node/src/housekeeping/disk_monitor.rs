@@ -68,7 +68,7 @@ impl DiskMonitor {
         Ok(())
     }
 
-    /// Releases the store's obsolete files unless the disk is full, where the small write for it could fail the store.
+    /// Releases the store's obsolete files unless the disk is full, where the writes for it could fail the store.
     async fn release_obsolete_files(&self) -> std::io::Result<()> {
         if self.reserve.space_level() <= DiskSpaceLevel::Low {
             return Ok(());

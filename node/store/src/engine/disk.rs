@@ -36,6 +36,8 @@ impl FjallTables {
 const LEVEL_0_FILES: u8 = 8;
 /// The size of the files below level 0. Level 1 holds [`LEVEL_0_FILES`] of them, and each further level ten times more.
 const FILE_BYTES: u64 = 32 << 20;
+/// [`FjallEngine::release_obsolete_files`] flushes the memtables that exceed their full size divided by this.
+const EARLY_FLUSH_DIVISOR: u64 = 4;
 /// The key of an empty record in the `meta` table, which [`FjallEngine::release_obsolete_files`] writes.
 const RELEASE_KEY: &[u8] = b"release";
 
@@ -46,7 +48,7 @@ fn shard_table_options() -> KeyspaceCreateOptions {
     // megabyte, which a point read would have to load whole once they outgrow the cache, at about 30 million events.
     let below_level_0 = PartitioningPolicy::new([false, true]);
     KeyspaceCreateOptions::default()
-        // `rotate_memtable_if_full` enforces the current setting instead.
+        // `commit` enforces the current setting instead.
         .max_memtable_size(u64::MAX)
         .compaction_strategy(Arc::new(compaction))
         // By default levels 0 and 1 are not compressed. Neither would be the copy that a purge makes, because its files
@@ -87,9 +89,9 @@ impl FjallEngine {
         })
     }
 
-    /// Seals the table's memtable if it is full, which schedules its flush and starts a new one.
-    fn rotate_memtable_if_full(&self, table: &fjall::Keyspace) -> Result<()> {
-        let is_full = || table.tree.active_memtable().size() > self.memtable_bytes;
+    /// Seals the table's memtable if it exceeds `max_bytes`, which schedules its flush and starts a new one.
+    fn rotate_memtable_above(&self, table: &fjall::Keyspace, max_bytes: u64) -> Result<()> {
+        let is_full = || table.tree.active_memtable().size() > max_bytes;
         if is_full() {
             let mut sealed = self.sealed_memtables.lock();
             // Another thread may have rotated the memtable while this one waited for the lock.
@@ -120,7 +122,7 @@ impl FjallEngine {
             }
         }
         batch.commit()?;
-        self.rotate_memtable_if_full(table)
+        self.rotate_memtable_above(table, self.memtable_bytes)
     }
 
     pub(super) fn sync(&self) -> Result<()> {
@@ -134,6 +136,10 @@ impl FjallEngine {
         if shard_tables.iter().any(|table| table.tree.version_free_list_len() > 0) {
             self.commit(TableKind::Meta, vec![(RELEASE_KEY.to_vec(), Some(Bytes::new()))])?;
             self.tables.meta.rotate_memtable()?;
+        }
+        // Only a high rate of writes needs large memtables, and that fills them between two calls.
+        for table in shard_tables {
+            self.rotate_memtable_above(table, self.memtable_bytes / EARLY_FLUSH_DIVISOR)?;
         }
         Ok(())
     }
@@ -231,6 +237,18 @@ mod tests {
         engine.commit(TableKind::Users, writes.collect()).unwrap();
         engine.tables.users.rotate_memtable_and_wait().unwrap();
         assert!(engine.tables.users.disk_space() < 100_000);
+    }
+
+    #[test]
+    fn a_memtable_that_fills_slowly_is_flushed_before_it_is_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = StoreOptions { memtable_bytes: 1 << 20, ..StoreOptions::default() };
+        let engine = FjallEngine::open(dir.path(), &options).unwrap();
+        for (key, should_flush) in [(1, false), (2, true)] {
+            engine.commit(TableKind::Users, vec![(vec![key], Some(Bytes::from(vec![0; 200 << 10])))]).unwrap();
+            engine.release_obsolete_files().unwrap();
+            assert_eq!(engine.tables.users.tree.active_memtable().size() == 0, should_flush);
+        }
     }
 
     #[test]

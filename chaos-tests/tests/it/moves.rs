@@ -154,7 +154,7 @@ fn interrupt_move(
     let victim = KILL_TARGETS[number % 4];
     let waits_for_failover = (number + number / 4) % 2 == 1;
     let state = wait_for(cluster, "the end of all moves", |state| {
-        has_no_moves(state) && shards(state).all(|shard| shard["leader"] != 0)
+        has_no_moves(state) && shards(state).all(|shard| shard["leader"].is_u64())
     });
     history.record(&state);
     let all: Vec<&Value> = shards(&state).collect();

@@ -43,7 +43,7 @@ fn candidate_scores(cluster: &TestCluster) -> Vec<Vec<(String, f32)>> {
 /// short to be observed, so the kill may hit a later one.
 fn kill_leader_at_step(cluster: &mut TestCluster, gateways: &GatewayPool, id: &str, step: usize) {
     let find_shard = |state: &Value| shards(state).find(|shard| shard["id"] == id).cloned();
-    let state = wait_for(cluster, "a leader", |state| find_shard(state).is_some_and(|shard| shard["leader"] != 0));
+    let state = wait_for(cluster, "a leader", |state| find_shard(state).is_some_and(|shard| shard["leader"].is_u64()));
     let leader = find_shard(&state).unwrap()["leader"].as_u64().unwrap();
     cluster.run_cli(&["shards", "split", id]).unwrap();
 

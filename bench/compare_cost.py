@@ -4,15 +4,13 @@ The two take short turns, so that a noisy machine affects both alike. The catalo
 sensitive to the path around the model. `make bench-scale` measures large catalogs.
 
 With --feed, the catalog has thousands of items and recent events, and queries are compared twice: with likes alone, and
-once the node also knows what was shown and clicked. Storing those events is not counted, but storing lists is. A last
-comparison leaves that out too.
+once the node also knows what was shown and clicked. Storing those events is not counted, but storing lists is.
 
     python3 -B bench/compare_cost.py [--feed] path/to/old/docent path/to/new/docent
 """
 
 import argparse
 import contextlib
-import functools
 import statistics
 import tempfile
 import time
@@ -47,11 +45,10 @@ def send_queries(cluster: SmallCluster, _round_number: int) -> int:
     return USER_COUNT
 
 
-def send_feed_queries(cluster: SmallCluster, round_number: int, shown: bool = True) -> int:
+def send_feed_queries(cluster: SmallCluster, round_number: int) -> int:
     first = round_number * FEED_QUERIES_PER_ROUND
     for number in range(first, first + FEED_QUERIES_PER_ROUND):
-        user = number % small_feed.ACTIVE_USER_COUNT
-        small_feed.recommend(cluster, user, exclude_ids=unique_exclusion(), shown=shown)
+        small_feed.recommend(cluster, number % small_feed.ACTIVE_USER_COUNT, exclude_ids=unique_exclusion())
     return FEED_QUERIES_PER_ROUND
 
 
@@ -114,7 +111,6 @@ def compare_on_feed(old: SmallCluster, new: SmallCluster) -> None:
         ratio = (node_cpu_seconds(new) - before[new]) / (node_cpu_seconds(old) - before[old])
         print(f"  including the time between and after the turns: ratio {ratio:.2f}")
         print(f"  uses click rates: old {small_feed.uses_click_rates(old)}, new {small_feed.uses_click_rates(new)}")
-    compare("query with exposure, not stored", functools.partial(send_feed_queries, shown=False), old, new)
 
 
 def main() -> None:

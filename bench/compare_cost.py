@@ -4,7 +4,8 @@ The two take short turns, so that a noisy machine affects both alike. The catalo
 sensitive to the path around the model. `make bench-scale` measures large catalogs.
 
 With --feed, the catalog has thousands of items and recent events, and queries are compared twice: with likes alone, and
-once the node also knows what was shown and clicked. Storing those events is not counted, but storing lists is.
+once the node also knows what was shown and clicked. Storing those events is not counted, but storing lists is. A last
+comparison leaves that out too.
 
     python3 -B bench/compare_cost.py [--feed] path/to/old/docent path/to/new/docent
 """
@@ -111,6 +112,14 @@ def compare_on_feed(old: SmallCluster, new: SmallCluster) -> None:
         ratio = (node_cpu_seconds(new) - before[new]) / (node_cpu_seconds(old) - before[old])
         print(f"  including the time between and after the turns: ratio {ratio:.2f}")
         print(f"  uses click rates: old {small_feed.uses_click_rates(old)}, new {small_feed.uses_click_rates(new)}")
+
+    # The lists of users who refuse collection are not stored. The other users keep the click rates known.
+    for cluster in old, new:
+        for user in range(FEED_QUERIES_PER_ROUND):
+            cluster.call("PUT", f"/v1/users/u{user}/consent", {"collect": False, "train": True, "recommend": True})
+    wait_until("the counts have followed", lambda: are_idle([old, new]))
+    compare("query with exposure, not stored", lambda cluster, _: send_feed_queries(cluster, 0), old, new)
+    print(f"  uses click rates: new {small_feed.uses_click_rates(new)}")
 
 
 def main() -> None:

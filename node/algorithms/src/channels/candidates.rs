@@ -114,7 +114,7 @@ impl<'a> CandidateRequest<'a> {
         self.passes_filter(number) && self.items.entry(number).is_visible && !self.is_excluded(number)
     }
 
-    /// Tests the request's filter, which is much cheaper than reading the item's entry.
+    /// Returns true if the request has no filter or the item passes it. This usually reads no item entry.
     #[inline]
     pub(crate) fn passes_filter(&self, number: u32) -> bool {
         self.exclusions.allowed_items.is_none_or(|subset| self.items.is_in_subset(number, subset))

@@ -77,7 +77,7 @@ fn sequence_parts(cluster: &TrainingFixture, outcome: &JobResult) -> Vec<Bytes> 
     outcome.parts[..64].iter().map(|part| decode(part).channels.get("sequence").unwrap().clone()).collect()
 }
 
-/// Returns the unit row of each item in a hybrid's sequence model.
+/// Returns each item's vector in a hybrid's sequence model, scaled to length 1.
 fn sequence_rows(cluster: &TrainingFixture, outcome: &JobResult) -> BTreeMap<Arc<str>, Vec<f32>> {
     let mut rows = BTreeMap::new();
     for bytes in sequence_parts(cluster, outcome) {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::{Index, Range};
 use std::sync::{Arc, OnceLock};
 
-/// The timelines of some users, by row.
+/// The delta-encoded event timelines of some users, indexed by each user's row in the training matrix.
 ///
 /// Indexing with `[row]` keeps the decoded timeline for as long as this table lives, so it is only for bounded samples
 /// of users. A pass over all users calls [`Self::decode`] or [`Self::iter`].

@@ -74,7 +74,8 @@ impl SequenceBudget {
         }
     }
 
-    /// Returns a run's share. A continued run can afford as many events as the run before it.
+    /// Returns one training run's share of the job's CPU budget. A run that continues an earlier model gets enough
+    /// for one epoch on as many events as the first run.
     pub(super) fn for_run(&self, continuation: Option<Continuation>) -> RunBudget {
         let (min_epochs, max_epochs) =
             if continuation.is_some() { (1, MAX_CONTINUED_EPOCHS) } else { (MIN_EPOCHS, MAX_EPOCHS) };

@@ -42,7 +42,7 @@ struct AppendLoad {
     busy_until: Option<Deadline>,
 }
 
-/// Counts a small append as unfinished until it is dropped.
+/// A guard that counts one small append towards the gateway's load until the guard is dropped.
 pub(super) struct UnfinishedAppend<'a> {
     rounds: &'a AppendRounds,
     /// True if the gateway is busy, so that the append should wait for a round.

@@ -3,6 +3,7 @@
 pub mod decoded_size;
 pub mod decoding_queue;
 pub mod large_body_queue;
+pub mod long_list_queue;
 pub mod memory_budget;
 pub mod request_count;
 pub(crate) mod slot_queue;

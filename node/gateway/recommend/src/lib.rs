@@ -86,7 +86,7 @@ impl<'a> RecommendHandlers<'a> {
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
                 let backend = self.current_backend()?;
                 let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
-                let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
+                let _permit = self.gateway.acquire_list_permit(context.page_size(), deadline).await?;
                 let result = docent_pipeline::recommend(&context).await;
                 self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
             };
@@ -129,7 +129,7 @@ impl<'a> RecommendHandlers<'a> {
                 });
                 let item_count: u32 = contexts.iter().flatten().map(QueryContext::page_size).sum();
                 check_batch_size(item_count as usize, "items", limits::MAX_BATCH_SIZE)?;
-                let _permit = self.gateway.acquire_long_list_permit(item_count, deadline).await?;
+                let _permit = self.gateway.acquire_list_permit(item_count, deadline).await?;
 
                 // Requests finish in any order, so that one that waits for a leader does not hold up those behind it.
                 let entries: Vec<_> = contexts
@@ -167,7 +167,7 @@ impl<'a> RecommendHandlers<'a> {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
                     // Finding the item's rank may require a list of the maximum length.
-                    let _permit = self.gateway.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                    let _permit = self.gateway.acquire_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
                     let result = docent_pipeline::explain_item(&context, &item_id).await;
                     if !backend.has_met_split() {
                         return result;

@@ -29,7 +29,7 @@ impl<'a> RecommendHandlers<'a> {
                 loop {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = preview_context(&backend, &request, version, deadline)?;
-                    let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
+                    let _permit = self.gateway.acquire_list_permit(context.page_size(), deadline).await?;
                     let result = docent_pipeline::recommend(&context).await;
                     if !backend.has_met_split() {
                         return result;
@@ -67,7 +67,7 @@ impl<'a> RecommendHandlers<'a> {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = preview_context(&backend, &request, version, deadline)?;
                     // Finding the item's rank may require a list of the maximum length.
-                    let _permit = self.gateway.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                    let _permit = self.gateway.acquire_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
                     let result = docent_pipeline::explain_item(&context, &item_id).await;
                     if !backend.has_met_split() {
                         return result;

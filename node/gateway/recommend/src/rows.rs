@@ -86,7 +86,7 @@ impl<'a> RecommendHandlers<'a> {
         if let Some(page_model) = page_model {
             context = context.on_page(page_model)?;
         }
-        let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
+        let _permit = self.gateway.acquire_list_permit(context.page_size(), deadline).await?;
         let result = docent_pipeline::recommend(&context).await;
         let response = self.repeat_if_split(backend, result, &row, ResponseDetail::Full, deadline).await?;
 

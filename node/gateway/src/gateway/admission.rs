@@ -2,18 +2,17 @@
 
 use super::Gateway;
 use super::pool::PUBLIC_LIMIT_NAME;
+use crate::admission::long_list_queue::ListPermit;
 use crate::admission::request_count::count_request;
-use crate::admission::slot_queue::{RequestSlot, end_active_period};
+use crate::admission::slot_queue::RequestSlot;
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
-/// Lists of up to this many items are cheap enough to be computed without waiting for a permit.
-const MAX_SHORT_LIST_ITEMS: u32 = 64;
 /// The longest wait for a slot. A request also keeps half of its time for its work.
 const MAX_SLOT_WAIT: Duration = Duration::from_secs(1);
 
@@ -144,29 +143,14 @@ impl Gateway {
         Ok(slot)
     }
 
-    /// Waits for a permit to compute a list of `n` items. Short lists need none.
+    /// Waits for a permit to compute a list of `n` items. A short list gets one at once.
     ///
     /// Without this limit, one client that requests long lists over many connections could occupy all processors.
     ///
     /// # Errors
     /// `DeadlineExceeded` if no permit becomes free in time.
-    pub async fn acquire_long_list_permit(&self, n: u32, deadline: Deadline) -> Result<Option<SemaphorePermit<'_>>> {
-        if n <= MAX_SHORT_LIST_ITEMS {
-            return Ok(None);
-        }
-        // Otherwise the long lists that wait here would keep short ones from starting.
-        end_active_period();
-        let acquire = async {
-            match self.caller_pool().long_list_permits.acquire().await {
-                Ok(permit) => Ok(Some(permit)),
-                Err(_) => Err(Error::new(ErrorKind::Unavailable, "this node is stopping")),
-            }
-        };
-        let permit = deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await?;
-        // A list of local replicas may never wait, and would return its permit before the next one asks. All of them
-        // would then queue in the runtime, ahead of short lists.
-        tokio::task::yield_now().await;
-        Ok(permit)
+    pub async fn acquire_list_permit(&self, n: u32, deadline: Deadline) -> Result<ListPermit<'_>> {
+        self.caller_pool().long_lists.acquire(n, deadline).await
     }
 
     /// Admits an operation that returns a stream or scans a keyspace, like [`Gateway::admit`]. The caller must keep the

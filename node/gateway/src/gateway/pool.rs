@@ -5,6 +5,7 @@
 use super::Gateway;
 use crate::admission::decoding_queue::DecodingQueue;
 use crate::admission::large_body_queue::LargeBodyQueue;
+use crate::admission::long_list_queue::LongListQueue;
 use crate::admission::memory_budget::MemoryBudget;
 use crate::admission::slot_queue::{SlotLimits, SlotQueue};
 use crate::settings::GatewaySettings;
@@ -46,7 +47,7 @@ pub struct AdmissionPool {
     pub decoding_queue: Option<DecodingQueue>,
     pub(crate) held_lists: HeldLists,
     pub(super) query_slots: SlotQueue,
-    pub(super) long_list_permits: Semaphore,
+    pub(super) long_lists: LongListQueue,
     pub(super) write_slots: SlotQueue,
 }
 
@@ -64,7 +65,7 @@ impl AdmissionPool {
             decoding_queue: (class == CallerClass::Public).then_some(decoding_queue),
             held_lists: HeldLists::default(),
             query_slots: new_slot_queue(settings.in_flight_max, settings.active_queries_max),
-            long_list_permits: new_semaphore(settings.large_queries_in_flight_max),
+            long_lists: LongListQueue::new(new_semaphore(settings.large_queries_in_flight_max)),
             // Concurrent writes share messages and syncs, so all of them may be active.
             write_slots: new_slot_queue(settings.writes_in_flight_max, settings.writes_in_flight_max),
         }

@@ -49,7 +49,7 @@ async fn a_long_list_that_waits_for_its_turn_does_not_delay_a_short_one() {
     let limits =
         GatewaySettings { active_queries_max: 1, large_queries_in_flight_max: 1, ..GatewaySettings::default() };
     let gateway = FakeCluster::new().gateway_with(limits);
-    let _other_long_list = gateway.acquire_long_list_permit(100, gateway.query_deadline(0)).await.unwrap();
+    let _other_long_list = gateway.acquire_list_permit(100, gateway.query_deadline(0)).await.unwrap();
     let mut long_list = gateway.recommendations().recommend(request_for_user("ann", 100));
     assert!(tokio::time::timeout(Duration::from_millis(10), &mut long_list).await.is_err());
 
@@ -65,7 +65,7 @@ async fn long_lists_that_never_wait_for_a_shard_do_not_run_ahead_of_a_short_one(
     for _ in 0..10 {
         let gateway = gateway.clone();
         long_lists.push(tokio::spawn(async move {
-            let _permit = gateway.acquire_long_list_permit(100, gateway.query_deadline(0)).await.unwrap();
+            let _permit = gateway.acquire_list_permit(100, gateway.query_deadline(0)).await.unwrap();
         }));
     }
     let short_list = tokio::spawn(async move { long_lists.iter().filter(|list| list.is_finished()).count() });

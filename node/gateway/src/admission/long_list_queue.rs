@@ -1,0 +1,139 @@
+//! Keeps long lists from delaying short ones (decision 0118).
+//!
+//! Only a few long lists are computed at a time. That alone leaves nothing to short lists on a small or shared machine,
+//! so long lists that had to queue are also paced: while short lists are slow, each waits as long as a short one takes.
+
+use super::slot_queue::end_active_period;
+use docent_runtime::Deadline;
+use docent_types::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+/// Lists of up to this many items are cheap enough to be computed without waiting.
+const MAX_SHORT_LIST_ITEMS: u32 = 64;
+/// Long lists are not paced while short ones take less than this.
+const MIN_PACING_DELAY: Duration = Duration::from_millis(5);
+/// The longest delay. A short list that takes longer, for example during an election, counts as taking this long.
+const MAX_PACING_DELAY: Duration = Duration::from_millis(50);
+/// Pacing ends this long after the last short list.
+const LATENCY_LIFETIME: Duration = Duration::from_secs(1);
+/// The newest short list has a weight of one in this many in the moving average.
+const LATENCY_SMOOTHING: u32 = 8;
+
+/// The permits for long lists, and the latency of short lists that paces them.
+pub(crate) struct LongListQueue {
+    permits: Semaphore,
+    short_list_latency: Mutex<RecentLatency>,
+}
+
+/// An exponentially weighted moving average that is forgotten after [`LATENCY_LIFETIME`].
+#[derive(Default)]
+struct RecentLatency {
+    average: Duration,
+    updated_at: Option<Instant>,
+}
+
+/// The right to compute one list. It must be dropped when the list is finished.
+pub struct ListPermit<'a> {
+    queue: &'a LongListQueue,
+    started_at: Instant,
+    /// `None` for a short list.
+    long_list_permit: Option<SemaphorePermit<'a>>,
+}
+
+impl LongListQueue {
+    pub(crate) fn new(permits: Semaphore) -> LongListQueue {
+        LongListQueue { permits, short_list_latency: Mutex::default() }
+    }
+
+    /// Waits until a list of `item_count` items may be computed. A short list never waits.
+    pub(crate) async fn acquire(&self, item_count: u32, deadline: Deadline) -> Result<ListPermit<'_>> {
+        if item_count <= MAX_SHORT_LIST_ITEMS {
+            return Ok(ListPermit { queue: self, started_at: Instant::now(), long_list_permit: None });
+        }
+        // Otherwise the long lists that wait here would keep short ones from starting.
+        end_active_period();
+        let permit = match self.permits.try_acquire() {
+            Ok(permit) => permit,
+            Err(_) => self.wait_for_permit(deadline).await?,
+        };
+        // A list of local replicas may never wait, and would return its permit before the next one asks. All of them
+        // would then queue in the runtime, ahead of short lists.
+        tokio::task::yield_now().await;
+        Ok(ListPermit { queue: self, started_at: Instant::now(), long_list_permit: Some(permit) })
+    }
+
+    async fn wait_for_permit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>> {
+        let acquire = async {
+            self.permits.acquire().await.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
+        };
+        let permit = deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await?;
+        let latency = self.short_list_latency.lock().current();
+        let delay = latency.min(deadline.remaining() / 4);
+        if delay >= MIN_PACING_DELAY {
+            tokio::time::sleep(delay).await; // The permit stays taken, which leaves its processor to short lists.
+        }
+        Ok(permit)
+    }
+}
+
+impl RecentLatency {
+    fn current(&self) -> Duration {
+        let is_recent = self.updated_at.is_some_and(|updated_at| updated_at.elapsed() < LATENCY_LIFETIME);
+        if is_recent { self.average } else { Duration::ZERO }
+    }
+
+    fn record(&mut self, latency: Duration) {
+        self.average = (self.current() * (LATENCY_SMOOTHING - 1) + latency) / LATENCY_SMOOTHING;
+        self.updated_at = Some(Instant::now());
+    }
+}
+
+impl Drop for ListPermit<'_> {
+    fn drop(&mut self) {
+        if self.long_list_permit.is_none() {
+            let latency = self.started_at.elapsed().min(MAX_PACING_DELAY);
+            self.queue.short_list_latency.lock().record(latency);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::future::join_all;
+
+    fn deadline() -> Deadline {
+        Deadline::after(Duration::from_secs(2))
+    }
+
+    async fn serve_short_lists(queue: &LongListQueue, latency: Duration) {
+        for _ in 0..40 {
+            let _permit = queue.acquire(10, deadline()).await.unwrap();
+            tokio::time::advance(latency).await;
+        }
+    }
+
+    /// Returns how far the paused clock moves until `count` concurrent long lists have had their permits.
+    async fn delay_of_long_lists(queue: &LongListQueue, count: usize) -> Duration {
+        let started_at = Instant::now();
+        join_all((0..count).map(|_| async { drop(queue.acquire(100, deadline()).await.unwrap()) })).await;
+        started_at.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queued_long_lists_are_paced_only_while_short_lists_are_slow() {
+        let queue = LongListQueue::new(Semaphore::new(1));
+        serve_short_lists(&queue, Duration::from_millis(2)).await;
+        assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);
+
+        serve_short_lists(&queue, Duration::from_millis(500)).await;
+        assert_eq!(delay_of_long_lists(&queue, 1).await, Duration::ZERO, "a list that finds a free permit starts");
+        assert_eq!(delay_of_long_lists(&queue, 2).await, MAX_PACING_DELAY);
+
+        tokio::time::advance(LATENCY_LIFETIME).await;
+        assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);
+    }
+}

@@ -516,7 +516,8 @@ impl ItemTable {
     /// Returns the `n` most popular items that pass the filters, and the number of visible items.
     ///
     /// # Errors
-    /// `Unavailable` until this replica has received the popularity counts; `DeadlineExceeded` after the deadline.
+    /// `Unavailable` until this replica has received the popularity counts; `DeadlineExceeded` after the deadline, if
+    /// there is a filter or a boost.
     pub fn popular_items(
         &self,
         n: usize,
@@ -529,7 +530,10 @@ impl ItemTable {
         // The lock is taken for each tier separately, so that applying writes is not delayed.
         let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
-            check_deadline(deadline)?;
+            // The plain ranking is the last resort of a query that has lost its time elsewhere, and costs next to nothing.
+            if evaluated.is_some() {
+                check_deadline(deadline)?;
+            }
             tier_lists.push(self.popular_in_tier(n, filter, subset));
         }
 

@@ -9,7 +9,7 @@ use crate::memory_usage;
 use crate::queries::compare_builds::{measure_cpu_ms, run_cli};
 use crate::queries::query_and_validate;
 use crate::soak::resource_usage::allocated_bytes;
-use crate::traffic::{self, FILTER_ATTRIBUTE, RowFigures, TrafficRow};
+use crate::traffic::{self, FILTER_ATTRIBUTE, RowFigures, TrafficKind};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use docent_chaos::client::{NodeClient, item_ids};
@@ -51,7 +51,7 @@ pub(crate) struct ScaleArgs {
     replication: Option<usize>,
     /// The kinds of traffic to measure, separated by commas. By default all
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "secure")]
-    rows: Vec<TrafficRow>,
+    rows: Vec<TrafficKind>,
     /// Duration of each kind of traffic
     #[arg(long, default_value_t = 8)]
     seconds: u64,
@@ -97,15 +97,15 @@ impl ScaleArgs {
     }
 
     /// Returns the rows to measure. Lists come before events, which change the data.
-    fn selected_rows(&self) -> Vec<TrafficRow> {
+    fn selected_rows(&self) -> Vec<TrafficKind> {
         if self.secure {
-            return vec![TrafficRow::Light];
+            return vec![TrafficKind::Light];
         }
-        let mut rows = TrafficRow::value_variants().to_vec();
+        let mut rows = TrafficKind::value_variants().to_vec();
         rows.retain(|row| self.rows.is_empty() || self.rows.contains(row));
-        if rows.contains(&TrafficRow::Etcd) && etcd::version().is_err() {
+        if rows.contains(&TrafficKind::Etcd) && etcd::version().is_err() {
             println!("etcd is not installed, so its row is left out; `make bench-scale` fetches it");
-            rows.retain(|row| *row != TrafficRow::Etcd);
+            rows.retain(|row| *row != TrafficKind::Etcd);
         }
         rows
     }
@@ -275,11 +275,11 @@ fn measure_rows(
     for &row in &args.rows {
         let users = if row.needs_new_users() { shares.next().context("too few users")? } else { &data.users };
         let measured = match row {
-            TrafficRow::Light => {
+            TrafficKind::Light => {
                 measure_light_load(args, cluster, users, figures)?;
                 continue;
             }
-            TrafficRow::Etcd => traffic::measure_etcd(duration)?,
+            TrafficKind::Etcd => traffic::measure_etcd(duration)?,
             _ => traffic::measure_docent(cluster, row, users, &data.sampled_items, duration)?,
         };
         record(figures, &format!("{}, CPU-ms", row.name()), measured.cpu_ms);
@@ -293,7 +293,7 @@ fn measure_rows(
 }
 
 /// Records the ratio of each row to its baseline, if both were measured.
-fn record_row_ratios(figures: &mut RoundFigures, rows: &[(TrafficRow, RowFigures)]) {
+fn record_row_ratios(figures: &mut RoundFigures, rows: &[(TrafficKind, RowFigures)]) {
     for (row, measured) in rows {
         let Some((baseline_row, baseline)) = rows.iter().find(|(other, _)| Some(*other) == row.baseline()) else {
             continue;

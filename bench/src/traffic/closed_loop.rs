@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A load of `POST` requests with JSON bodies.
-pub(super) struct ClosedLoop<'a> {
+pub(super) struct ClosedLoopLoad<'a> {
     pub(super) addr: &'a str,
     pub(super) path: &'a str,
     pub(super) client_count: usize,
@@ -59,7 +59,7 @@ impl LoadProgress {
     }
 }
 
-impl ClosedLoop<'_> {
+impl ClosedLoopLoad<'_> {
     /// Sends a request for each of `numbers`, or as many as fit into `duration`. Fails if a connection breaks.
     pub(super) fn run(&self, numbers: Range<usize>, duration: Duration) -> Result<ClosedLoopResult> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

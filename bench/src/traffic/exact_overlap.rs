@@ -1,6 +1,6 @@
 //! Compares filtered lists with those of nodes that search all embeddings exactly.
 
-use super::{FILTER_ATTRIBUTE, TrafficRow};
+use super::{FILTER_ATTRIBUTE, TrafficKind};
 use anyhow::{Result, ensure};
 use docent_chaos::client::item_ids;
 use docent_chaos::jobs;
@@ -18,9 +18,9 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The nodes are restarted with `serving.engine = "exact"`, and stay so.
 pub(crate) fn measure_exact_overlap(
     cluster: &mut TestCluster,
-    rows: &[TrafficRow],
+    rows: &[TrafficKind],
     users: &[String],
-) -> Result<Vec<(TrafficRow, f64)>> {
+) -> Result<Vec<(TrafficKind, f64)>> {
     let mut usual_results = Vec::new();
     for &row in rows {
         if let Some(percent) = row.filter_percent() {

@@ -10,7 +10,7 @@ use crate::failover::election_timers::EtcdTimers;
 use crate::failover::etcd::EtcdCluster;
 use anyhow::Result;
 use clap::ValueEnum;
-use closed_loop::ClosedLoop;
+use closed_loop::ClosedLoopLoad;
 use docent_chaos::percentiles::Percentiles;
 use docent_chaos::test_cluster::TestCluster;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const ETCD_TIMERS: EtcdTimers = EtcdTimers { heartbeat: 100, election_ticks: 10 
 
 /// A kind of traffic. Unless it says otherwise, 16 clients send it to the first node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TrafficRow {
+pub(crate) enum TrafficKind {
     /// Lists from all nodes: the cost with two clients, and the latency at --rate
     Light,
     /// The popular list
@@ -62,7 +62,7 @@ pub(crate) struct RowFigures {
     pub(crate) p99_ms: f64,
 }
 
-impl TrafficRow {
+impl TrafficKind {
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
@@ -70,45 +70,45 @@ impl TrafficRow {
     /// Returns the percentage of the items that the row's filter passes.
     pub(crate) fn filter_percent(self) -> Option<u32> {
         match self {
-            TrafficRow::Filter50 => Some(50),
-            TrafficRow::Filter10 => Some(10),
-            TrafficRow::Filter1 => Some(1),
+            TrafficKind::Filter50 => Some(50),
+            TrafficKind::Filter10 => Some(10),
+            TrafficKind::Filter1 => Some(1),
             _ => None,
         }
     }
 
     /// Returns true if the row needs users whom no other row has queried.
     pub(crate) fn needs_new_users(self) -> bool {
-        matches!(self, TrafficRow::Light | TrafficRow::Uncached | TrafficRow::Overload)
+        matches!(self, TrafficKind::Light | TrafficKind::Uncached | TrafficKind::Overload)
             || self.filter_percent().is_some()
     }
 
     pub(crate) fn is_overload(self) -> bool {
-        matches!(self, TrafficRow::Overload | TrafficRow::EventOverload)
+        matches!(self, TrafficKind::Overload | TrafficKind::EventOverload)
     }
 
     /// Returns the row with which this one is compared.
-    pub(crate) fn baseline(self) -> Option<TrafficRow> {
+    pub(crate) fn baseline(self) -> Option<TrafficKind> {
         match self {
-            TrafficRow::Repeated => Some(TrafficRow::Popular),
-            TrafficRow::Filter50 | TrafficRow::Filter10 | TrafficRow::Filter1 | TrafficRow::Overload => {
-                Some(TrafficRow::Uncached)
+            TrafficKind::Repeated => Some(TrafficKind::Popular),
+            TrafficKind::Filter50 | TrafficKind::Filter10 | TrafficKind::Filter1 | TrafficKind::Overload => {
+                Some(TrafficKind::Uncached)
             }
-            TrafficRow::Event => Some(TrafficRow::Etcd),
-            TrafficRow::EventOverload => Some(TrafficRow::Event),
-            TrafficRow::Light | TrafficRow::Popular | TrafficRow::Uncached | TrafficRow::Etcd => None,
+            TrafficKind::Event => Some(TrafficKind::Etcd),
+            TrafficKind::EventOverload => Some(TrafficKind::Event),
+            TrafficKind::Light | TrafficKind::Popular | TrafficKind::Uncached | TrafficKind::Etcd => None,
         }
     }
 
     fn build_body(self, number: usize, users: &[String], items: &[String]) -> String {
-        let user_index = if self == TrafficRow::Repeated { number % REPEATING_USERS } else { number };
+        let user_index = if self == TrafficKind::Repeated { number % REPEATING_USERS } else { number };
         let user = &users[user_index % users.len()];
         if let Some(percent) = self.filter_percent() {
             return format!(r#"{{"user_id":"{user}","n":10,"filter":"{FILTER_ATTRIBUTE} < {percent}"}}"#);
         }
         match self {
-            TrafficRow::Popular => r#"{"list":"popular","n":10}"#.to_owned(),
-            TrafficRow::Event | TrafficRow::EventOverload => {
+            TrafficKind::Popular => r#"{"list":"popular","n":10}"#.to_owned(),
+            TrafficKind::Event | TrafficKind::EventOverload => {
                 let item = &items[number % items.len()];
                 let ids = format!(r#""event_id":"{self:?}{number}","user_id":"{user}","item_id":"{item}""#);
                 format!(r#"{{"events":[{{{ids},"type":"view"}}]}}"#)
@@ -121,13 +121,13 @@ impl TrafficRow {
 /// Measures a row of lists or events. One that needs new users ends early when it has queried all of `users`.
 pub(crate) fn measure_docent(
     cluster: &TestCluster,
-    row: TrafficRow,
+    row: TrafficKind,
     users: &[String],
     items: &[String],
     duration: Duration,
 ) -> Result<RowFigures> {
-    let is_event = matches!(row, TrafficRow::Event | TrafficRow::EventOverload);
-    let load = ClosedLoop {
+    let is_event = matches!(row, TrafficKind::Event | TrafficKind::EventOverload);
+    let load = ClosedLoopLoad {
         addr: &cluster.nodes[0].query_addr,
         path: if is_event { "/v1/events" } else { "/v1/recommend" },
         client_count: if row.is_overload() { OVERLOAD_CLIENTS } else { USUAL_CLIENTS },
@@ -143,7 +143,7 @@ pub(crate) fn measure_etcd(duration: Duration) -> Result<RowFigures> {
     let etcd = EtcdCluster::start(ETCD_TIMERS)?;
     let addresses = etcd.addresses();
     let value = "abcd".repeat(32);
-    let load = ClosedLoop {
+    let load = ClosedLoopLoad {
         addr: &addresses[etcd.leader()?],
         path: "/v3/kv/put",
         client_count: USUAL_CLIENTS,
@@ -163,13 +163,13 @@ fn is_full_list(response: &str) -> bool {
 }
 
 fn measure(
-    load: &ClosedLoop<'_>,
+    load: &ClosedLoopLoad<'_>,
     max_requests: usize,
     duration: Duration,
     cpu_seconds: &dyn Fn() -> Result<f64>,
 ) -> Result<RowFigures> {
     let warm_up_count = WARM_UP_REQUESTS.min(max_requests / 4);
-    let warm_up = ClosedLoop { client_count: USUAL_CLIENTS, ..*load };
+    let warm_up = ClosedLoopLoad { client_count: USUAL_CLIENTS, ..*load };
     warm_up.run(0..warm_up_count, MAX_WARM_UP_DURATION)?;
 
     let seconds_before = cpu_seconds()?;

@@ -15,7 +15,7 @@ use crate::popularity::exposure_report::ExposureScan;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
 use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
-use crate::search_cache::{CachedIndex, SearchCache};
+use crate::search_cache::{CachingSearcher, SearchCache};
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
 use docent_placement::hash::fingerprint;
@@ -313,10 +313,10 @@ impl ItemTable {
     }
 
     /// Like [`ItemTable::index`], for searches whose results may be reused.
-    fn cached_index(&self, version: u64) -> Result<CachedIndex<'_>> {
+    fn cached_index(&self, version: u64) -> Result<CachingSearcher<'_>> {
         // The generation is read first, because an index that has been replaced no longer follows the changes.
         let generation = self.search_cache.generation();
-        Ok(CachedIndex { cache: &self.search_cache, generation, version, index: self.index(version)? })
+        Ok(CachingSearcher { cache: &self.search_cache, generation, version, index: self.index(version)? })
     }
 
     /// Returns the index of a version. Fails with `Unavailable`, so that the caller tries another replica.

@@ -43,7 +43,7 @@ struct CachedHits {
 
 /// An insertion in the order of eviction. If its entry has been replaced, it evicts the replacement early.
 #[derive(Debug)]
-struct QueuedEntry {
+struct EvictionQueueEntry {
     digest: SearchDigest,
     bytes: usize,
     expiry: Deadline,
@@ -61,7 +61,7 @@ pub(crate) struct SearchCache {
 struct SearchCacheState {
     generation: u64,
     entries: HashMap<SearchDigest, CachedHits, foldhash::fast::RandomState>,
-    queue: VecDeque<QueuedEntry>,
+    queue: VecDeque<EvictionQueueEntry>,
     bytes: usize,
     /// The catalog's likes when the counts last invalidated the results.
     catalog_likes: u64,
@@ -146,7 +146,7 @@ impl SearchCache {
 
         let mut state = self.state.lock();
         state.entries.insert(key.digest, entry);
-        state.queue.push_back(QueuedEntry { digest: key.digest, bytes, expiry });
+        state.queue.push_back(EvictionQueueEntry { digest: key.digest, bytes, expiry });
         state.bytes += bytes;
         while state.bytes > self.max_bytes {
             state.evict_oldest();
@@ -155,7 +155,7 @@ impl SearchCache {
 }
 
 /// A version's index whose searches go through the cache.
-pub(crate) struct CachedIndex<'a> {
+pub(crate) struct CachingSearcher<'a> {
     pub(crate) cache: &'a SearchCache,
     /// The cache's generation from before `index` was looked up.
     pub(crate) generation: u64,
@@ -163,7 +163,7 @@ pub(crate) struct CachedIndex<'a> {
     pub(crate) index: Arc<ModelIndex>,
 }
 
-impl CachedIndex<'_> {
+impl CachingSearcher<'_> {
     pub(crate) fn retriever(&self) -> &dyn Retriever {
         self.index.retriever()
     }

@@ -46,7 +46,7 @@ impl DiskMonitor {
                 for replica in self.replicas.all() {
                     replica.store.digests().expire_pins();
                 }
-                if let Err(error) = self.release_obsolete_files().await {
+                if let Err(error) = self.reclaim_space().await {
                     tracing::warn!(dir = %self.dir.display(), %error, "cannot delete the store's obsolete files");
                 }
             }
@@ -69,12 +69,12 @@ impl DiskMonitor {
     }
 
     /// Releases the store's obsolete files unless the disk is full, where the writes for it could fail the store.
-    async fn release_obsolete_files(&self) -> std::io::Result<()> {
+    async fn reclaim_space(&self) -> std::io::Result<()> {
         if self.reserve.space_level() <= DiskSpaceLevel::Low {
             return Ok(());
         }
         let store = self.store.clone();
-        self.threads.run_blocking(move || store.release_obsolete_files()).await?.map_err(std::io::Error::other)
+        self.threads.run_blocking(move || store.reclaim_space()).await?.map_err(std::io::Error::other)
     }
 
     /// Measures the free space on a blocking thread, because a network file system may hang.

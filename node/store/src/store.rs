@@ -199,8 +199,8 @@ impl StateStore {
     /// Deletes the files that compactions have merged, and frees the memtables that have been flushed, unless a view
     /// still reads them. Without this call they stay until the next memtable is full. It also starts to flush the
     /// memtables that are a quarter full, and does not wait for free space.
-    pub fn release_obsolete_files(&self) -> Result<()> {
-        self.database.engine.release_obsolete_files().map_err(|error| self.database.handle_engine_error(error))
+    pub fn reclaim_space(&self) -> Result<()> {
+        self.database.engine.reclaim_space().map_err(|error| self.database.handle_engine_error(error))
     }
 
     /// Returns the memory and disk usage of the state.

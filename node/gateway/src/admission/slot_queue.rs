@@ -44,12 +44,12 @@ pub(crate) struct SlotLimits {
 /// The slots for one kind of request, and the requests that wait for them.
 pub(crate) struct SlotQueue {
     limits: SlotLimits,
-    state: Mutex<QueueState>,
+    state: Mutex<SlotQueueState>,
 }
 
 /// Whenever the lock is released, either no slot is free or no request waits.
 #[derive(Default)]
-struct QueueState {
+struct SlotQueueState {
     running_count: usize,
     active_count: usize,
     waiting_count: usize,
@@ -85,7 +85,7 @@ pub(crate) struct RequestSlot<'a> {
 }
 
 /// A place in the queue. Dropping it gives up the place, or the slot that was granted but not yet received.
-struct QueuePlace<'a> {
+struct SlotWaitGuard<'a> {
     queue: &'a SlotQueue,
     key: CallerKey,
     sequence: u64,
@@ -115,7 +115,7 @@ impl SlotQueue {
     }
 
     /// Returns `None` if the request has taken a free slot.
-    fn start_or_enqueue(&self, key: CallerKey, max_wait: Duration) -> Option<QueuePlace<'_>> {
+    fn start_or_enqueue(&self, key: CallerKey, max_wait: Duration) -> Option<SlotWaitGuard<'_>> {
         let mut state = self.state.lock();
         if state.has_free_slot(self.limits) {
             state.record_start(key);
@@ -126,7 +126,7 @@ impl SlotQueue {
         if state.waiting_count > self.limits.max_waiting {
             state.refuse_oldest_of_longest_queue();
         }
-        Some(QueuePlace { queue: self, key, sequence, granted })
+        Some(SlotWaitGuard { queue: self, key, sequence, granted })
     }
 
     fn release(&self, key: CallerKey, is_active: bool) {
@@ -141,7 +141,7 @@ impl SlotQueue {
     }
 }
 
-impl QueueState {
+impl SlotQueueState {
     fn has_free_slot(&self, limits: SlotLimits) -> bool {
         self.running_count < limits.max_running && self.active_count < limits.max_active
     }
@@ -234,7 +234,7 @@ impl Drop for RequestSlot<'_> {
     }
 }
 
-impl Drop for QueuePlace<'_> {
+impl Drop for SlotWaitGuard<'_> {
     fn drop(&mut self) {
         // Slots are granted under the lock, so none can arrive after this line.
         self.queue.state.lock().remove_waiter(self.key, self.sequence);

@@ -9,7 +9,7 @@ pub use external::ReadPostings;
 
 use crate::exact::prefetch;
 use crate::sparse_scores::SparseScores;
-use external::ExternalLists;
+use external::ExternalPostingLists;
 use std::borrow::Cow;
 
 /// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
@@ -53,7 +53,7 @@ pub struct PostingLists {
     /// One more than the largest target.
     target_count: usize,
     /// Replaces the four arrays after [`Self::spill`].
-    external: Option<ExternalLists>,
+    external: Option<ExternalPostingLists>,
 }
 
 impl PostingLists {

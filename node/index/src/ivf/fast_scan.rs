@@ -15,7 +15,7 @@ pub(super) struct AlignedBytes(pub(super) [u8; 32]);
 /// One sum for each row of a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C, align(32))]
-pub(super) struct BlockSums(pub(super) [u16; BLOCK_ROWS]);
+pub(super) struct QuantizedBlockScores(pub(super) [u16; BLOCK_ROWS]);
 
 #[cfg(feature = "faiss")]
 unsafe extern "C" {
@@ -25,7 +25,7 @@ unsafe extern "C" {
         rows: usize,
         dim: usize,
         tables: *const AlignedBytes,
-        sums: *mut BlockSums,
+        sums: *mut QuantizedBlockScores,
     );
 }
 
@@ -80,7 +80,7 @@ impl FastScanCodes {
     ///
     /// # Panics
     /// If there are fewer blocks, or if the number of tables is wrong.
-    pub(super) fn scan(&self, tables: &[AlignedBytes], sums: &mut [BlockSums]) {
+    pub(super) fn scan(&self, tables: &[AlignedBytes], sums: &mut [QuantizedBlockScores]) {
         assert!(tables.len() == self.pair_count && sums.len() <= self.block_count());
         #[cfg(feature = "faiss")]
         if can_run_faiss() {
@@ -95,7 +95,7 @@ impl FastScanCodes {
         self.scan_row_major(tables, sums);
     }
 
-    fn scan_row_major(&self, tables: &[AlignedBytes], sums: &mut [BlockSums]) {
+    fn scan_row_major(&self, tables: &[AlignedBytes], sums: &mut [QuantizedBlockScores]) {
         let mut codes = self.blocks.iter().flat_map(|bytes| &bytes.0);
         for sum in sums.iter_mut().flat_map(|block| &mut block.0) {
             *sum = 0;
@@ -120,7 +120,7 @@ mod tests {
             let codes: Vec<u8> = (0..70 * pair_count).map(|_| rng.below(256) as u8).collect();
             let tables: Vec<_> =
                 (0..pair_count).map(|_| AlignedBytes(std::array::from_fn(|_| rng.below(256) as u8))).collect();
-            let mut sums = [BlockSums::default(); 3];
+            let mut sums = [QuantizedBlockScores::default(); 3];
             let mut expected = sums;
             FastScanCodes::new(pair_count, &codes).scan(&tables, &mut sums);
             FastScanCodes::row_major(pair_count, &codes).scan_row_major(&tables, &mut expected);

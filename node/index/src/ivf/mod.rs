@@ -14,7 +14,7 @@ use crate::error::IndexError;
 use crate::score::{check_dim, check_vector};
 use crate::top_k::{SearchHit, TopK};
 use clustering::Centroids;
-use fast_scan::{AlignedBytes, BLOCK_ROWS, BlockSums, FastScanCodes};
+use fast_scan::{AlignedBytes, BLOCK_ROWS, FastScanCodes, QuantizedBlockScores};
 
 /// The build compares every row with the centroid of every list, so this bounds its time per row.
 const MAX_LISTS: usize = 512;
@@ -73,7 +73,7 @@ impl IvfIndex {
             }
             let row_count = list.numbers.len().min(remaining_rows);
             remaining_rows -= row_count;
-            sums.resize(row_count.div_ceil(BLOCK_ROWS), BlockSums::default());
+            sums.resize(row_count.div_ceil(BLOCK_ROWS), QuantizedBlockScores::default());
             list.codes.scan(&tables.entries, &mut sums);
             for (row, step) in list.steps[..row_count].iter().enumerate() {
                 let score = mean_score + step * tables.product(sums[row / BLOCK_ROWS].0[row % BLOCK_ROWS]);

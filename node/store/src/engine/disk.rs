@@ -36,9 +36,9 @@ impl FjallTables {
 const LEVEL_0_FILES: u8 = 8;
 /// The size of the files below level 0. Level 1 holds [`LEVEL_0_FILES`] of them, and each further level ten times more.
 const FILE_BYTES: u64 = 32 << 20;
-/// [`FjallEngine::release_obsolete_files`] flushes the memtables that exceed their full size divided by this.
+/// [`FjallEngine::reclaim_space`] flushes the memtables that exceed their full size divided by this.
 const EARLY_FLUSH_DIVISOR: u64 = 4;
-/// The key of an empty record in the `meta` table, which [`FjallEngine::release_obsolete_files`] writes.
+/// The key of an empty record in the `meta` table, which [`FjallEngine::reclaim_space`] writes.
 const RELEASE_KEY: &[u8] = b"release";
 
 /// Returns the options with which the tables of shards are created. fjall persists them and ignores later changes.
@@ -131,7 +131,7 @@ impl FjallEngine {
 
     /// fjall drops the old versions of all tables, with their files and memtables, when any memtable is rotated. This
     /// rotates the smallest one, and writes to it first because an empty one is not rotated.
-    pub(super) fn release_obsolete_files(&self) -> Result<()> {
+    pub(super) fn reclaim_space(&self) -> Result<()> {
         let shard_tables = [&self.tables.users, &self.tables.items];
         if shard_tables.iter().any(|table| table.tree.version_free_list_len() > 0) {
             self.commit(TableKind::Meta, vec![(RELEASE_KEY.to_vec(), Some(Bytes::new()))])?;
@@ -246,7 +246,7 @@ mod tests {
         let engine = FjallEngine::open(dir.path(), &options).unwrap();
         for (key, should_flush) in [(1, false), (2, true)] {
             engine.commit(TableKind::Users, vec![(vec![key], Some(Bytes::from(vec![0; 200 << 10])))]).unwrap();
-            engine.release_obsolete_files().unwrap();
+            engine.reclaim_space().unwrap();
             assert_eq!(engine.tables.users.tree.active_memtable().size() == 0, should_flush);
         }
     }
@@ -263,12 +263,12 @@ mod tests {
         }
         let snapshot = engine.snapshot();
         table.major_compact().unwrap();
-        engine.release_obsolete_files().unwrap();
+        engine.reclaim_space().unwrap();
         assert_eq!(snapshot.get(TableKind::Users, b"key").unwrap().unwrap(), "second");
         drop(snapshot);
         assert_eq!(file_count(), 3);
 
-        engine.release_obsolete_files().unwrap();
+        engine.reclaim_space().unwrap();
         assert_eq!(file_count(), 1);
         assert_eq!(engine.snapshot().get(TableKind::Users, b"key").unwrap().unwrap(), "second");
     }

@@ -224,8 +224,8 @@ impl StorageEngine for GenerationalEngine {
         self.database().sync()
     }
 
-    fn release_obsolete_files(&self) -> Result<()> {
-        self.database().release_obsolete_files()
+    fn reclaim_space(&self) -> Result<()> {
+        self.database().reclaim_space()
     }
 
     fn mark_corruption(&self, kind: CorruptionKind, reason: &str) {

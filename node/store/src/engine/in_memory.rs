@@ -223,7 +223,7 @@ impl StorageEngine for InMemoryEngine {
         Ok(true)
     }
 
-    fn release_obsolete_files(&self) -> Result<()> {
+    fn reclaim_space(&self) -> Result<()> {
         Ok(())
     }
 

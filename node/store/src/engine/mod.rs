@@ -66,8 +66,8 @@ pub(crate) trait StorageEngine: Send + Sync {
     /// Returns the memory and disk space in use.
     fn usage(&self) -> Result<crate::StoreUsage>;
 
-    /// See [`crate::StateStore::release_obsolete_files`].
-    fn release_obsolete_files(&self) -> Result<()>;
+    /// See [`crate::StateStore::reclaim_space`].
+    fn reclaim_space(&self) -> Result<()>;
 
     /// See [`crate::StateStore::rewrite`].
     fn rewrite(&self, check: &dyn Fn() -> std::io::Result<()>) -> Result<()>;

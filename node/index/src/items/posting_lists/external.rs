@@ -13,13 +13,13 @@ const SOURCES_PER_CHUNK: usize = 4_096;
 pub type ReadPostings = Box<dyn Fn(&mut [u8], u64) -> std::io::Result<()> + Send + Sync>;
 
 /// The lists of a [`PostingLists`] that have left memory.
-pub(super) struct ExternalLists {
+pub(super) struct ExternalPostingLists {
     read: ReadPostings,
     /// The offset of each bucket's first word, then the end of the last.
     bucket_starts: Vec<u32>,
 }
 
-impl ExternalLists {
+impl ExternalPostingLists {
     /// Returns the postings of a source in `bucket`, whose targets are below `target_count`.
     pub(super) fn postings(&self, bucket: usize, source: u64, target_count: usize) -> Vec<(u32, f32)> {
         let start = self.bucket_starts[bucket] as usize;
@@ -65,7 +65,7 @@ impl PostingLists {
             let source_index = *start as usize;
             *start = (self.starts[source_index] + HEADER_WORDS * source_index) as u32;
         }
-        self.external = Some(ExternalLists { read, bucket_starts });
+        self.external = Some(ExternalPostingLists { read, bucket_starts });
         self.sources = Vec::new();
         self.starts = Vec::new();
         self.postings = Vec::new();

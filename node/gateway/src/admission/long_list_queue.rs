@@ -15,8 +15,8 @@ use tokio::time::Instant;
 const MAX_SHORT_LIST_ITEMS: u32 = 64;
 /// Long lists are not paced while short ones take less than this.
 const MIN_PACING_DELAY: Duration = Duration::from_millis(5);
-/// The longest delay. A short list that takes longer, for example during an election, counts as taking this long.
-const MAX_PACING_DELAY: Duration = Duration::from_millis(50);
+/// A short list that takes longer has probably waited for another node, and is left out of the average.
+const MAX_SAMPLED_LATENCY: Duration = Duration::from_millis(200);
 /// Pacing ends this long after the last short list.
 const LATENCY_LIFETIME: Duration = Duration::from_secs(1);
 /// The newest short list has a weight of one in this many in the moving average.
@@ -66,12 +66,15 @@ impl LongListQueue {
     }
 
     async fn wait_for_permit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>> {
+        // Short lists may be slow for other reasons than busy processors. Pacing therefore ends once the queue is this
+        // long, so that it never fails a rate of long lists that the node could serve.
+        let pacing_end = deadline.at_most(deadline.remaining() / 4);
         let acquire = async {
             self.permits.acquire().await.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
         };
         let permit = deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await?;
         let latency = self.short_list_latency.lock().current();
-        let delay = latency.min(deadline.remaining() / 4);
+        let delay = latency.min(pacing_end.remaining());
         if delay >= MIN_PACING_DELAY {
             tokio::time::sleep(delay).await; // The permit stays taken, which leaves its processor to short lists.
         }
@@ -93,8 +96,8 @@ impl RecentLatency {
 
 impl Drop for ListPermit<'_> {
     fn drop(&mut self) {
-        if self.long_list_permit.is_none() {
-            let latency = self.started_at.elapsed().min(MAX_PACING_DELAY);
+        let latency = self.started_at.elapsed();
+        if self.long_list_permit.is_none() && latency <= MAX_SAMPLED_LATENCY {
             self.queue.short_list_latency.lock().record(latency);
         }
     }
@@ -129,9 +132,13 @@ mod tests {
         serve_short_lists(&queue, Duration::from_millis(2)).await;
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);
 
-        serve_short_lists(&queue, Duration::from_millis(500)).await;
+        serve_short_lists(&queue, Duration::from_millis(900)).await;
+        assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO, "an election should not start pacing");
+
+        serve_short_lists(&queue, Duration::from_millis(50)).await;
         assert_eq!(delay_of_long_lists(&queue, 1).await, Duration::ZERO, "a list that finds a free permit starts");
-        assert_eq!(delay_of_long_lists(&queue, 2).await, MAX_PACING_DELAY);
+        assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::from_millis(50));
+        assert_eq!(delay_of_long_lists(&queue, 100).await, Duration::from_millis(500), "a quarter of the deadline");
 
         tokio::time::advance(LATENCY_LIFETIME).await;
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);

@@ -313,7 +313,7 @@ impl ItemTable {
     }
 
     /// Like [`ItemTable::index`], for searches whose results may be reused.
-    fn cached_index(&self, version: u64) -> Result<CachingSearcher<'_>> {
+    fn caching_searcher(&self, version: u64) -> Result<CachingSearcher<'_>> {
         // The generation is read first, because an index that has been replaced no longer follows the changes.
         let generation = self.search_cache.generation();
         Ok(CachingSearcher { cache: &self.search_cache, generation, version, index: self.index(version)? })
@@ -460,7 +460,7 @@ impl ItemTable {
         scan_filter: Option<&EncodedQuery>,
         n: usize,
     ) -> bool {
-        let Ok(index) = self.cached_index(version) else { return false };
+        let Ok(index) = self.caching_searcher(version) else { return false };
         let Some(scan_filter) = scan_filter else { return index.has_result(&search, n) };
         let Some(evaluated) = self.cached_filter(scan_filter) else { return false };
         let mut subsets = tier_subsets(Some(&*evaluated));
@@ -475,7 +475,7 @@ impl ItemTable {
         n: usize,
         deadline: Deadline,
     ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
-        let index = self.cached_index(version)?;
+        let index = self.caching_searcher(version)?;
 
         // A search with boosts becomes one request for each boost tier.
         let mut tier_requests = Vec::new();
@@ -517,7 +517,7 @@ impl ItemTable {
     ///
     /// # Errors
     /// `Unavailable` until this replica has received the popularity counts; `DeadlineExceeded` after the deadline, if
-    /// there is a filter or a boost.
+    /// there is a filter, a boost, a window or a category.
     pub fn popular_items(
         &self,
         n: usize,
@@ -527,11 +527,13 @@ impl ItemTable {
     ) -> Result<(Vec<ScoredItem>, u64)> {
         self.check_popularity_counts()?;
 
+        // The plain ranking costs next to nothing, and is the last resort of a query that has lost its time elsewhere.
+        let is_plain_ranking = evaluated.is_none() && filter.window.is_none() && filter.category.is_none();
+
         // The lock is taken for each tier separately, so that applying writes is not delayed.
         let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
-            // The plain ranking is the last resort of a query that has lost its time elsewhere, and costs next to nothing.
-            if evaluated.is_some() {
+            if !is_plain_ranking {
                 check_deadline(deadline)?;
             }
             tier_lists.push(self.popular_in_tier(n, filter, subset));

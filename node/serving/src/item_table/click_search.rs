@@ -192,7 +192,7 @@ impl ItemTable {
         let PopularityFilter { exclude, seen_fingerprints, .. } = request.excluded;
         let search = RetrievalRequest { query, exclude, seen_fingerprints, allowed_items: subset };
         let proposed: Vec<&str> = proposed.iter().map(|id| id.as_str()).collect();
-        self.cached_index(*version)?.candidate_log_odds(&search, request.n, &proposed)
+        self.caching_searcher(*version)?.candidate_log_odds(&search, request.n, &proposed)
     }
 }
 

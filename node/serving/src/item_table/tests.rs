@@ -210,7 +210,7 @@ fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
         RetrievalRequest { allowed_items: Some(&subsets[0]), ..plain },
         RetrievalRequest { allowed_items: Some(&subsets[1]), ..plain },
     ];
-    let index = shard.table.cached_index(1).unwrap();
+    let index = shard.table.caching_searcher(1).unwrap();
     for count in 1..=searches.len() {
         assert!(index.search(&searches[..count], 10).into_iter().all(|hits| hits.unwrap().len() == 1));
         assert_eq!(received.lock().search_count, count, "only the last search of the batch is new");
@@ -260,4 +260,14 @@ fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
     let rebuilt = shard.install_model();
     scan(&shard);
     assert_eq!(rebuilt.lock().search_count, 1);
+}
+
+#[test]
+fn a_query_that_has_used_up_its_time_still_gets_the_popular_items() {
+    let mut shard = TestShard::new();
+    shard.create_items(&["a", "b"]);
+    shard.table.record_count_fetch_round(true);
+    let passed = Deadline::after(std::time::Duration::ZERO);
+    let (items, _) = shard.table.popular_items(2, &PopularityFilter::default(), None, passed).unwrap();
+    assert_eq!(items.len(), 2);
 }

@@ -185,3 +185,21 @@ impl IndexedItems {
         number
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_with_the_same_fingerprint_keep_their_own_numbers() {
+        let mut items = IndexedItems::default();
+        let first = items.push("first".into(), 0, ItemActivity::default());
+        // No real collision is known, so the table is edited as if both ids shared one entry.
+        items.numbers_by_fingerprint.insert(fingerprint("second"), first);
+        assert_eq!(items.number("second"), None);
+
+        let second = items.push("second".into(), 0, ItemActivity::default());
+        items.numbers_by_fingerprint.insert(fingerprint("first"), second);
+        assert_eq!((items.number("first"), items.number("second")), (Some(first), Some(second)));
+    }
+}

@@ -46,8 +46,8 @@ pub(crate) fn internal_error(action: &str, error: impl std::fmt::Display) -> doc
 
 /// Returns the cryptography that every TLS connection of Docent uses.
 ///
-/// X25519 is the preferred key exchange. The provider's own first choice is P-384, which is so slow in ring that a burst
-/// of new connections, as every failover brings, delays queries past their deadlines.
+/// X25519 is the preferred key exchange. The provider's own first choice is P-384, which is so slow in ring that a
+/// burst of new connections, as every failover brings, delays queries past their deadlines.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to every build")]
 pub fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();

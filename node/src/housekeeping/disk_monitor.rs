@@ -47,7 +47,7 @@ impl DiskMonitor {
                     replica.store.digests().expire_pins();
                 }
                 if let Err(error) = self.reclaim_space().await {
-                    tracing::warn!(dir = %self.dir.display(), %error, "cannot delete the store's obsolete files");
+                    tracing::warn!(dir = %self.dir.display(), %error, "cannot reclaim the store's unused space");
                 }
             }
             if let Some(reason) = self.store.failure() {
@@ -68,7 +68,8 @@ impl DiskMonitor {
         Ok(())
     }
 
-    /// Releases the store's obsolete files unless the disk is full, where the writes for it could fail the store.
+    /// Deletes the store's obsolete files and flushes its memtables early. Does nothing if the disk is full, where the
+    /// writes for it could fail the store.
     async fn reclaim_space(&self) -> std::io::Result<()> {
         if self.reserve.space_level() <= DiskSpaceLevel::Low {
             return Ok(());

@@ -71,6 +71,7 @@ pub const PROBES: &[(&str, ProbeFn)] = &[
     ("digests", replica_probes::digests),
     ("snapshot", replica_probes::snapshot),
     ("move", replica_probes::moves),
+    ("stale-data-dir", replica_probes::stale_data_dir),
     ("lagging-coordinator", replica_probes::lagging_coordinator),
 ];
 

@@ -103,7 +103,7 @@ pub const PLANS: &[DetectionPlan] = {
         ),
         plan("activation-before-ready", &[probe("activation", 3)], &[Responses]),
         plan("empty-coordinator-votes", &[theme("empty-coordinators", 4)], &[Liveness, Raft, Sessions]),
-        plan("old-copy-trusted", &[theme("stale-data-dirs", 8)], &[Events, Liveness, Logs, Raft]),
+        plan("old-copy-trusted", &[probe("stale-data-dir", 2)], &[Raft]),
         plan("appends-cut-short", &[theme("slow-link", 4)], &[Liveness]),
         plan("dead-target-blocks-moves", &[theme("dead-targets", 4)], &[Liveness]),
         plan("sole-replica-never-moves", &[theme("few-replicas", 4)], &[Liveness]),

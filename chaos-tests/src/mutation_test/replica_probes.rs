@@ -148,6 +148,35 @@ pub(super) fn moves(input: &ProbeInput) -> ProbeResult {
     Ok(Vec::new())
 }
 
+/// Checks that a replica which has lost acknowledged entries is replaced, so that it cannot vote under its old id.
+///
+/// The simulation rarely shows this fault, because a snapshot or a new leader soon brings the entries back.
+pub(super) fn stale_data_dir(input: &ProbeInput) -> ProbeResult {
+    let mut cluster = TestCluster::start(&TestClusterOptions { user_shards: 1, ..cluster_options(&input.binary) })?;
+    let client = cluster.client(0);
+    let id = "users/0";
+    cluster.nodes[2].copy_data()?;
+    with_write_load(&mut cluster, "stale", 4, |_| {
+        // Write for long enough that the leader reports to the coordinators what each replica has acknowledged.
+        std::thread::sleep(Duration::from_secs(4));
+        Ok(())
+    })?;
+    let old_ids = replica_ids(find_shard(&cluster_status(&client)?, id)?);
+
+    cluster.nodes[2].kill()?;
+    ensure!(cluster.nodes[2].restore_data()?, "the copy of the data directory is missing");
+    cluster.nodes[2].start()?;
+    let start = Instant::now();
+    while replica_ids(find_shard(&cluster_status(&client)?, id)?).is_subset(&old_ids) {
+        if start.elapsed() > MOVE_TIMEOUT {
+            let description = format!("a replica of {id} lost acknowledged entries and was not replaced");
+            return Ok(vec![ProbeViolation::new(CheckerKind::Raft, description)]);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    find_divergences(&cluster)
+}
+
 /// Checks that nodes do not revert to an older model when the only reachable coordinator has missed an activation.
 pub(super) fn lagging_coordinator(input: &ProbeInput) -> ProbeResult {
     use nix::sys::signal::Signal;

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const MAX_SHORT_LIST_ITEMS: u32 = 64;
 /// Long lists are not paced while short ones take less than this.
 const MIN_PACING_DELAY: Duration = Duration::from_millis(5);
+/// A list that has queued this long is not paced, whatever its deadline, because those behind it may have less time.
+const MAX_PACED_WAIT: Duration = Duration::from_millis(500);
 /// A short list that takes longer has probably waited for another node, and is left out of the average.
 const MAX_SAMPLED_LATENCY: Duration = Duration::from_millis(200);
 /// Pacing ends this long after the last short list.
@@ -67,8 +69,8 @@ impl LongListQueue {
 
     async fn wait_for_permit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>> {
         // Short lists may be slow for other reasons than busy processors. Pacing therefore ends once the queue is this
-        // long, so that it never fails a rate of long lists that the node could serve.
-        let pacing_end = deadline.at_most(deadline.remaining() / 4);
+        // long, so that it costs long lists latency and not throughput.
+        let pacing_end = deadline.at_most(MAX_PACED_WAIT.min(deadline.remaining() / 4));
         let acquire = async {
             self.permits.acquire().await.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
         };
@@ -109,7 +111,7 @@ mod tests {
     use futures::future::join_all;
 
     fn deadline() -> Deadline {
-        Deadline::after(Duration::from_secs(2))
+        Deadline::after(Duration::from_secs(20))
     }
 
     async fn serve_short_lists(queue: &LongListQueue, latency: Duration) {
@@ -138,7 +140,7 @@ mod tests {
         serve_short_lists(&queue, Duration::from_millis(50)).await;
         assert_eq!(delay_of_long_lists(&queue, 1).await, Duration::ZERO, "a list that finds a free permit starts");
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::from_millis(50));
-        assert_eq!(delay_of_long_lists(&queue, 100).await, Duration::from_millis(500), "a quarter of the deadline");
+        assert_eq!(delay_of_long_lists(&queue, 100).await, MAX_PACED_WAIT);
 
         tokio::time::advance(LATENCY_LIFETIME).await;
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);

@@ -270,4 +270,8 @@ fn a_query_that_has_used_up_its_time_still_gets_the_popular_items() {
     let passed = Deadline::after(std::time::Duration::ZERO);
     let (items, _) = shard.table.popular_items(2, &PopularityFilter::default(), None, passed).unwrap();
     assert_eq!(items.len(), 2);
+
+    let by_category = PopularityFilter { category: Some("books"), ..PopularityFilter::default() };
+    let error = shard.table.popular_items(2, &by_category, None, passed).unwrap_err();
+    assert_eq!(error.kind, docent_types::ErrorKind::DeadlineExceeded, "a category may need a scan of the shard");
 }

@@ -22,7 +22,7 @@ use docent_checker::history::{
 };
 use docent_checker::schedule::Nemesis;
 use docent_checker::target::{ClusterRoles, FaultTarget};
-use docent_checker::{FaultSchedule, History};
+use docent_checker::{FaultSchedule, History, MemberName};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -84,6 +84,8 @@ struct SimRun {
     operator: OperatorQueue,
     should_start: Rc<Cell<bool>>,
     should_stop: Rc<Cell<bool>>,
+    /// See [`SimClient::lost_nodes`].
+    lost_nodes: Rc<RefCell<Vec<MemberName>>>,
     running_clients: Rc<Cell<u32>>,
     /// Tells the identity client to begin its audit.
     begin_identity_audit: Rc<Cell<bool>>,
@@ -109,6 +111,7 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
         operator: OperatorQueue::default(),
         should_start: Rc::default(),
         should_stop: Rc::default(),
+        lost_nodes: Rc::default(),
         running_clients: Rc::new(Cell::new(topology.clients)),
         begin_identity_audit: Rc::default(),
         identity_audit: ResultSlot::default(),
@@ -219,6 +222,7 @@ impl SimRun {
             rng: SimRng::for_purpose(seed, name),
             long_attribute_count: self.cluster.topology.long_attribute_count,
             should_stop: self.should_stop.clone(),
+            lost_nodes: self.lost_nodes.clone(),
             acked: Default::default(),
         }
     }
@@ -250,6 +254,7 @@ impl SimRun {
         }
         self.start_phase(RunPhase::Heal);
         self.heal();
+        self.tell_clients_of_lost_nodes();
         self.tick_until(Duration::from_millis(100), |_| false)?;
         self.start_phase(RunPhase::Converge);
         let has_disaster = self.cluster.topology.has_disaster;
@@ -266,6 +271,14 @@ impl SimRun {
             return Ok(Some(reason));
         }
         self.audit()
+    }
+
+    /// Stops the clients from calling nodes that no longer exist, which could get all of a shard's few writes after
+    /// healing.
+    fn tell_clients_of_lost_nodes(&self) {
+        let survivors = self.cluster.nodes();
+        let all_nodes = self.cluster.gateways().into_iter().map(|(member, _)| member);
+        *self.lost_nodes.borrow_mut() = all_nodes.filter(|member| !survivors.contains(member)).collect();
     }
 
     /// Waits for the recoveries that the schedule has started. Returns the reason if one fails or does not end.

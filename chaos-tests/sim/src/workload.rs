@@ -11,7 +11,7 @@ use docent_checker::history::{
     CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedEventOutcome, UserListCall, UserListKind,
 };
 use serde_json::{Value, json};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -41,6 +41,8 @@ pub struct SimClient {
     pub http_client: http::HttpClient,
     /// The nodes that the client may call, with their query addresses.
     pub gateways: Vec<(MemberName, String)>,
+    /// The nodes that are gone for good and get no more calls, as behind a load balancer. Empty until healing.
+    pub lost_nodes: Rc<RefCell<Vec<MemberName>>>,
     pub links: NetworkLinks,
     pub recorder: HistoryRecorder,
     pub rng: SimRng,
@@ -218,6 +220,7 @@ impl SimClient {
     }
 
     fn random_gateway(&mut self) -> (MemberName, String) {
+        self.gateways.retain(|(member, _)| !self.lost_nodes.borrow().contains(member));
         let index = self.rng.below(self.gateways.len() as u64) as usize;
         self.gateways[index].clone()
     }

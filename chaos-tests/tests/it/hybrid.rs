@@ -175,9 +175,15 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     assert_eq!(first["reasons"][0]["item_id"], json!(liked), "{first}");
     let id = first["id"].as_str().unwrap();
     let explain = || client.get(&format!("/v1/explain/zoe/{id}?context.hour=9&context.weekday=")).unwrap().1;
-    let sum: f64 =
-        explain()["features"].as_array().unwrap().iter().map(|feature| feature["contribution"].as_f64().unwrap()).sum();
-    assert!((sum - first["score"].as_f64().unwrap()).abs() < 1e-3, "{sum} of {first}");
+    // The new like may reach the live counts between the two requests, which changes the score.
+    eventually("the contributions sum to the score", || {
+        let list = recommend();
+        let item = list["items"].as_array().unwrap().iter().find(|item| item["id"] == id).unwrap();
+        let explanation = explain();
+        let features = explanation["features"].as_array().unwrap();
+        let sum: f64 = features.iter().map(|feature| feature["contribution"].as_f64().unwrap()).sum();
+        (sum - item["score"].as_f64().unwrap()).abs() < 1e-3
+    });
 
     assert_eq!(client.post(&format!("/v1/items/{id}:take-down"), &json!({})).unwrap().0, 200);
     let exported = cluster.run_cli(&["export", "recommendations", "-n", "50"]).unwrap();

@@ -84,7 +84,7 @@ struct SimRun {
     operator: OperatorQueue,
     should_start: Rc<Cell<bool>>,
     should_stop: Rc<Cell<bool>>,
-    /// See [`SimClient::lost_nodes`].
+    /// The permanently lost nodes, which the clients of the workload stop calling once faults are healed.
     lost_nodes: Rc<RefCell<Vec<MemberName>>>,
     running_clients: Rc<Cell<u32>>,
     /// Tells the identity client to begin its audit.

@@ -15,24 +15,24 @@ use tokio::time::Instant;
 const MAX_SHORT_LIST_ITEMS: u32 = 64;
 /// Long lists are not paced while short ones take less than this.
 const MIN_PACING_DELAY: Duration = Duration::from_millis(5);
-/// A list that has queued this long is not paced, whatever its deadline, because those behind it may have less time.
+/// A long list that has queued for this long gets no further delay, because those behind it may have earlier deadlines.
 const MAX_PACED_WAIT: Duration = Duration::from_millis(500);
 /// A short list that takes longer has probably waited for another node, and is left out of the average.
 const MAX_SAMPLED_LATENCY: Duration = Duration::from_millis(200);
-/// Pacing ends this long after the last short list.
+/// After this long without a sample, the average latency of short lists is forgotten, and long lists are not delayed.
 const LATENCY_LIFETIME: Duration = Duration::from_secs(1);
-/// The newest short list has a weight of one in this many in the moving average.
+/// Each new sample moves the average latency of short lists by its difference from the average, divided by this.
 const LATENCY_SMOOTHING: u32 = 8;
 
 /// The permits for long lists, and the latency of short lists that paces them.
 pub(crate) struct LongListQueue {
     permits: Semaphore,
-    short_list_latency: Mutex<RecentLatency>,
+    short_list_latency: Mutex<ExpiringLatencyAverage>,
 }
 
 /// An exponentially weighted moving average that is forgotten after [`LATENCY_LIFETIME`].
 #[derive(Default)]
-struct RecentLatency {
+struct ExpiringLatencyAverage {
     average: Duration,
     updated_at: Option<Instant>,
 }
@@ -84,7 +84,7 @@ impl LongListQueue {
     }
 }
 
-impl RecentLatency {
+impl ExpiringLatencyAverage {
     fn current(&self) -> Duration {
         let is_recent = self.updated_at.is_some_and(|updated_at| updated_at.elapsed() < LATENCY_LIFETIME);
         if is_recent { self.average } else { Duration::ZERO }

@@ -45,7 +45,7 @@ pub(super) struct EventCounterSpec;
 /// An operation on an [`EventCounterSpec`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum CounterAction {
-    /// Sends an event that is neither resent nor deleted.
+    /// Sends an event that is neither resent nor deleted, or stands for all attempts to send one event.
     SendOnce,
     /// Sends an event that is also resent or deleted. `is_new` is true if the response reported it as new.
     SendAttempt { event: usize, is_new: bool },
@@ -239,7 +239,55 @@ fn counter_calls(operations: &[&ClientOperation]) -> Option<Vec<ObjectCall<Count
         }
     }
     let has_read = calls.iter().any(|call| matches!(call.action, CounterAction::Read(_)));
-    has_read.then_some(calls)
+    has_read.then(|| merge_resent_events(calls))
+}
+
+/// Replaces the attempts to send an event with one equivalent call, unless the event may have been removed again.
+///
+/// The search then tracks how many of the events that were retried during an outage are stored, instead of which ones.
+fn merge_resent_events(calls: Vec<ObjectCall<CounterAction>>) -> Vec<ObjectCall<CounterAction>> {
+    if calls.iter().any(|call| call.action == CounterAction::Erase) {
+        return calls;
+    }
+    let mut merged = Vec::new();
+    let mut calls_by_event: BTreeMap<usize, Vec<ObjectCall<CounterAction>>> = BTreeMap::new();
+    for call in calls {
+        match call.action {
+            CounterAction::SendAttempt { event, .. } | CounterAction::Delete { event, .. } => {
+                calls_by_event.entry(event).or_default().push(call);
+            }
+            _ => merged.push(call),
+        }
+    }
+    for event_calls in calls_by_event.into_values() {
+        match as_single_send(&event_calls) {
+            Some(send) => merged.push(send),
+            None => merged.extend(event_calls),
+        }
+    }
+    // The evidence for a violation takes the latest calls from the end of the list.
+    merged.sort_by_key(|call| call.id);
+    merged
+}
+
+/// Returns a call that spans the time in which one event can have been stored, which ends at its first acknowledgement.
+/// Returns `None` if the event is deleted, or if its responses contradict each other, which the search must report.
+fn as_single_send(calls: &[ObjectCall<CounterAction>]) -> Option<ObjectCall<CounterAction>> {
+    if calls.iter().any(|call| matches!(call.action, CounterAction::Delete { .. })) {
+        return None;
+    }
+    let reported_as_new: Vec<&ObjectCall<CounterAction>> =
+        calls.iter().filter(|call| matches!(call.action, CounterAction::SendAttempt { is_new: true, .. })).collect();
+    let first = match reported_as_new[..] {
+        [] => calls.iter().min_by_key(|call| call.called_us)?,
+        [only] => only,
+        _ => return None,
+    };
+    let returned_us = calls.iter().filter_map(|call| call.returned_us).min();
+    if returned_us.is_some_and(|returned_us| returned_us < first.called_us) {
+        return None;
+    }
+    Some(ObjectCall { id: first.id, called_us: first.called_us, returned_us, action: CounterAction::SendOnce })
 }
 
 /// Maps an operation to an action on the event counter, or to `None` if it neither changes nor reads the count.

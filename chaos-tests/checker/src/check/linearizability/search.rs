@@ -145,13 +145,34 @@ impl PendingCalls {
         }
     }
 
-    /// Returns the calls that may take effect next.
-    fn choices(&self, linearized: &LinearizedCalls) -> Vec<usize> {
-        let returning = self.returning.difference(&linearized.returning).copied();
+    /// Returns the calls to try next. If any linearization continues from here, one continues with one of these.
+    ///
+    /// Calls pile up while a shard has no leader, and trying all of them would visit each of their subsets.
+    fn choices<O: SequentialSpec>(
+        &self,
+        object: &O,
+        entries: &[ObjectCall<O::Action>],
+        state: &O::State,
+        linearized: &LinearizedCalls,
+    ) -> Vec<usize> {
+        let mut by_return: Vec<usize> = self.returning.difference(&linearized.returning).copied().collect();
+        by_return.sort_by_key(|call_index| entries[*call_index].returned_us);
+        let mut returning: Vec<usize> = Vec::new();
+        for call_index in by_return {
+            let action = &entries[call_index].action;
+            // A read changes nothing, so there is no reason to postpone one that is valid now.
+            if object.is_read(action) && object.step(state, action).is_some() {
+                return vec![call_index];
+            }
+            // Pending calls with equal actions can swap places, so the one that returns first goes first.
+            if returning.iter().all(|earlier| entries[*earlier].action != *action) {
+                returning.push(call_index);
+            }
+        }
         let first_unused = |equal_calls: &Vec<usize>| {
             equal_calls.iter().find(|call_index| !linearized.unknown.contains(call_index)).copied()
         };
-        returning.chain(self.unknown.iter().filter_map(first_unused)).collect()
+        returning.into_iter().chain(self.unknown.iter().filter_map(first_unused)).collect()
     }
 }
 
@@ -169,7 +190,7 @@ fn extend<O: SequentialSpec>(
 ) -> bool {
     let mut stack = vec![from];
     while let Some((state, linearized)) = stack.pop() {
-        for choice in pending.choices(&linearized) {
+        for choice in pending.choices(object, entries, &state, &linearized) {
             if *steps_left == 0 {
                 return false;
             }

@@ -132,6 +132,35 @@ fn the_event_count_includes_every_acked_event_once() {
 }
 
 #[test]
+fn calls_that_pile_up_during_an_outage_get_a_verdict() {
+    let verdict_for_count = |events| {
+        verdict_for(|builder| {
+            for number in 0..25 {
+                let retried = format!("retried-{number}");
+                builder.unknown((number, 50), event(&retried));
+                builder.event((60, 100 + number), &retried, RecordedEventOutcome::Duplicate, "");
+                builder.event((number, 100 + number), &format!("slow-{number}"), RecordedEventOutcome::Accepted, "");
+                read_event_count(builder, (number, 100 + number), number);
+            }
+            read_event_count(builder, (200, 201), events);
+        })
+    };
+    assert!(verdict_for_count(50).is_pass());
+    assert_eq!(violation_kinds(&verdict_for_count(49)), ["not linearizable"]);
+}
+
+#[test]
+fn an_event_that_is_reported_as_new_after_it_was_acked_fails() {
+    for first_outcome in [RecordedEventOutcome::Accepted, RecordedEventOutcome::Duplicate] {
+        let verdict = verdict_for(|builder| {
+            builder.event((0, 1), "a", first_outcome, "").event((2, 3), "a", RecordedEventOutcome::Accepted, "");
+            read_event_count(builder, (4, 5), 1);
+        });
+        assert_eq!(violation_kinds(&verdict), ["not linearizable"]);
+    }
+}
+
+#[test]
 fn an_erasure_resets_the_event_count() {
     let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
     let verdict_for_count = |events| {

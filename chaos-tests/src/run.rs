@@ -133,7 +133,10 @@ fn record_history(
     let outcome = std::thread::scope(|scope| {
         monitor.spawn(scope);
         let load_thread = scope.spawn(|| clients.run());
-        let phases_outcome = phase_runner.run_phases(schedule);
+        // The scope waits for its threads even after a panic, and they run until they are stopped below.
+        let phases_outcome =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| phase_runner.run_phases(schedule)))
+                .unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked")));
 
         clients.stop();
         let load_outcome = load_thread.join().map_err(|_| anyhow::anyhow!("a workload client panicked"));

@@ -91,6 +91,9 @@ pub fn run(backend: &mut dyn ProcessBackend, scenario: &ChaosScenario, options: 
     }
 
     let history = history.with_context(|| format!("scenario {} did not complete", scenario.name))?;
+    if options.is_verbose {
+        eprintln!("checking the history of {} operations", history.operations.len());
+    }
     Ok(check_recorded_run(scenario, history))
 }
 
@@ -124,6 +127,9 @@ fn record_history(
     let (history_writer, recorder) = history_writer::start_recording(header, gateway_tracker.clone(), options.history)?;
     let clients =
         WorkloadRunner::new(&history_writer, &gateway_tracker, &scenario.workload, options.seed, options.prefix);
+    if options.is_verbose {
+        eprintln!("writing the first events, and training a model if one is needed");
+    }
     prepare(backend, scenario, &clients, &history_writer, &topology_snapshot)?;
 
     let is_finished = AtomicBool::new(false);
@@ -138,6 +144,7 @@ fn record_history(
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| phase_runner.run_phases(schedule)))
                 .unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked")));
 
+        phase_runner.print_progress("stopping the clients");
         clients.stop();
         let load_outcome = load_thread.join().map_err(|_| anyhow::anyhow!("a workload client panicked"));
         is_finished.store(true, Ordering::SeqCst);

@@ -254,13 +254,7 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
         DetectionMethod::Scenario(_) => output.stdout.starts_with(b"{").then(|| violations_in_report(&output.stdout)),
     };
     let Some(violations) = violations else {
-        let text = String::from_utf8_lossy(&output.stderr);
-        let skipped_lines = text.lines().count().saturating_sub(8);
-        bail!(
-            "the run ended with {}: {}",
-            output.status,
-            text.lines().skip(skipped_lines).collect::<Vec<_>>().join(" | ")
-        );
+        bail!("the run ended with {}: {}", output.status, last_lines(&output.stderr, 8));
     };
     violations.context("the run's findings cannot be read")
 }
@@ -304,6 +298,14 @@ fn run_with_timeout(mut command: Command, limit: Duration) -> Result<std::proces
     let output = child.wait_with_output();
     drop(exit_sender);
     let has_timed_out = watchdog.join().unwrap_or(false);
-    ensure!(!has_timed_out, "the run did not end within {limit:?}");
-    Ok(output?)
+    let output = output?;
+    ensure!(!has_timed_out, "the run did not end within {limit:?}: {}", last_lines(&output.stderr, 40));
+    Ok(output)
+}
+
+/// Joins the last `count` lines of a run's output, which show how far it got, into one line.
+fn last_lines(output: &[u8], count: usize) -> String {
+    let text = String::from_utf8_lossy(output);
+    let skipped_lines = text.lines().count().saturating_sub(count);
+    text.lines().skip(skipped_lines).collect::<Vec<_>>().join(" | ")
 }

@@ -132,7 +132,9 @@ impl<'a> PhaseRunner<'a> {
         self.start_phase(RunPhase::Audit);
         let cluster = self.topology()?;
         audit::read_users_and_items(self.clients, &self.scenario.workload);
+        self.print_progress("audit: comparing the replicas");
         audit::record_digests(self.injector.backend, self.injector.history_writer, &cluster)?;
+        self.print_progress("audit: exporting the events");
         audit::record_exported_events(self.injector.backend, self.injector.history_writer, self.options.prefix)?;
         audit::record_logs(self.injector.backend, self.injector.history_writer);
         if self.scenario.workload.sends_feedback {
@@ -150,7 +152,7 @@ impl<'a> PhaseRunner<'a> {
         self.injector.history_writer.record_phase(phase);
     }
 
-    fn print_progress(&self, message: &str) {
+    pub(super) fn print_progress(&self, message: &str) {
         if self.options.is_verbose {
             eprintln!("{:>7.1} s  {message}", self.injector.history_writer.now_us() as f64 / 1e6);
         }

@@ -178,7 +178,15 @@ pub fn docent_binary() -> Result<PathBuf> {
 /// ignores it.
 pub fn lock_machine() -> Result<Flock<File>> {
     let file = File::create(std::env::temp_dir().join("docent-testcluster.lock"))?;
-    Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
+    let file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+        Ok(lock) => return Ok(lock),
+        Err((file, _)) => file,
+    };
+    eprintln!("waiting for another test to release docent-testcluster.lock");
+    let start = Instant::now();
+    let lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
+    eprintln!("took docent-testcluster.lock after {} s", start.elapsed().as_secs());
+    Ok(lock)
 }
 
 fn run_docent(binary: &Path, arguments: &[&str]) -> Result<String> {

@@ -148,6 +148,7 @@ impl RunInvocation<'_> {
             return Ok(None);
         }
         let is_cancelled = install_signal_handlers()?;
+        eprintln!("starting the cluster");
         let mut backend = LocalBackend::for_requirements(&scenario.cluster)?;
         let unsupported = unsupported_faults(&backend, scenario, &schedule);
         if !unsupported.is_empty() {
@@ -155,7 +156,10 @@ impl RunInvocation<'_> {
         }
         let options = RunOptions { seed, history, prefix: "", is_cancelled: &is_cancelled, is_verbose: true };
         match run::run(&mut backend, scenario, &options) {
-            Ok(result) => Ok(Some(result)),
+            Ok(result) => {
+                eprintln!("stopping the cluster");
+                Ok(Some(result))
+            }
             Err(error) => {
                 eprintln!("{}", log_tails(&backend, 20));
                 Err(error)

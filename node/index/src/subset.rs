@@ -43,6 +43,7 @@ pub struct ItemSubset {
     id: u64,
     numbering: Arc<dyn ItemNumbering>,
     members: Bitmap,
+    member_count: usize,
     translations: Mutex<Vec<SegmentBitmap>>,
     /// The results of [`ItemSubset::derive`], each with its key.
     derived: Mutex<Vec<(Weak<()>, Arc<ItemSubset>)>>,
@@ -54,7 +55,8 @@ impl ItemSubset {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        ItemSubset { id, numbering, members, translations: Mutex::default(), derived: Mutex::default() }
+        let member_count = members.count();
+        ItemSubset { id, numbering, members, member_count, translations: Mutex::default(), derived: Mutex::default() }
     }
 
     /// Returns a positive number that no other subset of this process has. A subset's members never change, so it can
@@ -66,6 +68,11 @@ impl ItemSubset {
     /// Returns the numbers of the subset's items.
     pub fn members(&self) -> &Bitmap {
         &self.members
+    }
+
+    /// Returns the number of items in the subset, without a pass over its bitmap.
+    pub fn member_count(&self) -> usize {
+        self.member_count
     }
 
     /// Returns the number by which [`Self::members`] lists an item, or `None` if it has none yet.

@@ -638,7 +638,7 @@ impl ItemTable {
     fn ids_if_sparse(&self, subset: &ItemSubset, n: usize) -> Option<Vec<ItemId>> {
         let members = subset.members();
         let facets = self.filter_evaluator.facets();
-        let is_sparse = members.count().pow(2) <= n.saturating_mul(members.len());
+        let is_sparse = subset.member_count().pow(2) <= n.saturating_mul(members.len());
         if !is_sparse {
             return None;
         }

@@ -123,7 +123,7 @@ impl<'a> CandidateRequest<'a> {
     /// Returns true if the request has a filter that allows few of the items.
     pub(crate) fn has_selective_filter(&self) -> bool {
         let Some(subset) = self.exclusions.allowed_items else { return false };
-        subset.members().count() * SELECTIVE_FILTER_RATIO < self.items.len()
+        subset.member_count() * SELECTIVE_FILTER_RATIO < self.items.len()
     }
 
     /// Returns true if the request excludes the item by its id or fingerprint.

@@ -109,7 +109,7 @@ impl ItemVectors {
     }
 
     fn is_selective(&self, allowed: &ItemSubset) -> bool {
-        allowed.members().count() * SELECTIVE_FILTER_RATIO < self.all.len()
+        allowed.member_count() * SELECTIVE_FILTER_RATIO < self.all.len()
     }
 
     /// Returns an item's vector, even if the item is hidden.

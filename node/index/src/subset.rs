@@ -84,6 +84,16 @@ impl ItemSubset {
         self.number(id).is_some_and(|number| self.members.contains(number))
     }
 
+    /// Returns a copy of the subset that lacks the items with these numbers.
+    #[must_use]
+    pub fn without(&self, numbers: impl IntoIterator<Item = u32>) -> ItemSubset {
+        let mut members = self.members.clone();
+        for number in numbers {
+            members.clear(number);
+        }
+        ItemSubset::new(self.numbering.clone(), members)
+    }
+
     /// Returns a subset that `build` computes from this one, such as that of the groups to which its items belong. The
     /// result is cached for as long as the allocation of `key` lives, so the caller replaces its key to invalidate it.
     pub fn derive(&self, key: &Arc<()>, build: impl FnOnce() -> ItemSubset) -> Arc<ItemSubset> {

@@ -122,11 +122,17 @@ impl IndexedItems {
     /// Returns true if the item with this number is in `subset`. For a hidden item it may return false regardless.
     #[inline]
     pub(crate) fn is_in_subset(&self, number: u32, subset: &ItemSubset) -> bool {
+        subset.members().contains(self.subset_number(number, subset))
+    }
+
+    /// Returns the number by which subsets list an item. If it has none, the result is in no subset.
+    #[inline]
+    pub(crate) fn subset_number(&self, number: u32, subset: &ItemSubset) -> u32 {
         let mut subset_number = self.subset_numbers[number as usize].load(Ordering::Relaxed);
         if subset_number == UNKNOWN_SUBSET_NUMBER {
             subset_number = self.look_up_subset_number(number, subset);
         }
-        subset.members().contains(subset_number)
+        subset_number
     }
 
     #[cold]

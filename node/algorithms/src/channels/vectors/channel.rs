@@ -172,7 +172,7 @@ impl ChannelSearch for VectorSearch<'_> {
         }
         let vectors = &self.index.vectors;
         if let Some(tail) = &vectors.tail
-            && vectors.head_for(request.exclusions, request.is_exhaustive).is_some()
+            && vectors.is_approximate(request.exclusions, request.is_exhaustive)
         {
             let exact_score = |number| Some(dot(&self.query.vector, &vectors.entry_row(self.items.entry(number))?));
             let from_tail = tail.propose(request, &self.query.vector, &list, exact_score)?;

@@ -5,12 +5,15 @@
 //! Gemulla and Mykytiuk, *LEMP: fast retrieval of large entries in a matrix product*, 2015). In a large catalog, a
 //! search scans only that *head*. Each model part contributes the same number of items to it, so the head is the same
 //! for any sharding. Training measures the recall of this search, and [`TailIndex`] adds to it where it is low.
+//!
+//! A selective filter may reject all of the head, so it gets a head of its own: as many items, chosen by norm among
+//! those of the shard that pass it.
 
 use super::retriever::{ColdStartVectors, VectorRetriever};
 use super::tail::{TailIndex, TailInput};
 use super::{VectorChannel, VectorParameters};
-use crate::channels::Channel;
 use crate::channels::candidates::SELECTIVE_FILTER_RATIO;
+use crate::channels::{Candidate, Channel};
 use crate::composite::{IndexedItems, ItemEntry};
 use crate::part::{PartFormatError, VectorPart};
 use docent_index::ivf::NumberedRow;
@@ -25,6 +28,19 @@ use docent_types::{Error, Result, Slot};
 use std::borrow::Cow;
 use std::sync::Arc;
 
+/// The number of scattered items that are prefetched together while the head of a filter is chosen.
+const PREFETCH_BATCH_LEN: usize = 32;
+
+/// The vectors that a search reads.
+enum SearchScope<'a> {
+    /// The head of the catalog.
+    Head(&'a ItemIndex),
+    /// The head of the items that pass this filter.
+    FilteredHead(&'a ItemSubset),
+    /// Every vector that the search allows.
+    All,
+}
+
 /// The trained and cold-start vectors of one shard.
 #[derive(Debug)]
 pub struct ItemVectors {
@@ -33,6 +49,8 @@ pub struct ItemVectors {
     head: Option<ItemIndex>,
     /// The item number of each row of the head.
     head_numbers: Vec<u32>,
+    /// The key under which a filter's subset caches its head for this index.
+    filtered_head_key: Arc<()>,
     pub(super) tail: Option<TailIndex>,
 }
 
@@ -72,7 +90,7 @@ impl ItemVectors {
             head_numbers: &head_numbers,
             has_bias: parameters.encoder.has_bias(),
         })?;
-        Ok(ItemVectors { all, head, head_numbers, tail })
+        Ok(ItemVectors { all, head, head_numbers, filtered_head_key: Arc::new(()), tail })
     }
 
     /// Returns the numbers and scores of the top `count` items by inner product with `vector`, best first. Returns
@@ -88,11 +106,19 @@ impl ItemVectors {
         if vector.iter().all(|value| *value == 0.0) {
             return Ok(Vec::new());
         }
-        if let Some(head) = self.head_for(exclusions, is_exhaustive) {
-            let hits = head.search_segment(vector, count, exclusions);
-            let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
-            return Ok(hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect());
-        }
+        let filtered_head = match self.search_scope(exclusions, is_exhaustive) {
+            SearchScope::Head(head) => {
+                let hits = head.search_segment(vector, count, exclusions);
+                let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
+                return Ok(hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect());
+            }
+            SearchScope::FilteredHead(allowed) => {
+                Some(allowed.derive(&self.filtered_head_key, || self.build_filtered_head(items, allowed)))
+            }
+            SearchScope::All => None,
+        };
+        let exclusions =
+            Exclusions { allowed_items: filtered_head.as_deref().or(exclusions.allowed_items), ..exclusions };
         let hits = self.all.nearest(&[vector], &[exclusions], count).swap_remove(0)?;
         Ok(hits.iter().filter_map(|hit| Some((items.number(&hit.id)?, hit.score))).collect())
     }
@@ -102,10 +128,44 @@ impl ItemVectors {
         self.head.as_ref().map_or_else(|| self.all.len(), ItemIndex::segment_len)
     }
 
-    /// Returns the head, unless the search reads all vectors that it allows.
-    pub(super) fn head_for(&self, exclusions: Exclusions<'_>, is_exhaustive: bool) -> Option<&ItemIndex> {
-        let has_selective_filter = exclusions.allowed_items.is_some_and(|allowed| self.is_selective(allowed));
-        self.head.as_ref().filter(|_| !is_exhaustive && !has_selective_filter)
+    /// Returns true if a search reads only a head, and may therefore miss some of the nearest items.
+    pub(super) fn is_approximate(&self, exclusions: Exclusions<'_>, is_exhaustive: bool) -> bool {
+        !matches!(self.search_scope(exclusions, is_exhaustive), SearchScope::All)
+    }
+
+    fn search_scope<'a>(&'a self, exclusions: Exclusions<'a>, is_exhaustive: bool) -> SearchScope<'a> {
+        let Some(head) = self.head.as_ref().filter(|_| !is_exhaustive) else { return SearchScope::All };
+        match exclusions.allowed_items.filter(|allowed| self.is_selective(allowed)) {
+            None => SearchScope::Head(head),
+            Some(allowed) if allowed.member_count() > head.segment_len() => SearchScope::FilteredHead(allowed),
+            Some(_) => SearchScope::All,
+        }
+    }
+
+    /// Narrows `allowed` to the [`Self::scanned_count`] visible items with the largest norms. Items that are hidden or
+    /// have no vector stay in it too, because they may become searchable while the result is cached.
+    fn build_filtered_head(&self, items: &IndexedItems, allowed: &ItemSubset) -> ItemSubset {
+        let passing: Vec<u32> = (0..items.len() as u32).filter(|number| items.is_in_subset(*number, allowed)).collect();
+        let mut by_norm: Vec<Candidate> = Vec::with_capacity(passing.len());
+        for batch in passing.chunks(PREFETCH_BATCH_LEN) {
+            for &number in batch {
+                self.prefetch_row(items.entry(number));
+            }
+            for &number in batch {
+                let entry = items.entry(number);
+                if entry.is_visible
+                    && let Some(row) = self.entry_row(entry)
+                {
+                    by_norm.push(Candidate::new(items, number, dot(&row, &row)));
+                }
+            }
+        }
+        let head_len = self.scanned_count();
+        if by_norm.len() > head_len {
+            by_norm.select_nth_unstable_by(head_len, Candidate::best_first);
+        }
+        let beyond_head = by_norm.iter().skip(head_len);
+        allowed.without(beyond_head.map(|candidate| items.subset_number(candidate.number, allowed)))
     }
 
     fn is_selective(&self, allowed: &ItemSubset) -> bool {
@@ -200,4 +260,109 @@ fn build_head(
     }
     let head = ItemIndex::build(SearchEngineKind::Exact, items.settings, parameters.means.all.len(), rows);
     Ok(head.map_err(index_build_error)?.with_fingerprints(fingerprint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::channels::vectors::fold_in::UserEncoder;
+    use crate::channels::vectors::means::MeanVectors;
+    use crate::part::PartItem;
+    use docent_index::{Bitmap, IndexSettings, ItemNumbering};
+    use docent_serving::algorithm::ScoreScale;
+    use docent_types::item::ItemState;
+    use docent_types::{ItemId, SLOTS, SlotRange};
+    use std::ops::Range;
+
+    const ITEM_COUNT: u32 = 100;
+    const HEAD_LEN: usize = 4;
+
+    /// Numbers the items in the opposite order to the index.
+    #[derive(Debug)]
+    struct ReverseNumbering;
+
+    impl ItemNumbering for ReverseNumbering {
+        fn number(&self, id: &str) -> Option<u32> {
+            Some(ITEM_COUNT - 1 - id.parse::<u32>().ok()?)
+        }
+    }
+
+    fn subset(ids: Range<u32>) -> ItemSubset {
+        let members = Bitmap::from_positions(ITEM_COUNT as usize, ids.map(|id| ITEM_COUNT - 1 - id));
+        ItemSubset::new(Arc::new(ReverseNumbering), members)
+    }
+
+    /// A shard in which an item's id, number and norm are equal.
+    struct TestShard {
+        items: IndexedItems,
+        vectors: ItemVectors,
+    }
+
+    impl TestShard {
+        fn new() -> TestShard {
+            let mut items = IndexedItems::default();
+            let mut part = VectorPart { dim: 2, slots: (0, 64), items: Vec::new(), vectors: Vec::new() };
+            for number in 0..ITEM_COUNT {
+                items.push(number.to_string().into(), 1, Vec::new());
+                items.entry_mut(number).is_visible = true;
+                part.items.push(PartItem { slot: 5, id: number.to_string().into(), positives: 1 });
+                part.vectors.extend([number as f32, 0.0]);
+            }
+            let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
+                for number in 0..ITEM_COUNT {
+                    visit(&ItemState::new(Item::stub(ItemId::new(number.to_string()).unwrap()), false));
+                }
+                Ok(())
+            };
+            let slots = SlotRange { first: 0, end: SLOTS };
+            let settings = &IndexSettings::default();
+            let shard = ShardItems { slots, engine: SearchEngineKind::Auto, settings, scratch: None, for_each_item };
+            let parameters = Arc::new(VectorParameters {
+                score_scale: ScoreScale::LOGITS,
+                means: MeanVectors { all: vec![0.5, 0.5], categories: Vec::new() },
+                encoder: UserEncoder::sum(2, 2),
+            });
+            let head_size = HEAD_LEN * usize::from(VIRTUAL_WORKERS);
+            let vectors =
+                ItemVectors::build(&parameters, parameters.clone(), &[part], &shard, &items, head_size).unwrap();
+            TestShard { items, vectors }
+        }
+
+        fn set_visible(&mut self, number: u32, is_visible: bool) {
+            self.items.entry_mut(number).is_visible = is_visible;
+            self.vectors.set_visible(&number.to_string(), is_visible);
+        }
+
+        /// Returns every item that a search can find, by descending norm.
+        fn reachable(&self, allowed: &ItemSubset, is_exhaustive: bool) -> Vec<u32> {
+            let exclusions = Exclusions { allowed_items: Some(allowed), ..Exclusions::default() };
+            let hits = self.vectors.nearest(&self.items, &[1.0, 0.0], exclusions, ITEM_COUNT as usize, is_exhaustive);
+            hits.unwrap().iter().map(|(number, _)| *number).collect()
+        }
+    }
+
+    #[test]
+    fn each_selective_filter_gets_a_head_of_the_largest_items_that_pass_it() {
+        let shard = TestShard::new();
+        assert_eq!(shard.reachable(&subset(10..30), false), [29, 28, 27, 26]);
+        assert_eq!(shard.reachable(&subset(40..45), false), [44, 43, 42, 41]);
+    }
+
+    #[test]
+    fn narrow_filters_and_exhaustive_searches_reach_every_passing_item() {
+        let shard = TestShard::new();
+        assert_eq!(shard.reachable(&subset(1..4), false), [3, 2, 1]);
+        assert_eq!(shard.reachable(&subset(10..30), true).len(), 20);
+    }
+
+    #[test]
+    fn takedowns_and_restorations_apply_to_a_cached_head() {
+        let mut shard = TestShard::new();
+        let allowed = subset(10..30);
+        shard.set_visible(29, false);
+        assert_eq!(shard.reachable(&allowed, false), [28, 27, 26, 25]);
+        shard.set_visible(29, true);
+        shard.set_visible(27, false);
+        assert_eq!(shard.reachable(&allowed, false), [29, 28, 26, 25]);
+    }
 }

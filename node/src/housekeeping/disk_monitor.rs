@@ -20,8 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The store's size is measured every five seconds.
 const POLLS_PER_SIZE_MEASUREMENT: u64 = 25;
-/// Expired pinned states and the store's obsolete files are released once a minute.
+/// Expired pinned states are released once a minute.
 const POLLS_PER_PIN_CLEANUP: u64 = 300;
+/// The store's flushed memtables and obsolete files are released every 15 seconds.
+const POLLS_PER_RECLAIM: u64 = 75;
 const MIB: u64 = 1 << 20;
 /// Substrings by which an error from the meta store is recognized as corruption. The first substring omits its initial
 /// letter, whose case varies.
@@ -46,9 +48,11 @@ impl DiskMonitor {
                 for replica in self.replicas.all() {
                     replica.store.digests().expire_pins();
                 }
-                if let Err(error) = self.reclaim_space().await {
-                    tracing::warn!(dir = %self.dir.display(), %error, "cannot reclaim the store's unused space");
-                }
+            }
+            if poll_number.is_multiple_of(POLLS_PER_RECLAIM)
+                && let Err(error) = self.reclaim_space().await
+            {
+                tracing::warn!(dir = %self.dir.display(), %error, "cannot reclaim the store's unused space");
             }
             if let Some(reason) = self.store.failure() {
                 let message = format!("{reason}; start the node again: it rebuilds its state automatically");

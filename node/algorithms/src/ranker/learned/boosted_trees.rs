@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const BINS: u16 = 64;
 /// forust bins 64-bit floats, and those of all features together would be the largest allocation of a small job.
-const FEATURES_BINNED_AT_ONCE: usize = 8;
+const FEATURES_BINNED_AT_ONCE: usize = 4;
 /// With fewer examples than this, no trees are fitted.
 const MIN_EXAMPLES: usize = 50;
 /// The largest expected number of candidates, besides the hits, that the trees see of each example.

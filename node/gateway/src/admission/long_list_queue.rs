@@ -145,4 +145,13 @@ mod tests {
         tokio::time::advance(LATENCY_LIFETIME).await;
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn pacing_takes_at_most_a_quarter_of_the_deadline() {
+        let queue = LongListQueue::new(Semaphore::new(1));
+        serve_short_lists(&queue, Duration::from_millis(50)).await;
+        let deadline = Deadline::after(Duration::from_secs(1));
+        join_all((0..100).map(|_| async { drop(queue.acquire(100, deadline).await.unwrap()) })).await;
+        assert_eq!(deadline.remaining(), Duration::from_millis(750));
+    }
 }

@@ -12,7 +12,7 @@ mod packed_features;
 
 pub use feature_list::{BUILT_IN_FEATURE_COUNT, BuiltInFeature};
 pub use linear::{LinearRanker, WeightPrior};
-pub use packed_features::PackedFeatures;
+pub use packed_features::{ExternalValues, PackedFeatures};
 
 use crate::arithmetic::{dot, exp};
 use crate::kernel::trees::add_tree_values;

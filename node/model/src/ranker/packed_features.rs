@@ -1,11 +1,25 @@
 //! Stores the feature vectors of an example without their constant columns and zeros, which are most of their values.
 
 use super::{FEATURE_COUNT, FeatureVector};
+use std::borrow::Cow;
+use std::sync::Arc;
 
 const WORD_BITS: usize = u64::BITS as usize;
 
+/// Holds the [values](PackedFeatures::values) of one example outside of memory.
+pub trait ExternalValues: Send + Sync {
+    /// Returns the values. If they are lost, it returns as many zeros, and its owner must discard the result of the fit.
+    fn load(&self) -> Vec<f32>;
+}
+
+#[derive(Clone)]
+enum ValueStorage {
+    InMemory(Vec<f32>),
+    External(Arc<dyn ExternalValues>),
+}
+
 /// The feature vectors of one query's candidates. Unpacking restores every bit.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone)]
 pub struct PackedFeatures {
     candidate_count: usize,
     /// The features that all candidates share, and 0 for the others.
@@ -15,7 +29,21 @@ pub struct PackedFeatures {
     /// For each varying feature, a bitmap of the candidates for which it is not 0.
     non_zero_masks: Vec<u64>,
     /// One value for each set bit of the masks.
-    values: Vec<f32>,
+    values: ValueStorage,
+    /// The indexes of the features that are unpacked as 0.
+    disabled_features: &'static [usize],
+}
+
+impl PartialEq for PackedFeatures {
+    fn eq(&self, other: &PackedFeatures) -> bool {
+        self.unpack() == other.unpack()
+    }
+}
+
+impl std::fmt::Debug for PackedFeatures {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_list().entries(self.unpack()).finish()
+    }
 }
 
 impl Default for PackedFeatures {
@@ -48,8 +76,15 @@ impl PackedFeatures {
             }
         }
         // A copy has no spare capacity, whereas the allocator may ignore a request to shrink.
-        let values = values.as_slice().to_vec();
-        PackedFeatures { candidate_count: candidates.len(), constants, varying, non_zero_masks, values }
+        let values = ValueStorage::InMemory(values.as_slice().to_vec());
+        PackedFeatures {
+            candidate_count: candidates.len(),
+            constants,
+            varying,
+            non_zero_masks,
+            values,
+            disabled_features: &[],
+        }
     }
 
     /// Returns the number of candidates.
@@ -70,24 +105,41 @@ impl PackedFeatures {
     pub fn unpack(&self) -> Vec<FeatureVector> {
         let mut candidates = vec![self.constants; self.candidate_count];
         let mut masks = self.non_zero_masks.iter().copied();
+        let values = self.values();
         let mut value_index = 0;
         for &feature in &self.varying {
             for (group, mut mask) in candidates.chunks_mut(WORD_BITS).zip(&mut masks) {
                 while mask != 0 {
-                    group[mask.trailing_zeros() as usize][feature] = self.values[value_index];
+                    group[mask.trailing_zeros() as usize][feature] = values[value_index];
                     value_index += 1;
                     mask &= mask - 1;
                 }
             }
         }
+        for &feature in self.disabled_features {
+            for features in &mut candidates {
+                features[feature] = 0.0;
+            }
+        }
         candidates
     }
 
-    /// Applies `change` to each candidate, in order.
-    pub fn update(&mut self, change: impl FnMut(&mut FeatureVector)) {
-        let mut candidates = self.unpack();
-        candidates.iter_mut().for_each(change);
-        *self = PackedFeatures::new(&candidates);
+    /// Has exactly these features unpacked as 0. Their values are kept, so a later call can enable them again.
+    pub fn set_disabled_features(&mut self, features: &'static [usize]) {
+        self.disabled_features = features;
+    }
+
+    /// Returns the values that are neither constant nor 0, which take nearly all of the memory.
+    pub fn values(&self) -> Cow<'_, [f32]> {
+        match &self.values {
+            ValueStorage::InMemory(values) => Cow::Borrowed(values),
+            ValueStorage::External(external) => Cow::Owned(external.load()),
+        }
+    }
+
+    /// Frees the [values](Self::values), and from now on loads them from `copy` whenever they are needed.
+    pub fn use_external_values(&mut self, copy: Arc<dyn ExternalValues>) {
+        self.values = ValueStorage::External(copy);
     }
 }
 
@@ -111,7 +163,7 @@ mod tests {
             }
             let packed = PackedFeatures::new(&candidates);
             assert_eq!(packed.unpack(), candidates);
-            assert!(packed.values.len() <= count + count / 10);
+            assert!(packed.values().len() <= count + count / 10);
         }
     }
 }

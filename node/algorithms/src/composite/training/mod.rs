@@ -15,6 +15,7 @@
 //! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
+//! | `spilled_examples` | keeping those examples in scratch files while the ranker is fitted |
 //! | `dated_examples` | the candidates on which freshness is fitted |
 //! | `ancillary_items` | finding postage, bags and fees in a sample of orders |
 //! | `evaluation` | ranking for the offline evaluation |
@@ -32,6 +33,7 @@ mod replay_points;
 mod retained;
 mod retained_bytes;
 mod shown_lists;
+mod spilled_examples;
 mod statistics;
 mod timeline;
 mod untrained_items;

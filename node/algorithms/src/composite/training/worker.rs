@@ -15,6 +15,7 @@ use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
 use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
+use super::spilled_examples::ExampleSpiller;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::content::TextAnalysis;
 use crate::channels::graph::GraphChannel;
@@ -476,11 +477,28 @@ impl CompositeWorker {
         Ok(())
     }
 
+    /// Pulls the examples of one virtual worker, and moves them to a scratch file if they are large.
+    async fn pull_examples(
+        &self,
+        virtual_worker: u16,
+        spiller: ExampleSpiller,
+    ) -> Result<Vec<ReplayedUser>, TrainError> {
+        let node = self.session.request.assignment.users[usize::from(virtual_worker)];
+        let mut users: Vec<ReplayedUser> = self.pull(node, CompositeBlob::Examples(virtual_worker)).await?;
+        let scratch = self.session.scratch_space();
+        let work = move || {
+            spiller.spill(&*scratch, &mut users);
+            users
+        };
+        self.session.compute(work).await
+    }
+
     /// Pulls the examples of all user workers and fits the ranker.
     async fn fit_ranker(&self) -> Result<TrainResponse, TrainError> {
-        let user_nodes = &self.session.request.assignment.users;
-        let batches: Vec<Vec<ReplayedUser>> = self.gather(user_nodes, CompositeBlob::Examples).await?;
-        let users: Vec<ReplayedUser> = batches.into_iter().flatten().collect();
+        let spiller = ExampleSpiller::default();
+        let pulls = stream::iter(0..VIRTUAL_WORKERS)
+            .map(|virtual_worker: u16| self.pull_examples(virtual_worker, spiller.clone()));
+        let users: Vec<ReplayedUser> = pulls.buffered(MAX_CONCURRENT_PULLS).try_concat().await?;
         let mut metrics = retrieval_metrics(&users);
         if let Some(range) = TravelRange::fit(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref()))) {
             range.record(&mut metrics);
@@ -493,7 +511,9 @@ impl CompositeWorker {
             Some(options) => fit_ranker(users, &options, threads, &stop),
             None => fit_blend(&users, &request.algorithm, threads),
         };
-        let mut fitted = self.session.compute(work).await??;
+        let outcome = self.session.compute(work).await?;
+        spiller.check_reads()?;
+        let mut fitted = outcome?;
         fitted.metrics.extend(metrics);
         Ok(TrainResponse::Algorithm(fitted.to_encoded()))
     }

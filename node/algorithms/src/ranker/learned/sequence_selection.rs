@@ -55,14 +55,8 @@ pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: 
         return None;
     }
     let with_features = CrossValidation::new(users, &[default_weights(); 2].map(VisitRankers::from), threads);
-    // The examples take too much memory to be copied.
-    let mut removed: Vec<f32> = Vec::new();
     for candidates in candidates_mut(users) {
-        candidates.update(|features| {
-            for feature in SEQUENCE_FEATURES {
-                removed.push(std::mem::take(&mut features[feature]));
-            }
-        });
+        candidates.set_disabled_features(&SEQUENCE_FEATURES);
     }
     let without_features = CrossValidation::new(users, &with_features.rankers, threads);
 
@@ -70,13 +64,8 @@ pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: 
     let loss_gain = ndcg_gain(&without_features.losses, &with_features.losses);
     let has_enough_users = with_features.ndcg.len() >= MIN_REPLAYED_USERS;
     if has_enough_users && gain.mean() > 0.0 && loss_gain.mean() > loss_gain.standard_error() {
-        let mut removed = removed.into_iter();
         for candidates in candidates_mut(users) {
-            candidates.update(|features| {
-                for (feature, value) in SEQUENCE_FEATURES.into_iter().zip(&mut removed) {
-                    features[feature] = value;
-                }
-            });
+            candidates.set_disabled_features(&[]);
         }
     }
     Some(gain)

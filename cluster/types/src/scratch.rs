@@ -6,8 +6,8 @@ use std::io;
 /// How the data of a scratch file is going to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScratchAccess {
-    /// A later phase of a training job reads all of it at once.
-    Whole,
+    /// A training job reads it, at once or in large pieces.
+    Job,
     /// Queries read small pieces of it. `catalog_bytes` is the size of the same data for all shards together.
     Random { catalog_bytes: u64 },
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Smaller results of a job stay in memory. A job has 64 of each kind.
-const MIN_WHOLE_BYTES: u64 = 256 << 10;
+const MIN_JOB_BYTES: u64 = 256 << 10;
 /// Smaller data for queries stays in memory, because each read of a file costs a system call.
 const MIN_RANDOM_CATALOG_BYTES: u64 = 128 << 20;
 /// Scratch files leave this much space beyond the disk's reserve, for data that cannot stay in memory instead.
@@ -84,7 +84,7 @@ impl DiskScratchSpace {
             handle.write_at(&chunk, offset)?;
             offset += chunk.len() as u64;
         }
-        if access != ScratchAccess::Whole {
+        if access != ScratchAccess::Job {
             file.handle = Some(handle);
         }
         Ok(file)
@@ -99,7 +99,7 @@ impl ScratchSpace for DiskScratchSpace {
         chunks: &mut dyn Iterator<Item = Bytes>,
     ) -> Option<Box<dyn ScratchFile>> {
         let is_small = match access {
-            ScratchAccess::Whole => size_bytes < MIN_WHOLE_BYTES,
+            ScratchAccess::Job => size_bytes < MIN_JOB_BYTES,
             ScratchAccess::Random { catalog_bytes } => catalog_bytes < MIN_RANDOM_CATALOG_BYTES,
         };
         if is_small {

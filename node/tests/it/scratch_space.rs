@@ -21,19 +21,19 @@ fn scratch_files_hold_large_data_until_they_are_dropped_and_never_fill_the_disk(
     disk.create_dir_all(dir).unwrap();
     disk.create(&dir.join("0.scratch")).unwrap();
     let space = DiskScratchSpace::open(Arc::new(disk.clone()), dir, 0).unwrap();
-    assert!(store(&space, ScratchAccess::Whole, 1_000).is_none());
+    assert!(store(&space, ScratchAccess::Job, 1_000).is_none());
     assert!(store(&space, ScratchAccess::Random { catalog_bytes: 60 << 20 }, 200_000).is_none());
 
-    for access in [ScratchAccess::Whole, ScratchAccess::Random { catalog_bytes: 1 << 30 }] {
+    for access in [ScratchAccess::Job, ScratchAccess::Random { catalog_bytes: 1 << 30 }] {
         let file = store(&space, access, 200_000).unwrap();
         let mut buffer = [0_u8; 2];
         file.read_exact_at(&mut buffer, 199_999).unwrap();
         assert_eq!(buffer, [1, 2]);
         assert!(file.read_exact_at(&mut buffer, 399_999).is_err());
-        assert_eq!(space.check_readable().is_ok(), access == ScratchAccess::Whole);
+        assert_eq!(space.check_readable().is_ok(), access == ScratchAccess::Job);
     }
     assert!(disk.list(dir).unwrap().is_empty());
 
     disk.set_capacity(Some(1 << 30));
-    assert!(store(&space, ScratchAccess::Whole, 200_000).is_none());
+    assert!(store(&space, ScratchAccess::Job, 200_000).is_none());
 }

@@ -21,7 +21,7 @@ impl From<Vec<u8>> for RetainedBytes {
 impl RetainedBytes {
     /// Moves `bytes` to a scratch file, unless the space declines them. May block.
     pub(super) fn spill(scratch: &dyn ScratchSpace, bytes: Bytes) -> RetainedBytes {
-        match scratch.store(ScratchAccess::Whole, bytes.len() as u64, &mut std::iter::once(bytes.clone())) {
+        match scratch.store(ScratchAccess::Job, bytes.len() as u64, &mut std::iter::once(bytes.clone())) {
             Some(file) => {
                 RetainedBytes::InFile { file: Arc::from(file), size_bytes: bytes.len(), hash: blake3::hash(&bytes) }
             }

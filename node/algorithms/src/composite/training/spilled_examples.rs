@@ -31,7 +31,7 @@ impl ExampleSpiller {
             return;
         }
         let chunks: Vec<_> = features.iter().map(|packed| wire::pack_floats(&packed.values())).collect();
-        let Some(file) = scratch.store(ScratchAccess::Whole, total_bytes as u64, &mut chunks.iter().cloned()) else {
+        let Some(file) = scratch.store(ScratchAccess::Job, total_bytes as u64, &mut chunks.iter().cloned()) else {
             return;
         };
 

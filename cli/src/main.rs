@@ -4,7 +4,7 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Has the allocator return free memory to the kernel after one second, in ranges of 64 KiB or more.
+/// Configures the allocator to return free memory to the kernel after one second, in ranges of 64 KiB or more.
 ///
 /// By default it waits for four seconds and returns only whole huge pages, so what a training job has freed stays
 /// resident wherever a cached value lies within the same 2 MiB (decision 0120).

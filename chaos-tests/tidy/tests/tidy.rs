@@ -153,7 +153,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("opentelemetry_sdk", &["docent"]),
     ("opentelemetry-otlp", &["docent"]),
     ("utoipa", &["docent-api"]),
-    ("crc32c", &["docent-journal", "docent-store"]),
+    ("crc32c", &["docent-algorithms", "docent-journal", "docent-store"]),
     ("axum", &["docent-transport"]),
     ("tower-http", &["docent-transport"]),
     ("clap", &["docent-commands", "docent-bench", "docent-chaos", "docent-sim"]),

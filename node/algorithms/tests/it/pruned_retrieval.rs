@@ -27,7 +27,7 @@ async fn a_pruned_model_is_the_same_on_any_number_of_workers_and_reports_its_rec
         let one = train_on_one_node(&data, |assignment| pruned(plan(assignment))).await;
         let cluster = TrainingFixture::healthy(4, &data);
         let many = cluster.run(pruned(plan(random_assignment(4, 1)))).await.unwrap();
-        assert!(cluster.scratch.whole_reads.load(Ordering::Relaxed) > 0, "parts should wait in scratch files");
+        assert!(cluster.scratch.job_reads.load(Ordering::Relaxed) > 0, "parts should wait in scratch files");
         assert!(cluster.scratch.random_reads.load(Ordering::Relaxed) > 0, "edges should be read from scratch files");
         assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 

@@ -8,7 +8,8 @@ const WORD_BITS: usize = u64::BITS as usize;
 
 /// Holds the [values](PackedFeatures::values) of one example outside of memory.
 pub trait ExternalValues: Send + Sync {
-    /// Returns the values. If they are lost, it returns as many zeros, and its owner must discard the result of the fit.
+    /// Returns the values, or as many zeros if they cannot be read. The implementation must report that failure to the
+    /// caller of the fit, who discards the result.
     fn load(&self) -> Vec<f32>;
 }
 
@@ -124,7 +125,7 @@ impl PackedFeatures {
         candidates
     }
 
-    /// Has exactly these features unpacked as 0. Their values are kept, so a later call can enable them again.
+    /// Makes [`Self::unpack`] return 0 for these features. Their values are kept, so a later call can enable them.
     pub fn set_disabled_features(&mut self, features: &'static [usize]) {
         self.disabled_features = features;
     }

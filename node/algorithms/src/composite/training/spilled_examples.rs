@@ -22,7 +22,7 @@ pub(super) struct ExampleSpiller {
 
 impl ExampleSpiller {
     /// Moves the features of one virtual worker's examples to a file, unless they are small or the space declines them.
-    /// May block.
+    /// Shown lists have few candidates and dated examples are only a sample, so both stay in memory. May block.
     pub(super) fn spill(&self, scratch: &dyn ScratchSpace, users: &mut [ReplayedUser]) {
         let examples = users.iter_mut().flat_map(|user| user.examples.iter_mut().chain(&mut user.report_only));
         let features: Vec<&mut PackedFeatures> = examples.map(|example| &mut example.candidates).collect();

@@ -39,6 +39,8 @@ WRITER_COUNT = 8
 READER_COUNT = 6
 BATCH_SIZE = 10
 PAUSE_S = 0.05
+# A node closes a connection after 90 idle seconds, and a request on that one would count as a failure of the node.
+MAX_IDLE_S = 30
 TASTE_GROUPS = 5
 
 # Quiet users send no events under load. Their vectors therefore stay equal to the exported ones.
@@ -86,6 +88,7 @@ class AuditClient:
         self.responses_file = open(f"{directory}/responses.jsonl", "w")
         self.files_lock = threading.Lock()
         self.connections = threading.local()
+        self.last_used_at = threading.local()
         self.start_time = time.monotonic()
         self.should_stop_writers = False
         self.should_stop_readers = False
@@ -121,6 +124,10 @@ class AuditClient:
         if node not in connections:
             connections[node] = http.client.HTTPSConnection(self.addresses[node], timeout=20, context=self.tls)
         connection = connections[node]
+        last_used_at = vars(self.last_used_at)
+        if self.now() - last_used_at.get(node, 0) > MAX_IDLE_S:
+            connection.close()  # The request opens it again.
+        last_used_at[node] = self.now()
         try:
             connection.request(method, path, body and json.dumps(body), self.headers)
             response = connection.getresponse()

@@ -190,8 +190,7 @@ impl<'a> ItemAccess<'a> {
             match self.fetch_applied_index(node, position.shard, deadline).await {
                 Ok(index) if index >= position.index => return Ok(()),
                 Ok(_) => stale_at = self.staleness_deadline(),
-                // The replica is gone or retired. A new replica would start from its leader's state.
-                Err(ErrorKind::WrongShard) => return Ok(()),
+                Err(error) if self.is_replica_gone(node, position.shard, &error) => return Ok(()),
                 Err(_) if stale_at.has_passed() => return Ok(()),
                 Err(_) => {}
             }
@@ -205,24 +204,30 @@ impl<'a> ItemAccess<'a> {
         }
     }
 
-    /// Fetches the log index up to which `node` has applied `shard`, or returns the kind of the error.
-    async fn fetch_applied_index(
-        self,
-        node: NodeId,
-        shard: ShardId,
-        deadline: Deadline,
-    ) -> std::result::Result<u64, ErrorKind> {
+    /// Returns true if `error` shows that the node's replica has been retired or removed.
+    ///
+    /// A node that is starting also responds with `WrongShard`, until it has opened its replicas. It may then serve a
+    /// state from before the write: openraft puts the commit index into a message before it backs off, so the first
+    /// message from the leader can be outdated.
+    fn is_replica_gone(self, node: NodeId, shard: ShardId, error: &Error) -> bool {
+        let metadata = self.gateway.newest_metadata();
+        let placement = metadata.hosted_shard(shard);
+        let is_assigned = placement.is_some_and(|shard| shard.replicas.iter().any(|replica| replica.node == node));
+        error.is_shard_retired() || (error.kind == ErrorKind::WrongShard && !is_assigned)
+    }
+
+    /// Fetches the log index up to which `node` has applied `shard`.
+    async fn fetch_applied_index(self, node: NodeId, shard: ShardId, deadline: Deadline) -> Result<u64> {
         let body = ShardRequest::GetAppliedIndexes { shards: vec![shard] }.encode();
         let call_deadline = deadline.at_most(Duration::from_millis(self.gateway.settings().force_hedge_after_ms));
         let call = self.gateway.router().peer_client.call(node, ServiceId::Shard, body, call_deadline);
-        let response = call_deadline.run_with_timeout("the applied index", call).await.map_err(|error| error.kind)?;
-        match ShardResponse::decode(&response).map_err(|error| error.kind)? {
-            ShardResponse::AppliedIndexes(shards) => {
-                let found = shards.into_iter().find(|(reported_shard, _)| *reported_shard == shard);
-                found.map_or(Err(ErrorKind::Internal), |(_, applied)| applied.map_err(|error| error.kind))
-            }
-            _ => Err(ErrorKind::Internal),
+        let response = call_deadline.run_with_timeout("the applied index", call).await?;
+        if let ShardResponse::AppliedIndexes(shards) = ShardResponse::decode(&response)?
+            && let Some((_, applied)) = shards.into_iter().find(|(reported_shard, _)| *reported_shard == shard)
+        {
+            return applied;
         }
+        Err(Error::new(ErrorKind::Internal, format!("node {node} did not report the applied index of shard {shard}")))
     }
 
     /// Fetches a user shard's popularity counts. `known_digests` has a digest for each virtual worker of items, and

@@ -41,6 +41,22 @@ async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_
 }
 
 #[tokio::test]
+async fn a_take_down_waits_for_a_node_that_has_not_opened_its_replica_yet() {
+    let fake = FakeCluster::new();
+    let starting = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
+    fake.state().not_serving.insert(starting);
+    let gateway = fake.gateway_with(docent_gateway::GatewaySettings { staleness_ms_max: 60_000, ..settings() });
+    let take_down = gateway.items().set_taken_down(item_id("i1"), true);
+    tokio::pin!(take_down);
+    while polled_nodes(&fake).len() < 6 {
+        let waited = tokio::time::timeout(std::time::Duration::from_millis(5), &mut take_down).await;
+        assert!(waited.is_err(), "the take-down should not be acknowledged before the replica has applied it");
+    }
+    fake.state().not_serving.clear();
+    take_down.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
     let fake = FakeCluster::new();
     let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];

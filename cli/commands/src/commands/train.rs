@@ -96,7 +96,12 @@ pub async fn wait_for_model(cluster: &ClusterClient, id: u64, until_live: bool) 
                     Some(model) if model.state == "failed" => {
                         return Err(CliError::failed(format!("version {} failed: {}", model.version, model.error)));
                     }
-                    Some(model) if is_wait_over(&model, until_live) => return Ok((job, model)),
+                    Some(model) if is_wait_over(&model, until_live) => {
+                        if model.state == "live" {
+                            model_versions::wait_until_nodes_serve(cluster, model.version).await;
+                        }
+                        return Ok((job, model));
+                    }
                     Some(model) => progress.update(0, format!("version {} is {}", job.version, model.state)),
                     None => progress.update(0, format!("version {} is unknown", job.version)),
                 }

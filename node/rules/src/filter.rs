@@ -38,6 +38,8 @@ pub enum Predicate {
     ViewedItem(ViewedItemValue, ReferenceComparison),
     /// Like `User`, for the ids of the items in the user's history.
     History(HistorySelector, ReferenceComparison),
+    /// The value is one of these paths, or continues one with further levels.
+    Under(BTreeSet<String>),
 }
 
 /// A value of the viewed item, written `item.NAME * factor + offset`.
@@ -70,6 +72,7 @@ impl Predicate {
             (Predicate::Exists, _) => true,
             (Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts), _) => texts.contains(text),
             (Predicate::StartsWith(prefix), _) => text.starts_with(prefix),
+            (Predicate::Under(paths), _) => is_under(text, paths),
             (Predicate::NumberIn(numbers), NumericValue::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)
             }
@@ -81,6 +84,13 @@ impl Predicate {
             (Predicate::User(..) | Predicate::ViewedItem(..) | Predicate::History(..), _) => false,
         }
     }
+}
+
+/// Returns true if `path` or one of its ancestors is in `ancestors`. A slash separates levels only in a path without
+/// `>`, because `Men > Shirts/Tops` has two.
+fn is_under(path: &str, ancestors: &BTreeSet<String>) -> bool {
+    let separator = if path.contains('>') { '>' } else { '/' };
+    ancestors.contains(path) || path.match_indices(separator).any(|(end, _)| ancestors.contains(path[..end].trim_end()))
 }
 
 /// One of the comparisons `<`, `<=`, `>=` and `>`.

@@ -4,6 +4,7 @@ use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, VIEWED_ITEM_PREFI
 use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison, ViewedItemValue};
 use crate::value_kinds::AttributeComparison;
 use docent_types::history_items::HistorySelector;
+use docent_types::limits::MAX_NAME_BYTES;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
 use docent_types::schema::attribute::{parse_number, parse_time_ms};
@@ -124,7 +125,8 @@ impl ParserState<'_> {
         let operand = self.operand(name);
         let field_type = operand.field.value_type(declared_types);
         // Pseudonyms can be compared only as a whole.
-        let is_prefix_of_user = field_type == Some(User) && matches!(predicate, Predicate::StartsWith(_));
+        let is_prefix_of_user =
+            field_type == Some(User) && matches!(predicate, Predicate::StartsWith(_) | Predicate::Under(_));
         if let Some(field_type) = field_type
             && (is_prefix_of_user || !is_comparable(field_type, literal_type))
         {
@@ -181,6 +183,15 @@ impl ParserState<'_> {
         let operand = self.list_operand(name);
         let has_entry = ItemFilter::new(operand.clone(), Predicate::StartsWith(String::new()));
         !has_entry | ItemFilter::new(operand, superset)
+    }
+
+    /// Builds `FIELD under PATHS`. A path that no category is long enough for would match nothing, unnoticed.
+    fn build_path_clause(&self, (name, offset): FieldName<'_>, paths: Vec<String>) -> ItemFilter {
+        if self.operand(name).field == ItemField::Category && paths.iter().any(|path| path.len() > MAX_NAME_BYTES) {
+            let message = format!("a category has at most {MAX_NAME_BYTES} bytes; leave out the path's last levels");
+            self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
+        }
+        self.build_clause((name, offset), (Text, Predicate::Under(paths.into_iter().collect())))
     }
 
     fn record_type_mismatch(&self, (name, offset): FieldName<'_>, field_type: AttributeType) {
@@ -290,6 +301,10 @@ peg::parser! {
             / name:name() operator:operator() bound:numeric_reference() {
                 state.build_reference_clause(name, bound, ReferenceComparison::Compare(operator))
             }
+            / name:name() negated:$(word("not"))? word("under") paths:paths() {
+                let clause = state.build_path_clause(name, paths);
+                if negated.is_some() { !clause } else { clause }
+            }
             / name:name() predicate:predicate() { state.build_clause(name, predicate) }
             / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }
             / name:name() word("not") word("in") predicate:list() { !state.build_clause(name, predicate) }
@@ -325,6 +340,8 @@ peg::parser! {
                 numbers.sort_by(f64::total_cmp);
                 (Number, Predicate::NumberIn(numbers))
             }
+
+        rule paths() -> Vec<String> = path:text() { vec![path] } / "[" _ paths:(text() ** ("," _)) "]" _ { paths }
 
         rule time() -> f64
             = word("now") shift:("+" _ ms:duration() { ms } / "-" _ ms:duration() { -ms })? {

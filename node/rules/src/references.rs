@@ -93,7 +93,7 @@ impl CompiledRules {
         if !self.all_clauses().any(needs_format_34) {
             return Ok(());
         }
-        let feature = "a filter with item.NAME, history, all(...) or a text before `in`";
+        let feature = "a filter with item.NAME, history, all(...), `under` or a text before `in`";
         metadata.require_format(NUMBERED_FIELDS_FORMAT, feature).map_err(|error| error.with_field_prefix("filter"))
     }
 
@@ -181,7 +181,7 @@ impl CompiledRules {
 /// Returns true if 0.1.0 cannot parse the clause. On the left side, it reads a plain `item.NAME` as an attribute.
 fn needs_format_34(clause: &FilterClause) -> bool {
     match (&clause.operand.field, &clause.predicate) {
-        (_, Predicate::ViewedItem(..) | Predicate::History(..)) => true,
+        (_, Predicate::ViewedItem(..) | Predicate::History(..) | Predicate::Under(_)) => true,
         (_, Predicate::OnlyTextIn(_) | Predicate::User(_, ReferenceComparison::OnlyTextIn)) => true,
         (ItemField::Literal(_), _) => true,
         (ItemField::ViewedItem(name), _) => name.starts_with('`'),

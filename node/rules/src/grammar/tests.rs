@@ -66,6 +66,24 @@ fn each_operator_allows_matching_items_and_rejects_others() {
 }
 
 #[test]
+fn under_matches_a_category_with_its_subcategories_and_equality_stays_exact() {
+    let categories = vec!["Men > Shirts/Tops > Linen".into(), "Sale/Summer".into()];
+    let shirt = Item { categories, ..film() };
+    for (allows, refuses) in [
+        ("category under 'Men'", "category == 'Men'"),
+        ("category under 'Men > Shirts/Tops'", "category under 'Men > Shirts'"),
+        ("category under 'Men > Shirts/Tops > Linen'", "category under 'Linen'"),
+        ("category under ['Women', 'Sale']", "category under []"),
+        ("category not under 'Me'", "category not under 'Men'"),
+    ] {
+        let verdicts = [allows, refuses].map(|text| combine_conjuncts(&read(text).unwrap()).allows(&shirt, 3.0));
+        assert_eq!(verdicts, [true, false], "{allows}; {refuses}");
+    }
+    let error = read(&format!("category under '{}'", "x".repeat(65))).unwrap_err();
+    assert!(error.message.contains("at most 64 bytes"), "{error}");
+}
+
+#[test]
 fn an_error_names_its_column_and_what_was_expected() {
     for (text, place, hint) in [
         ("", "column 1:", "a field"),
@@ -97,7 +115,7 @@ fn conjuncts_keep_their_wording() {
 }
 
 /// A pattern for the language's tokens in any order, mixed with arbitrary characters.
-const SOUP: &str = r#"((and|or|not|in|has|distance|all|history|item\.id|\*|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
+const SOUP: &str = r#"((and|or|not|in|under|has|distance|all|history|item\.id|\*|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]

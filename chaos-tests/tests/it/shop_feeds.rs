@@ -228,3 +228,50 @@ fn the_guide_to_shop_feeds_works_as_written() {
     shop.run("docent import jsonl events.jsonl --merge-visitors", &["the account was erased"]);
     assert_eq!(shop.cluster.client(0).get("/v1/users/ada").unwrap().0, 404);
 }
+
+const WOOCOMMERCE_WITH_SHORT_ROW: &str =
+    "ID,Type,Name,Published,In stock?,Regular price,Categories,Attribute 1 name,Attribute 1 value(s)
+1,simple,Rake,1,1,12,Garden
+2,simple,Almanac,1,1,8,Gardening books,Cover,Soft
+";
+const MAGENTO: &str = r#"sku,store_view_code,categories,name,product_online,visibility,price,qty,is_in_stock
+hose,,"Default Category/Garden/Watering/Hoses,Default Category/Offers/Spring",Hose,1,"Catalog, Search",25.0000,3,1
+hose,fr,,Tuyau,,,,,
+"#;
+
+#[test]
+fn short_rows_store_views_and_stock_files_give_a_catalog_that_filters_by_department_and_store() {
+    let shop = Shop::start();
+    shop.write("woocommerce.csv", WOOCOMMERCE_WITH_SHORT_ROW);
+    shop.write("magento.csv", MAGENTO);
+    shop.run("docent import items woocommerce.csv magento.csv", &["shorter than the header", "further store view"]);
+    shop.assert_shown_with("&filter=in_stock%20and%20price%3C30", &["1", "2", "hose"]);
+    assert_eq!(shop.get("items/hose")["categories"], json!(["Garden > Watering > Hoses", "Offers > Spring"]));
+    shop.assert_shown_with("&filter=category%20under%20%22Garden%22", &["1", "hose"]);
+    shop.assert_shown_with("&filter=category%3D%3D%22Garden%22", &["1"]);
+
+    shop.write("stock.csv", "store_code,id,quantity\neast,1,4\neast,2,0\neast,hose,1\nwest,1,0\nwest,hose,2\n");
+    shop.run(r#"docent schema show | sed '/^\[item_attributes\]/a stores = "tags"' > schema.toml"#, &[]);
+    shop.run("docent schema apply schema.toml; docent import items stock.csv", &["several stores"]);
+    shop.assert_shown_with("&filter=in_stock", &["1", "hose"]);
+    shop.assert_shown_with("&filter=stores%3D%3D%22west%22", &["hose"]);
+}
+
+const CHANGE_RECORDS: &str = r#"{"op":"r","before":null,"after":{"id":1,"name":"Vase","size":{"height":20}}}
+{"op":"c","before":null,"after":{"id":2,"name":"Bowl","available_from":"2020-01-01"}}
+{"op":"u","before":null,"after":{"id":1,"name":"Vase","size":{"height":25}}}
+{"op":"d","before":{"id":2},"after":null}
+"#;
+
+#[test]
+fn a_deleted_row_is_hidden_until_it_is_inserted_again() {
+    let shop = Shop::start();
+    shop.write("changes.jsonl", CHANGE_RECORDS);
+    shop.run("docent import items changes.jsonl", &["left the catalog"]);
+    shop.assert_shown(&["1"]);
+    shop.assert_shown_with("&filter=size.height%3D%3D25", &["1"]);
+
+    shop.write("insert.jsonl", CHANGE_RECORDS.lines().nth(1).unwrap());
+    shop.run("docent import items insert.jsonl", &[]);
+    shop.assert_shown(&["1", "2"]);
+}

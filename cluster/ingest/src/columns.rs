@@ -220,6 +220,11 @@ impl ColumnMapping {
         self.index_by_field.get(field).is_some_and(|index| *index < fields.len())
     }
 
+    /// Returns the names of all columns, or none for a file without a header.
+    pub(crate) fn header(&self) -> &[String] {
+        &self.header
+    }
+
     /// Returns the header name of a field's column.
     pub fn column_name(&self, field: &str) -> Option<&str> {
         self.header.get(*self.index_by_field.get(field)?).map(String::as_str)
@@ -274,6 +279,8 @@ pub(crate) fn strip_type_suffix(name: &str) -> &str {
 
 /// Normalizes a column name for comparison with synonyms.
 pub(crate) fn normalize_name(name: &str) -> String {
+    // RecBole calls the genres of a film its class. Without the type, the word is too vague to be a synonym.
+    let name = if name == "class:token_seq" { "genres" } else { name };
     let name = name.split_once(':').map_or(name, |(name, _)| name);
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')).flat_map(char::to_lowercase).collect()
 }

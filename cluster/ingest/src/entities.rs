@@ -1,12 +1,14 @@
 //! Reads items and users from delimited files, JSON Lines and Parquet, with one record per entity.
 
+use crate::change_records::LEFT_CATALOG_EXPIRY_MS;
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::convert;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::item_fields::{
-    NAMELESS_CATEGORIES_WARNING, PUBLISHED_STATUS_WARNING, is_published_status, parse_categories, parse_taken_down,
+    NAMELESS_CATEGORIES_WARNING, PUBLISHED_STATUS_WARNING, fit_category_paths, is_published_status, parse_categories,
+    parse_taken_down,
 };
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
@@ -16,6 +18,7 @@ use crate::row::{
     EntityUpdate, ImportEntity, ImportSource, RejectReason, SourceRow, check_item, check_user, warn_if_float_id,
 };
 use crate::time::{self, TimestampParser};
+use crate::typed_header::SequenceColumns;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
@@ -39,6 +42,7 @@ enum EntityReader<T> {
         records: DelimitedReader,
         columns: ColumnMapping,
         attribute_columns: Vec<(String, usize)>,
+        sequences: SequenceColumns,
         id_field: &'static str,
         parse: CsvEntityParser<T>,
     },
@@ -103,6 +107,8 @@ pub(crate) fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectR
     let now_ms = SystemClock::default().now_ms();
     if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
         Ok(Some("the item is not available yet: available_from (or published, if that is absent) is in the future"))
+    } else if item.expires_ms == Some(LEFT_CATALOG_EXPIRY_MS) {
+        Ok(Some("the item has left the catalog, and is hidden until a later line gives it a title"))
     } else if item.expires_ms.is_some_and(|until| until <= now_ms) {
         Ok(Some("the item is no longer available: expires_at has passed"))
     } else {
@@ -175,7 +181,8 @@ fn open_csv<T: ImportEntity>(
     let mut records = options.dialect.open_records(&input)?;
     let columns = options.dialect.read_columns(&input, &mut records, fields, &[id_field])?;
     let attribute_columns = columns.unmapped_columns();
-    let reader = EntityReader::Csv { records, columns, attribute_columns, id_field, parse };
+    let sequences = SequenceColumns::find(&columns);
+    let reader = EntityReader::Csv { records, columns, attribute_columns, sequences, id_field, parse };
     Ok(EntitySource::new(input, reader, validate, options))
 }
 
@@ -204,14 +211,15 @@ impl<T: ImportEntity> EntitySource<T> {
 
     fn parse_next(&mut self) -> Result<Option<EntityRow<T>>> {
         match &mut self.reader {
-            EntityReader::Csv { records, columns, attribute_columns, id_field, parse } => {
+            EntityReader::Csv { records, columns, attribute_columns, sequences, id_field, parse } => {
                 let record =
                     records.next_record().map_err(|error| IngestError::read_failed(self.input.name(), &error))?;
                 let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
-                let fields = match fields.and_then(|fields| columns.check_field_count(&fields).map(|()| fields)) {
+                let mut fields = match fields.and_then(|fields| columns.check_field_count(&fields).map(|()| fields)) {
                     Ok(fields) => fields,
                     Err(reason) => return Ok(Some(EntityRow { line, id: None, update: Err(reason) })),
                 };
+                sequences.convert(&mut fields);
                 let ObjectMapper { timestamp_parser, warnings, .. } = &self.mapper;
                 let update =
                     parse(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings });
@@ -322,6 +330,7 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
         is_taken_down: row.cell("is_taken_down").map_or(Ok(false), parse_taken_down)?,
         ..Item::default()
     });
+    fit_category_paths(&mut update.record.categories, row.warnings);
     // A field whose cell is not used is left as it is stored, and not removed like an empty one.
     update.remove_empty_fields(|field| match field {
         "categories" if !are_categories_readable => false,
@@ -417,6 +426,18 @@ mod tests {
             read_entities(source).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
         assert_eq!(categories, ["Animation|Drama", "", ""]);
         assert_eq!(warnings.counts(), [(NAMELESS_CATEGORIES_WARNING.to_owned(), 1)].into());
+    }
+
+    #[test]
+    fn a_long_category_path_is_stored_as_its_start_and_its_end() {
+        let start = "Home and garden>Kitchen and dining>Kitchen tools and utensils";
+        let (_dir, table) = temp_input(format!("id,category\n1,{start}>Whisks\n"));
+        let (_dir, objects) = temp_input(format!(r#"{{"id":1,"category":"{start}>Whisks"}}"#));
+        let options = EntityReadOptions::default();
+        for source in [open_items_csv(table, &options).unwrap(), open_items_jsonl(objects, &options).unwrap()] {
+            let item = read_entities(source).remove(0).record.unwrap();
+            assert_eq!(item.categories, [start, "Kitchen and dining>Kitchen tools and utensils>Whisks"]);
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads the product exports of Shopify and WooCommerce, and the feeds of Google Merchant Center.
+//! Reads the product exports of shop systems, the feeds of Google Merchant Center, and stock files.
 //!
 //! A [`FeedFormat`] describes which columns a shop system writes and how it arranges variants. Everything else is
 //! shared, so all formats yield the same attributes: `price`, `in_stock`, `image`, `product` and so on (decision 0086).
@@ -10,13 +10,17 @@
 //! | `offer` | reading the content of a row, and fitting it into the limits of an item |
 //! | `terms` | prices and stock |
 //! | `variants` | combining the rows of a product with those of its variants |
+//! | `magento` | store views, listed variants, and the syntax of Magento's cells |
+//! | `store_stock` | adding up the stock of several stores |
 //! | `html` | turning a description into plain text |
 //! | `xml` | the items of an RSS or Atom document |
 
 mod formats;
 mod header;
 mod html;
+mod magento;
 mod offer;
+mod store_stock;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -24,6 +28,7 @@ mod variants;
 mod xml;
 
 pub use formats::{FEED_FORMATS, FeedFormat};
+pub(crate) use header::attribute_name;
 
 use crate::csv::CsvDialect;
 use crate::entities::{self, EntityReadOptions, EntityRow, EntityRowReader, EntitySource};
@@ -36,13 +41,18 @@ use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
 use formats::{FeedField, MERCHANT, VariantLayout};
 use header::FeedColumns;
+use magento::SkuIndex;
 use offer::{NOT_ON_SALE_EXPIRY_MS, RowReader};
 use std::collections::VecDeque;
+use store_stock::StockTotals;
 use variants::{ParentIndex, ProductRows};
 use xml::XmlItems;
 
 /// The maximum number of lines of one row. The HTML of a table of sizes has a line for each cell.
 const MAX_ROW_LINES: usize = 5_000;
+/// The limit on the memory for what the rows of one file need from each other. It is enough for about 300,000 parents
+/// with their content, or for the prices and stock of a million items.
+const MAX_INDEX_BYTES: usize = 1 << 30;
 
 /// How to read a feed.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +97,7 @@ pub fn detect(input: &InputFile, dialect: &CsvDialect) -> Result<Option<Detected
     Ok(header::recognize(&header).map(|format| DetectedFeed { format, is_xml: false }))
 }
 
-/// Opens a file as a feed in `format`. A WooCommerce export is read once here, to find the parents of its variations.
+/// Opens a file as a feed in `format`. An export of WooCommerce or Magento is read once here, to link its variants.
 ///
 /// # Errors
 /// The file cannot be read or has no column for the id, or the options name a column that it does not have.
@@ -142,7 +152,8 @@ impl FeedContext {
             notes.push("the file does not say what is in stock, so it does not set in_stock".to_owned());
         }
         if let Some(unused) = columns.and_then(FeedColumns::describe_unused) {
-            notes.push(format!("not used: {unused}; --attributes keeps columns"));
+            let hint = if format.variants == VariantLayout::StoreRows { "" } else { "; --attributes keeps columns" };
+            notes.push(format!("not used: {unused}{hint}"));
         }
         notes.into_iter().map(|note| format!("{}: {note}", self.name)).collect()
     }
@@ -156,6 +167,8 @@ struct TableRows {
     name: String,
     records: DelimitedReader,
     column_count: usize,
+    /// Partition columns are appended to each row, and would be in the wrong place in a short one.
+    has_partition: bool,
 }
 
 impl TableRows {
@@ -163,13 +176,22 @@ impl TableRows {
     fn open(input: &InputFile, dialect: &CsvDialect) -> Result<(TableRows, Vec<String>)> {
         let mut records = dialect.open_records(input)?.with_max_record_lines(MAX_ROW_LINES);
         let header = records::read_header(&mut records, input.name())?;
-        Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len() }, header))
+        let has_partition = !input.partition().is_empty();
+        Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len(), has_partition }, header))
     }
 
-    fn next_row(&mut self) -> Result<Option<SourceRow<Cells>>> {
+    /// Returns the next row. One that ends early is filled with empty cells, because WooCommerce adds columns while it
+    /// exports, and writes the header last.
+    fn next_row(&mut self, reader: RowReader<'_>) -> Result<Option<SourceRow<Cells>>> {
         let record = self.records.next_record().map_err(|error| IngestError::read_failed(&self.name, &error))?;
         let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
+        let short_lengths = reader.columns.min_cell_count()..self.column_count;
         let record = match fields {
+            Ok(mut cells) if short_lengths.contains(&cells.len()) && !self.has_partition => {
+                reader.warn("the row is shorter than the header, so its last cells count as empty");
+                cells.resize(self.column_count, String::new());
+                Ok(cells)
+            }
             Ok(cells) if cells.len() != self.column_count => {
                 let actual = pluralize(cells.len() as u64, "field");
                 Err(RejectReason::for_line(format!("{actual} where the header has {}", self.column_count)))
@@ -186,6 +208,8 @@ enum LayoutState {
     /// The rows of the product that is being read.
     AdjacentRows(ProductRows),
     ParentRows(ParentIndex),
+    ListedVariants(SkuIndex),
+    StoreRows(StockTotals),
 }
 
 /// Reads the items of a delimited feed.
@@ -215,6 +239,21 @@ impl TableFeed {
                 rows = TableRows::open(input, dialect)?.0;
                 LayoutState::ParentRows(parents)
             }
+            VariantLayout::ListedVariants => {
+                let index = SkuIndex::read(&mut rows, &context, &columns)?;
+                rows = TableRows::open(input, dialect)?.0;
+                LayoutState::ListedVariants(index)
+            }
+            VariantLayout::StoreRows => {
+                let has_mapped_content = dialect.map.iter().any(|(field, _)| field != "item_id");
+                if has_mapped_content || !context.options.kept_columns.is_empty() {
+                    let message = format!("a {} sets only stock and prices", context.format.title);
+                    return Err(
+                        IngestError::invalid_options(message).with_hint("map only item_id, and leave out --attributes")
+                    );
+                }
+                LayoutState::StoreRows(StockTotals::default())
+            }
         };
         Ok(TableFeed { context, rows, columns, layout, ready: VecDeque::new() })
     }
@@ -228,9 +267,11 @@ impl EntityRowReader<Item> for TableFeed {
     fn next_row(&mut self) -> Result<Option<EntityRow<Item>>> {
         let reader = RowReader { context: &self.context, columns: &self.columns };
         while self.ready.is_empty() {
-            let Some(SourceRow { line, record }) = self.rows.next_row()? else {
-                if let LayoutState::AdjacentRows(product) = &mut self.layout {
-                    self.ready.extend(std::mem::take(product).into_items(reader));
+            let Some(SourceRow { line, record }) = self.rows.next_row(reader)? else {
+                match &mut self.layout {
+                    LayoutState::AdjacentRows(product) => self.ready.extend(std::mem::take(product).into_items(reader)),
+                    LayoutState::StoreRows(totals) => self.ready.extend(totals.pop_item(reader)),
+                    LayoutState::GroupColumn | LayoutState::ParentRows(_) | LayoutState::ListedVariants(_) => {}
                 }
                 break;
             };
@@ -241,6 +282,8 @@ impl EntityRowReader<Item> for TableFeed {
             match &mut self.layout {
                 LayoutState::GroupColumn => self.ready.extend(variants::read_grouped_row(reader, line, &cells)),
                 LayoutState::ParentRows(parents) => self.ready.extend(parents.read_row(reader, line, &cells)),
+                LayoutState::ListedVariants(index) => self.ready.extend(index.read_row(reader, line, &cells)),
+                LayoutState::StoreRows(totals) => self.ready.extend(totals.add_row(reader, line, &cells)?),
                 LayoutState::AdjacentRows(product) => {
                     if !product.is_continued_by(reader, &cells) {
                         self.ready.extend(std::mem::take(product).into_items(reader));

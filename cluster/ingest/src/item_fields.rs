@@ -1,7 +1,10 @@
 //! Parses the fields of an item that CSV cells and JSON strings write in the same way.
 
 use crate::row::RejectReason;
+use crate::warnings::ImportWarnings;
 use crate::{cells, messages};
+use docent_types::limits::MAX_NAME_BYTES;
+use std::collections::HashSet;
 
 /// A cell is split into at most this many categories, which is far more than an item may have.
 const MAX_PARSED_CATEGORIES: usize = 10_000;
@@ -30,6 +33,36 @@ pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
     };
     let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != NO_GENRES_MARKER);
     Some(names.map(str::to_owned).collect())
+}
+
+/// Replaces each path that is too long for a category by its start and its end. A long text without levels is left to
+/// be rejected, because it is probably no category.
+pub(crate) fn fit_category_paths(categories: &mut Vec<String>, warnings: &ImportWarnings) {
+    if !categories.iter().any(|category| is_long_path(category)) {
+        return;
+    }
+    let mut seen = HashSet::new();
+    for category in std::mem::take(categories) {
+        let parts = if is_long_path(&category) { split_long_path(&category, warnings) } else { vec![category] };
+        categories.extend(parts.into_iter().filter(|part| !part.is_empty() && seen.insert(part.clone())));
+    }
+}
+
+fn is_long_path(category: &str) -> bool {
+    category.len() > MAX_NAME_BYTES && category.contains(['>', '/'])
+}
+
+/// Returns the first and the last levels of a path that fit into a category each; either may be empty. Filters can then
+/// still ask for a department with `under`, and models still see the most specific level.
+pub(crate) fn split_long_path(path: &str, warnings: &ImportWarnings) -> Vec<String> {
+    warnings.record(format!("a category of more than {MAX_NAME_BYTES} bytes is stored as its start and its end"));
+    let separator = if path.contains('>') { '>' } else { '/' };
+    let mut starts = path.rmatch_indices(separator).map(|(index, _)| path[..index].trim_end());
+    let start = starts.find(|start| start.len() <= MAX_NAME_BYTES);
+    let start = start.unwrap_or(&path[..path.floor_char_boundary(MAX_NAME_BYTES)]);
+    let mut ends = path.match_indices(separator).map(|(index, _)| path[index + 1..].trim_start());
+    let end = ends.find(|end| end.len() <= MAX_NAME_BYTES).unwrap_or_default();
+    vec![start.to_owned(), end.to_owned()]
 }
 
 /// Parses the flag in an `is_taken_down` cell.

@@ -26,6 +26,9 @@
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
 //! | [`nested`] | making an event of each element of a list inside a record |
+//! | `nested_attributes` | making attributes of nested keys, and of lists of names and values |
+//! | `change_records` | taking the row out of a database's change record |
+//! | `typed_header` | reading the lists of a table whose header has types |
 //! | [`ga4`] | reading the exports of Google Analytics 4 |
 //! | [`json`] | turning JSON objects into events, items and users |
 //! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
@@ -38,7 +41,7 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
-//! | [`feeds`] | items from the exports of Shopify and WooCommerce, and from Google Merchant feeds |
+//! | [`feeds`] | items from the exports of shop systems, Google Merchant feeds and stock files |
 //! | [`item_files`] | choosing the reader for each file of items |
 //! | [`upload`] | reading a file that arrives in chunks |
 //! | [`stream`] | reading the messages of a stream, such as a Kafka topic |
@@ -46,6 +49,7 @@
 
 pub mod attributes;
 pub mod cells;
+mod change_records;
 pub mod columns;
 pub mod convert;
 pub mod csv;
@@ -67,6 +71,7 @@ pub mod lines;
 pub mod messages;
 pub mod multi_item;
 pub mod nested;
+mod nested_attributes;
 pub mod object_mapper;
 pub mod object_reader;
 pub mod parquet;
@@ -79,6 +84,7 @@ pub mod stream;
 #[cfg(test)]
 mod test_support;
 pub mod time;
+mod typed_header;
 pub mod upload;
 pub mod warnings;
 

@@ -2,7 +2,10 @@
 //!
 //! In `{"user": "ada", "items": [{"id": "a"}, {"id": "b"}]}` the path `items.id` has one value for each element, and
 //! `items.0.id` has only the first. Paths that do not lead through the list give all elements the same value. A list
-//! may be inside the elements of another list, but two lists side by side cannot be combined.
+//! may be inside the elements of another list, but two lists of objects side by side cannot be combined.
+//!
+//! A path that ends in a list beside that of the elements, as `times` does in `{"skus": ["a", "b"], "times": [1, 2]}`,
+//! gives each element the value at its own index.
 
 use crate::json::JsonObject;
 use crate::row::RejectReason;
@@ -10,9 +13,9 @@ use docent_types::limits::MAX_EVENT_ID_BYTES;
 use serde_json::Value;
 
 /// The maximum number of events that one record becomes. They are all in memory at once.
-pub const MAX_LIST_ELEMENTS: usize = 1_000;
+pub const MAX_LIST_ELEMENTS: usize = 5_000;
 /// The limit on the values of all events of one record. Without it, a long value outside the list would be multiplied.
-const MAX_EXPANDED_BYTES: usize = 1 << 20;
+const MAX_EXPANDED_BYTES: usize = 2 << 20;
 /// What each value counts towards [`MAX_EXPANDED_BYTES`], in addition to its text.
 const VALUE_OVERHEAD_BYTES: usize = 32;
 
@@ -178,9 +181,25 @@ impl<'a> Expansion<'a> {
         }
         let Some(elements) = list else { return self.push(ListElement { value, shared_fields, own_fields }) };
 
-        shared_fields.extend(own_fields);
-        for element in elements {
-            let ends = remaining_paths.iter().map(|(field, rest)| (*field, follow(element, rest))).collect();
+        let mut parallel_lists = Vec::new();
+        for (field, value) in own_fields {
+            match value {
+                Value::Array(values) if values.len() == elements.len() => parallel_lists.push((field, values)),
+                Value::Array(values) => {
+                    let message = format!(
+                        "its list has length {}, but that of the items has length {}",
+                        values.len(),
+                        elements.len()
+                    );
+                    return Err(RejectReason::for_field(field, message));
+                }
+                _ => shared_fields.push((field, value)),
+            }
+        }
+        for (index, element) in elements.iter().enumerate() {
+            let inner_ends = remaining_paths.iter().map(|(field, rest)| (*field, follow(element, rest)));
+            let parallel_ends = parallel_lists.iter().map(|&(field, values)| (field, PathEnd::Value(&values[index])));
+            let ends = inner_ends.chain(parallel_ends).collect();
             self.visit(Some(element), shared_fields.clone(), ends)?;
         }
         Ok(())
@@ -281,6 +300,19 @@ mod tests {
     }
 
     #[test]
+    fn parallel_lists_give_each_event_the_values_at_its_index() {
+        let times: Vec<i64> = (0..3_000).map(|index| 1_700_000_000_000 + index).collect();
+        let record = json!({"user": "u", "item_id": (0..3_000).collect::<Vec<_>>(), "time": times});
+        for map in [&[][..], &[("item_id", "item_id"), ("timestamp", "time")]] {
+            let events = events(&record, map);
+            assert_eq!(events.iter().filter_map(|event| event.timestamp_ms).collect::<Vec<_>>(), times);
+            assert_eq!(events[2_999].item_id, "2999");
+        }
+        let (rows, _) = read(&json!({"user": "u", "item_id": [1, 2], "time": [5]}), &[]);
+        assert_eq!(rejection(&rows[0]), "timestamp: its list has length 1, but that of the items has length 2");
+    }
+
+    #[test]
     fn equal_elements_get_distinct_ids_whether_or_not_the_record_has_one() {
         let map = [("item_id", "items.id")];
         for record_id in [Value::Null, json!("order-1"), json!("x".repeat(64))] {
@@ -318,8 +350,8 @@ mod tests {
     fn a_record_that_cannot_be_expanded_is_rejected_as_a_whole() {
         let long_text = "x".repeat(2_000);
         let cases = [
-            (json!({"user": "u", "a": vec![json!({"id": 1}); 1_001]}), "more than 1000 elements"),
-            (json!({"user": "u", "context": {"k": long_text}, "a": vec![json!({"id": 1}); 600]}), "bytes"),
+            (json!({"user": "u", "a": vec![json!({"id": 1}); 5_001]}), "more than 5000 elements"),
+            (json!({"user": "u", "context": {"k": long_text}, "a": vec![json!({"id": 1}); 1_200]}), "bytes"),
             (json!({"user": "u", "a": [{"id": 1}], "b": [{"type": "view"}]}), "another list"),
         ];
         for (record, message) in cases {

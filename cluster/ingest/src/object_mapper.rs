@@ -1,6 +1,7 @@
 //! Maps the keys of JSON objects to fields using `--map` and common synonyms, and coerces their values to the fields'
 //! types.
 
+use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
 use crate::json::{self, JsonObject};
 use crate::nested::{self, ListElement};
@@ -8,7 +9,7 @@ use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, ga4, item_fields, messages};
+use crate::{cells, ga4, item_fields, messages, nested_attributes};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
@@ -61,14 +62,39 @@ impl ObjectMapper {
     /// If the object has an event id, each element's is derived from it. What yields no event, such as an empty list or
     /// the item id `(not set)`, is counted in the warnings.
     pub fn read_events(&self, object: JsonObject) -> Vec<Result<MappedEvent, RejectReason>> {
+        if !is_change_record(&object) {
+            return self.read_row_events(object);
+        }
+        match change_records::read_row(&object, self) {
+            Ok(change) if change.is_deleted => {
+                vec![Err(RejectReason::for_line("the row was deleted, but a change record does not delete its event"))]
+            }
+            Ok(change) => change.mapper.read_row_events(change.row),
+            Err(reason) => vec![Err(reason)],
+        }
+    }
+
+    fn read_row_events(&self, object: JsonObject) -> Vec<Result<MappedEvent, RejectReason>> {
         let events = if self.is_ga4_row(&object) {
             ga4::read_events(self, &object)
-        } else if nested::leads_through_list(&object, &self.map) {
+        } else if nested::leads_through_list(&object, &self.map) || self.has_unmapped_item_list(&object) {
             self.read_list_events(&object)
         } else {
             return self.read_single_event(object).transpose().into_iter().collect();
         };
         events.unwrap_or_else(|reason| vec![Err(reason)])
+    }
+
+    /// Returns true if the key that is taken for the item without a mapping holds a list.
+    fn has_unmapped_item_list(&self, object: &JsonObject) -> bool {
+        // This test spares ordinary events the search for synonyms.
+        let may_have_list = object.iter().any(|(key, value)| value.is_array() && columns::is_item_id_name(key));
+        if !may_have_list || self.is_mapped("item_id") {
+            return false;
+        }
+        let item_field = columns::EVENT_FIELDS.iter().find(|(field, _)| *field == "item_id");
+        let key = item_field.and_then(|(field, synonyms)| find_key(object, field, synonyms));
+        key.is_some_and(|key| object[&key].is_array())
     }
 
     /// Returns true if an object is read as a row of an export of Google Analytics 4.
@@ -178,8 +204,20 @@ impl ObjectMapper {
         columns::is_rating_column(key, self.is_mapped("value"))
     }
 
-    /// Converts an object to an item update. Unmapped keys become attributes.
+    /// Converts an object to an item update. Unmapped keys become attributes. The change record of a deleted row hides
+    /// its item.
     pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
+        if !is_change_record(&object) {
+            return self.read_item_row(object);
+        }
+        let change = change_records::read_row(&object, self)?;
+        if change.is_deleted {
+            return change_records::hide_item(change.mapper.read_id(&change.row, columns::ITEM_FIELDS[0]));
+        }
+        change.mapper.read_item_row(change.row)
+    }
+
+    fn read_item_row(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
         let published = mapped.fields.get("published").and_then(json::attribute_text);
         if let (Some(key), Some(value)) = (mapped.source_key("published"), published)
@@ -206,12 +244,26 @@ impl ObjectMapper {
         }
         let keys: Vec<String> = mapped.fields.keys().cloned().collect();
         let mut update = mapped.into_update(json::item_from_object, &self.warnings)?;
+        item_fields::fit_category_paths(&mut update.record.categories, &self.warnings);
         update.remove_empty_fields(|field| keys.iter().any(|key| key == field || key == exported_name(field)));
         Ok(update)
     }
 
     /// Converts an object to a user update. Unmapped keys become attributes.
     pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
+        if !is_change_record(&object) {
+            return self.read_user_row(object);
+        }
+        let change = change_records::read_row(&object, self)?;
+        if change.is_deleted {
+            return Err(RejectReason::for_line(
+                "the row was deleted, but an import erases nobody; use `docent users erase`",
+            ));
+        }
+        change.mapper.read_user_row(change.row)
+    }
+
+    fn read_user_row(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::USER_FIELDS, &USER_EXPORT_KEYS)?;
         // In a file from another system these keys may be ordinary attributes. They are taken as fields only if their
         // values have the types that an export writes.
@@ -352,6 +404,12 @@ impl MappedObject {
         warnings: &ImportWarnings,
     ) -> Result<EntityUpdate<T>, RejectReason> {
         let own_attributes = self.fields.entry("attributes").or_insert(Value::Null);
+        let mut nested_values = Vec::new();
+        if let Value::Array(elements) = own_attributes
+            && elements.iter().all(Value::is_object)
+        {
+            nested_values.push(("attributes".to_owned(), own_attributes.take()));
+        }
         let is_verbatim = own_attributes.is_object() && self.unmapped.is_empty();
         if own_attributes.is_null() {
             *own_attributes = Value::Object(JsonObject::new());
@@ -363,12 +421,13 @@ impl MappedObject {
                 if let Some(reason) = unreadable_reason(&value) {
                     warnings.record(format!("the field {key} is not used: {reason}"));
                 } else if value.is_object() || (value.is_array() && json::join_list(&value).is_none()) {
-                    warnings.record(format!("the field {key} is not used: it is not a single value"));
+                    nested_values.push((key, value));
                 } else {
                     let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
                     attributes.entry(key).or_insert(if is_empty { Value::Null } else { value });
                 }
             }
+            nested_attributes::add_nested(attributes, nested_values, warnings);
             removed.extend(attributes.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()));
         }
         let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(read_record(self.fields)?) };

@@ -1,5 +1,6 @@
 //! Reads a file of JSON lines or a Parquet file as a sequence of JSON objects.
 
+use crate::change_records::is_change_record;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::json::{self, JsonObject};
@@ -11,6 +12,8 @@ use crate::row::SourceRow;
 pub struct ObjectReader {
     input: InputFile,
     format: ObjectFormat,
+    /// Set after a change record. The dump of a topic has the line `null` for the tombstone that follows a deletion.
+    may_have_tombstone: bool,
 }
 
 enum ObjectFormat {
@@ -29,7 +32,7 @@ impl ObjectReader {
         } else {
             ObjectFormat::JsonLines(input.lines()?)
         };
-        Ok(ObjectReader { input: input.clone(), format })
+        Ok(ObjectReader { input: input.clone(), format, may_have_tombstone: false })
     }
 
     /// Returns the next object with its line or row number. Blank lines are skipped.
@@ -38,9 +41,8 @@ impl ObjectReader {
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => {
-                next_json_line(lines).map_err(|error| IngestError::read_failed(self.input.name(), &error))?
-            }
+            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone)
+                .map_err(|error| IngestError::read_failed(self.input.name(), &error))?,
             ObjectFormat::Parquet(rows) => {
                 let row = rows.next_row()?;
                 self.input.set_position(rows.progress(self.input.size_bytes()));
@@ -48,6 +50,7 @@ impl ObjectReader {
             }
         };
         if let Some(SourceRow { record: Ok(object), .. }) = &mut row {
+            self.may_have_tombstone = is_change_record(object);
             for column in self.input.partition() {
                 object.entry(&column.name).or_insert_with(|| column.value.clone().into());
             }
@@ -56,9 +59,10 @@ impl ObjectReader {
     }
 }
 
-fn next_json_line(lines: &mut LineReader) -> std::io::Result<Option<SourceRow<JsonObject>>> {
+fn next_json_line(lines: &mut LineReader, may_have_tombstone: bool) -> std::io::Result<Option<SourceRow<JsonObject>>> {
     while let Some(line) = lines.next_line()? {
-        if !line.is_blank() {
+        let is_tombstone = may_have_tombstone && line.bytes.trim_ascii() == b"null";
+        if !line.is_blank() && !is_tombstone {
             let record = line.text().and_then(|text| json::parse_object(text.as_bytes()));
             return Ok(Some(SourceRow { line: line.number, record }));
         }

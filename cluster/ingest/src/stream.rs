@@ -349,6 +349,14 @@ mod tests {
     }
 
     #[test]
+    fn the_change_record_of_a_deleted_row_hides_its_item() {
+        let mut reader = EntityStreamReader::for_items(format(&[("item_id", "after.code")])).unwrap();
+        let deletion = message(br#"{"before":{"code":"lamp"},"after":null,"op":"d"}"#);
+        let item = reader.read(&deletion, 0).remove(0).unwrap().record;
+        assert_eq!((item.item_id.as_str(), item.expires_ms), ("lamp", Some(0)));
+    }
+
+    #[test]
     fn an_item_is_read_the_same_whatever_came_before_it() {
         let mut reader = EntityStreamReader::for_items(format(&[("item_id", "product.code")])).unwrap();
         let items = [("sale".to_owned(), AttributeType::Flag)].into();

@@ -2,6 +2,13 @@
 //!
 //! Names of columns are compared in lower case and by their letters and digits only.
 
+mod magento;
+mod prestashop;
+mod stock;
+
+pub(super) use prestashop::{PRESTASHOP, prestashop_names};
+pub(super) use stock::SHOPIFY_INVENTORY;
+
 use FeedField::{
     Availability, Barcode, Categories, CompareAtPrice, Description, ExpiresAt, Group, Id, Image, InventoryTracker,
     IsPublished, OversellPolicy, Parent, Price, Quantity, RowType, SaleEnd, SalePeriod, SalePrice, SaleStart, Sku,
@@ -19,6 +26,9 @@ pub struct FeedFormat {
     pub(super) signatures: &'static [&'static [FeedField]],
     /// If this is empty, the signature is enough.
     pub(super) distinctive_columns: &'static [&'static str],
+    /// If this is set, a header is of this format only if it has no columns but those of fields and these. Orders and
+    /// catalogs have ids and quantities too.
+    pub(super) only_further_columns: Option<&'static [&'static str]>,
     /// The names of each field's column. If a file has several of them, the first that is not empty in a row counts.
     pub(super) columns: &'static [(FeedField, &'static [&'static str])],
     /// Attributes that are copied from a column, each with the names of that column.
@@ -27,18 +37,51 @@ pub struct FeedFormat {
     pub(super) option_columns: &'static [(&'static str, &'static str)],
     /// Whether all other columns become attributes. Exports have dozens that are of no use or private, such as costs.
     pub(super) keeps_other_columns: bool,
+    /// The columns that decide whether a product is on sale. The first whose word is not [`ACTIVE`] gives the status.
+    pub(super) status_words: &'static [(FeedField, StatusWords)],
+    /// Whether the file is about stock alone, so that a row without a quantity does not mean an unlimited supply.
+    pub(crate) is_stock_file: bool,
     pub(super) variants: VariantLayout,
     /// For [`VariantLayout::AdjacentRows`]: if one of these columns is chosen as the id, each variant is an item.
     pub(super) variant_id_columns: &'static [&'static str],
     pub(super) category_syntax: ListSyntax,
     pub(super) are_tags_categories: bool,
-    /// Whether the columns of images and options hold lists, and a description has `\n` for a line break.
+    pub(super) has_image_lists: bool,
+    /// Whether the columns of options hold lists, and a description has `\n` for a line break.
     pub(super) has_backslash_escapes: bool,
     /// Whether prices have no separators of thousands, so that a comma is always the decimal sign.
     pub(super) has_ungrouped_prices: bool,
     /// Says which ids events must carry, and which others the user can choose.
     pub(super) id_note: &'static str,
 }
+
+impl FeedFormat {
+    /// The values of what a format does not mention.
+    const BASE: FeedFormat = FeedFormat {
+        name: "",
+        title: "",
+        signatures: &[],
+        distinctive_columns: &[],
+        only_further_columns: None,
+        columns: &[],
+        attribute_columns: &[],
+        option_columns: &[],
+        keeps_other_columns: false,
+        status_words: &STATUS_WORDS,
+        is_stock_file: false,
+        variants: VariantLayout::GroupColumn,
+        variant_id_columns: &[],
+        category_syntax: ListSyntax::Single,
+        are_tags_categories: false,
+        has_image_lists: false,
+        has_backslash_escapes: false,
+        has_ungrouped_prices: false,
+        id_note: "",
+    };
+}
+
+/// The words of a column, each with the status that it stands for.
+type StatusWords = &'static [(&'static str, &'static str)];
 
 /// What a column of a feed holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,12 +96,21 @@ pub(super) enum FeedField {
     /// Text or HTML.
     Description,
     Categories,
+    /// One category, whatever characters its name has.
+    MainCategory,
     Tags,
+    /// Attributes in the form `colour=Red,size=M`.
+    Assignments,
+    /// Attributes in the form `Colour:Red:1,Size:M:2`.
+    Features,
     Image,
     VariantImage,
     Price,
     /// A lower price that replaces [`Price`] during its period.
     SalePrice,
+    /// What a sale takes off [`Price`].
+    DiscountAmount,
+    DiscountPercent,
     SaleStart,
     SaleEnd,
     /// The start and the end of a sale, separated by `/`.
@@ -71,6 +123,14 @@ pub(super) enum FeedField {
     InventoryTracker,
     /// Whether a variant can be ordered when its quantity is 0.
     OversellPolicy,
+    /// False if the product cannot be ordered, whatever its quantity.
+    IsOrderable,
+    /// The store, warehouse or region whose stock the row has.
+    Store,
+    /// The language or site for which the row overrides some of a product's values.
+    StoreView,
+    /// The variants of the row's product, with their options.
+    Variants,
     Status,
     IsPublished,
     Visibility,
@@ -93,16 +153,20 @@ pub(super) enum VariantLayout {
     AdjacentRows,
     /// The product has a row anywhere in the file, which its variants name in [`FeedField::Parent`].
     ParentRows,
+    /// The product has a row anywhere in the file, and names the rows of its variants in [`FeedField::Variants`].
+    ListedVariants,
+    /// An item has a row for each store and variant, anywhere in the file.
+    StoreRows,
 }
 
 impl VariantLayout {
     /// Returns the fields that can identify a row, in order of preference. A file must have one of them.
     pub(super) fn id_fields(self) -> &'static [FeedField] {
         match self {
-            VariantLayout::GroupColumn => &[FeedField::ChosenId, Id],
-            VariantLayout::AdjacentRows => &[Id],
+            VariantLayout::StoreRows => &[FeedField::ChosenId, Id],
+            VariantLayout::AdjacentRows | VariantLayout::ListedVariants => &[Id],
             // A file that was written to be imported into a shop has no ids yet.
-            VariantLayout::ParentRows => &[FeedField::ChosenId, Id, Sku],
+            VariantLayout::GroupColumn | VariantLayout::ParentRows => &[FeedField::ChosenId, Id, Sku],
         }
     }
 }
@@ -116,10 +180,21 @@ pub(super) enum ListSyntax {
     Commas,
     /// `|` separates paths. So does a comma, but only between two paths of several levels, because names have commas.
     Paths,
+    /// Commas separate paths, which start at a root and have `/` between their levels.
+    RootedPaths,
 }
 
 /// The formats in the order in which a header is compared with them.
-pub static FEED_FORMATS: [&FeedFormat; 3] = [&SHOPIFY, &WOOCOMMERCE, &MERCHANT];
+pub static FEED_FORMATS: [&FeedFormat; 8] = [
+    &SHOPIFY_INVENTORY,
+    &SHOPIFY,
+    &WOOCOMMERCE,
+    &magento::MAGENTO,
+    &PRESTASHOP,
+    &stock::STORE_STOCK,
+    &MERCHANT,
+    &stock::STOCK,
+];
 
 /// The first name of each field is that of the older header, and the second that of the newer one. See
 /// <https://help.shopify.com/en/manual/products/import-export/using-csv>.
@@ -157,6 +232,7 @@ static SHOPIFY: FeedFormat = FeedFormat {
     has_ungrouped_prices: false,
     id_note: "each product is one item, and events must name it by its handle, because the file lacks Shopify's \
               numeric ids; to make each variant an item, map its SKU, as in --map 'item_id=Variant SKU'",
+    ..FeedFormat::BASE
 };
 
 /// The names are English, German, French and Spanish. A complete export in any other language is read by
@@ -235,10 +311,12 @@ pub(super) static WOOCOMMERCE: FeedFormat = FeedFormat {
     variant_id_columns: &[],
     category_syntax: ListSyntax::Commas,
     are_tags_categories: false,
+    has_image_lists: true,
     has_backslash_escapes: true,
     has_ungrouped_prices: true,
     id_note: "each product and each variation is an item, and events must name it by its ID, or by its SKU where the \
               ID is empty; --map item_id=SKU uses SKUs for all",
+    ..FeedFormat::BASE
 };
 
 /// The order of the columns in a complete WooCommerce export, which is the same in every language. The empty names are
@@ -318,6 +396,7 @@ pub(super) static MERCHANT: FeedFormat = FeedFormat {
     has_ungrouped_prices: false,
     id_note: "each offer is an item, and events must name it by its id; --map item_id=NAME chooses another, such as \
               gtin or mpn",
+    ..FeedFormat::BASE
 };
 
 /// The fields that `--map` can take from another column.
@@ -334,9 +413,8 @@ pub(super) const MAPPABLE_FIELDS: [(&str, FeedField); 7] = [
 /// The status of a product that is on sale. With any other, its item is not shown.
 pub(super) const ACTIVE: &str = "active";
 
-/// The words of the columns that decide whether a product is on sale, each with the status that it stands for. The
-/// first column whose word is not [`ACTIVE`] gives the status.
-pub(super) const STATUS_WORDS: [(FeedField, &[(&str, &str)]); 3] = [
+/// The status words of Shopify and WooCommerce.
+const STATUS_WORDS: [(FeedField, StatusWords); 3] = [
     (Status, &[("active", ACTIVE), ("draft", "draft"), ("archived", "archived"), ("unlisted", "unlisted")]),
     (
         IsPublished,
@@ -353,6 +431,26 @@ pub(super) const STATUS_WORDS: [(FeedField, &[(&str, &str)]); 3] = [
     ),
     (Visibility, &[("visible", ACTIVE), ("catalog", ACTIVE), ("search", "unlisted"), ("hidden", "hidden")]),
 ];
+
+/// A row may end early, but not before the columns of these fields. It is then more likely broken, and reading it could
+/// publish a draft or remove a price.
+pub(super) const ESSENTIAL_FIELDS: [FeedField; 11] = [
+    Id,
+    FeedField::ChosenId,
+    Title,
+    Price,
+    Availability,
+    Quantity,
+    Status,
+    IsPublished,
+    Visibility,
+    Parent,
+    FeedField::Store,
+];
+
+/// The entries of [`FeedField::Assignments`] that are private or internal.
+pub(super) const UNUSED_ASSIGNMENTS: [&str; 4] =
+    ["cost", "has_options", "required_options", "quantity_and_stock_status"];
 
 /// What shops write in place of a category.
 pub(super) const PLACEHOLDER_CATEGORIES: [&str; 5] =

@@ -2,14 +2,15 @@
 
 use super::FeedContext;
 use super::formats::{
-    DIMENSION, FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, WOOCOMMERCE, WOOCOMMERCE_ADDITIONS,
-    WOOCOMMERCE_ORDER,
+    DIMENSION, ESSENTIAL_FIELDS, FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, PRESTASHOP, SHOPIFY_INVENTORY,
+    WOOCOMMERCE, WOOCOMMERCE_ADDITIONS, WOOCOMMERCE_ORDER, prestashop_names,
 };
 use crate::columns::{self, ColumnMapping};
 use crate::error::{IngestError, Result};
 use crate::messages::shorten_quote;
 use docent_types::limits::MAX_NAME_BYTES;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 
 /// The highest number of an option that is looked for.
 const MAX_OPTIONS: usize = 20;
@@ -23,7 +24,7 @@ fn normalize(name: &str) -> String {
 }
 
 /// Turns the name of a column or an option into one that filters can use without quotes, such as `shoe_size`.
-pub(super) fn attribute_name(name: &str) -> String {
+pub(crate) fn attribute_name(name: &str) -> String {
     let name = name.trim_start_matches("g:").to_lowercase();
     let words: Vec<&str> = name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let name = words.join("_");
@@ -39,10 +40,8 @@ impl ColumnIndexes {
         for (index, name) in header.iter().enumerate() {
             indexes.entry(normalize(name)).or_insert(index);
         }
-        if format.name == WOOCOMMERCE.name {
-            for (index, name) in woocommerce_names(header).into_iter().enumerate() {
-                indexes.entry(normalize(name)).or_insert(index);
-            }
+        for (index, name) in names_by_position(header, format).into_iter().enumerate() {
+            indexes.entry(normalize(name)).or_insert(index);
         }
         indexes.remove("");
         ColumnIndexes(indexes)
@@ -79,6 +78,17 @@ impl ColumnIndexes {
     }
 }
 
+/// Returns the English names of a translated header's first columns, if the format has a fixed order.
+fn names_by_position(header: &[String], format: &FeedFormat) -> Vec<&'static str> {
+    if format.name == WOOCOMMERCE.name {
+        woocommerce_names(header)
+    } else if format.name == PRESTASHOP.name {
+        prestashop_names(header)
+    } else {
+        Vec::new()
+    }
+}
+
 /// Returns the English names of the first columns of a complete WooCommerce export in any language, or none for another
 /// header. Such an export has four adjacent columns whose names end in a unit, at a position that gives its version.
 fn woocommerce_names(header: &[String]) -> Vec<&'static str> {
@@ -102,7 +112,14 @@ pub(super) fn recognize(header: &[String]) -> Option<&'static FeedFormat> {
         let has_signature = format.signatures.iter().any(|set| set.iter().all(|field| fields.contains_key(field)));
         let is_distinct = format.distinctive_columns.is_empty()
             || format.distinctive_columns.iter().any(|name| indexes.get(name).is_some());
-        has_signature && is_distinct && !(format.keeps_other_columns && is_better_read_plain(header, &fields))
+        let has_foreign_column = format.only_further_columns.is_some_and(|further| {
+            let further_count = further.iter().filter_map(|name| indexes.get(name)).count();
+            fields.values().flatten().count() + further_count < indexes.0.len()
+        });
+        has_signature
+            && is_distinct
+            && !has_foreign_column
+            && !(format.keeps_other_columns && is_better_read_plain(header, &fields))
     })
 }
 
@@ -150,6 +167,8 @@ pub(super) struct FeedColumns {
     pub(super) options: Vec<OptionColumns>,
     /// Whether the chosen id is that of a variant, in a format whose items are otherwise whole products.
     pub(super) has_variant_ids: bool,
+    /// The columns that are named after a store, and hold its quantity.
+    pub(super) store_quantities: Range<usize>,
 }
 
 impl FeedColumns {
@@ -166,7 +185,7 @@ impl FeedColumns {
             let field = mappable_field(name, column)?;
             let index = find_named_column(context, &header, &indexes, column)?;
             if field == FeedField::ChosenId {
-                if fields.get(&FeedField::Id).is_some_and(|own| own.contains(&index)) {
+                if fields.get(&FeedField::Id).is_some_and(|own| *own == [index]) {
                     continue;
                 }
                 has_variant_ids = format.variant_id_columns.iter().any(|name| indexes.get(name) == Some(index));
@@ -175,7 +194,13 @@ impl FeedColumns {
         }
 
         let options = indexes.find_options(format);
-        let mut columns = FeedColumns { header, fields, attributes: Vec::new(), options, has_variant_ids };
+        let has_store_columns = format.name == SHOPIFY_INVENTORY.name && !fields.contains_key(&FeedField::Quantity);
+        let store_quantities = match indexes.get("COO") {
+            Some(index) if has_store_columns => index + 1..header.len(),
+            _ => 0..0,
+        };
+        let mut columns =
+            FeedColumns { header, fields, attributes: Vec::new(), options, has_variant_ids, store_quantities };
         columns.check_has_id(context)?;
         for (attribute, names) in format.attribute_columns {
             let index = names.iter().find_map(|name| indexes.get(name));
@@ -213,7 +238,17 @@ impl FeedColumns {
     }
 
     pub(super) fn has_stock(&self) -> bool {
-        self.has(FeedField::Availability) || self.has(FeedField::Quantity)
+        self.has(FeedField::Availability) || self.has_quantity()
+    }
+
+    pub(super) fn has_quantity(&self) -> bool {
+        self.has(FeedField::Quantity) || !self.store_quantities.is_empty()
+    }
+
+    /// Returns the number of cells that a row must have at least.
+    pub(super) fn min_cell_count(&self) -> usize {
+        let essential = ESSENTIAL_FIELDS.iter().filter_map(|field| self.fields.get(field)).flatten();
+        essential.map(|index| index + 1).fold(self.store_quantities.end, usize::max)
     }
 
     /// Returns the name of a field's first column, for messages.
@@ -235,6 +270,7 @@ impl FeedColumns {
     fn unused_indexes(&self) -> Vec<usize> {
         let mut used: BTreeSet<usize> = self.fields.values().flatten().copied().collect();
         used.extend(self.attributes.iter().map(|(_, index)| *index));
+        used.extend(self.store_quantities.clone());
         used.extend(self.options.iter().flat_map(|option| [option.name, option.value]));
         (0..self.header.len()).filter(|index| !used.contains(index) && !self.header[*index].is_empty()).collect()
     }

@@ -3,9 +3,10 @@
 //! A shop cannot change its export, so a description or a category that is too long is shortened with a warning instead
 //! of rejecting the product.
 
-use super::formats::{ACTIVE, FeedField, ListSyntax, PLACEHOLDER_CATEGORIES, PLACEHOLDER_OPTION, STATUS_WORDS};
+use super::formats::{ACTIVE, FeedField, ListSyntax, PLACEHOLDER_CATEGORIES, PLACEHOLDER_OPTION, UNUSED_ASSIGNMENTS};
 use super::header::{self, FeedColumns};
-use super::{FeedContext, html};
+use super::{FeedContext, html, magento};
+use crate::item_fields::split_long_path;
 use crate::messages::shorten_quote;
 use crate::row::{EntityUpdate, RejectReason};
 use docent_proto::v1::Item;
@@ -36,7 +37,7 @@ const SHARED_ATTRIBUTES: [&str; 11] = [
 /// What separates the levels of a category.
 const PATH_SEPARATOR: &str = " > ";
 /// A cell is split into at most this many values, which is more than a category list or an attribute can hold.
-const MAX_LIST_VALUES: usize = 1_024;
+pub(super) const MAX_LIST_VALUES: usize = 1_024;
 
 /// What a feed says about one item. `None` leaves the stored value as it is, and an empty value removes it.
 #[derive(Clone, Debug, Default)]
@@ -81,6 +82,11 @@ impl Offer {
         self.attributes.retain(|_, value| !value.is_empty());
     }
 
+    /// Keeps this offer from putting a product on sale that an earlier import has hidden.
+    pub(super) fn keep_hidden(&mut self) {
+        self.status.take_if(|status| *status == ACTIVE);
+    }
+
     /// Returns the approximate memory of the offer.
     pub(super) fn size_bytes(&self) -> usize {
         let texts = self.title.iter().chain(&self.description).chain(self.categories.iter().flatten());
@@ -111,6 +117,14 @@ impl RowReader<'_> {
             times_ms: self.read_times(cells)?,
             ..Offer::default()
         };
+        if let Some(cell) = self.columns.cell(cells, FeedField::Assignments) {
+            let mut assignments = magento::split_assignments(cell);
+            assignments.retain(|(name, _)| !UNUSED_ASSIGNMENTS.contains(&name.as_str()));
+            self.set_named_values(&mut offer, assignments);
+        }
+        if let Some(cell) = self.columns.cell(cells, FeedField::Features) {
+            self.set_named_values(&mut offer, split_features(cell));
+        }
         for (name, index) in &self.columns.attributes {
             self.set_attribute(&mut offer, name, header::cell_text(&cells[*index]));
         }
@@ -123,6 +137,9 @@ impl RowReader<'_> {
         }
         let syntax = self.context.format.category_syntax;
         let mut categories = self.columns.cell(cells, FeedField::Categories).map(|text| split_list(text, syntax));
+        if categories.is_none() {
+            categories = self.columns.cell(cells, FeedField::MainCategory).map(|name| vec![name.to_owned()]);
+        }
         if self.context.format.are_tags_categories
             && let Some(tags) = tags
         {
@@ -152,7 +169,7 @@ impl RowReader<'_> {
     /// Returns [`ACTIVE`] or the reason why the product is not on sale, or `None` if the file has no column for either.
     fn read_status(self, cells: &[String]) -> Result<Option<&'static str>, RejectReason> {
         let mut status = None;
-        for (field, words) in STATUS_WORDS {
+        for (field, words) in self.context.format.status_words.iter().copied() {
             let Some(text) = self.columns.cell(cells, field) else { continue };
             let meaning = match words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)) {
                 Some((_, meaning)) => *meaning,
@@ -168,6 +185,13 @@ impl RowReader<'_> {
             }
         }
         Ok(status)
+    }
+
+    /// Returns false if the row's product is switched off, and not merely kept out of the shop's listings.
+    pub(super) fn is_published(self, cells: &[String]) -> bool {
+        let Some(text) = self.columns.filled_cell(cells, FeedField::IsPublished) else { return true };
+        let columns = self.context.format.status_words.iter().filter(|(field, _)| *field == FeedField::IsPublished);
+        columns.flat_map(|(_, words)| *words).any(|(word, status)| *status == ACTIVE && word.eq_ignore_ascii_case(text))
     }
 
     fn read_times(self, cells: &[String]) -> Result<BTreeMap<&'static str, Option<i64>>, RejectReason> {
@@ -188,12 +212,8 @@ impl RowReader<'_> {
     fn fit_categories(self, paths: Vec<String>) -> Vec<String> {
         let mut categories = Vec::new();
         for path in paths.into_iter().filter(|path| !PLACEHOLDER_CATEGORIES.contains(&path.as_str())) {
-            let fitting = if path.len() <= MAX_NAME_BYTES {
-                vec![path]
-            } else {
-                self.warn(format!("a category of more than {MAX_NAME_BYTES} bytes is stored as its start and its end"));
-                split_long_path(&path)
-            };
+            let fitting =
+                if path.len() <= MAX_NAME_BYTES { vec![path] } else { split_long_path(&path, &self.context.warnings) };
             for category in fitting {
                 if category.is_empty() || categories.contains(&category) {
                     continue;
@@ -225,7 +245,7 @@ impl RowReader<'_> {
 
     /// Sets the attribute that the console shows to the first image in a cell.
     pub(super) fn set_image(self, offer: &mut Offer, cell: &str) {
-        let is_list = self.context.format.has_backslash_escapes;
+        let is_list = self.context.format.has_image_lists;
         let first = if is_list { split_list(cell, ListSyntax::Commas).into_iter().next() } else { None };
         let url = first.as_deref().unwrap_or(cell);
         let scheme = if url.starts_with("//") { "https:" } else { "" };
@@ -254,10 +274,29 @@ impl RowReader<'_> {
                     values.push(value);
                 }
             }
-            let name = header::attribute_name(label);
-            let name = if self.is_shared_attribute(&name) { format!("option_{name}") } else { name };
-            self.set_attribute(offer, &name, &join_tags(&values));
+            self.set_option(offer, label, &values);
         }
+    }
+
+    /// Sets an attribute for each name among the `(name, value)` pairs, to all of its values.
+    pub(super) fn set_named_values(self, offer: &mut Offer, pairs: Vec<(String, String)>) {
+        let mut values_by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (name, value) in pairs {
+            let value = html_escape::decode_html_entities(value.trim()).into_owned();
+            let values = values_by_name.entry(name).or_default();
+            if !value.is_empty() && values.len() < MAX_LIST_VALUES && !values.contains(&value) {
+                values.push(value);
+            }
+        }
+        for (name, values) in values_by_name {
+            self.set_option(offer, &name, &values);
+        }
+    }
+
+    fn set_option(self, offer: &mut Offer, label: &str, values: &[String]) {
+        let name = header::attribute_name(label);
+        let name = if self.is_shared_attribute(&name) { format!("option_{name}") } else { name };
+        self.set_attribute(offer, &name, &join_tags(values));
     }
 
     /// Ties an offer to the other variants of `product`, or unties it if that is empty.
@@ -335,6 +374,7 @@ fn split_list(cell: &str, syntax: ListSyntax) -> Vec<String> {
     let values = match syntax {
         ListSyntax::Single => vec![cell.to_owned()],
         ListSyntax::Commas => split_at_unescaped_commas(cell),
+        ListSyntax::RootedPaths => magento::split_category_paths(cell),
         ListSyntax::Paths => cell.split(TAG_SEPARATOR).flat_map(split_paths).take(MAX_LIST_VALUES).collect(),
     };
     let values = values.iter().map(|value| value.trim()).filter(|value| !value.is_empty());
@@ -363,15 +403,22 @@ fn split_paths(text: &str) -> Vec<String> {
     }
 }
 
-/// Returns the first and the last levels of a path that fit into a category each. Filters can then still ask for a
-/// department with `starts_with`, and models still see the most specific level.
-fn split_long_path(path: &str) -> Vec<String> {
-    let separators: Vec<usize> = path.match_indices(PATH_SEPARATOR).map(|(index, _)| index).collect();
-    let start_length = separators.iter().copied().rfind(|index| *index <= MAX_NAME_BYTES);
-    let start = &path[..start_length.unwrap_or(path.floor_char_boundary(MAX_NAME_BYTES))];
-    let mut ends = separators.iter().map(|index| &path[index + PATH_SEPARATOR.len()..]);
-    let end = ends.find(|end| end.len() <= MAX_NAME_BYTES).unwrap_or_default();
-    vec![start.to_owned(), end.to_owned()]
+/// Splits `Colour:Red:1,Ratio:16:9:2:0` into names and values. Up to two numbers after a value are its position and a
+/// flag.
+fn split_features(cell: &str) -> Vec<(String, String)> {
+    let mut features = Vec::new();
+    for feature in split_list(cell, ListSyntax::Commas) {
+        let Some((name, mut value)) = feature.split_once(':') else { continue };
+        for _ in 0..2 {
+            if let Some((start, number)) = value.rsplit_once(':')
+                && number.bytes().all(|byte| byte.is_ascii_digit())
+            {
+                value = start;
+            }
+        }
+        features.push((name.to_owned(), value.to_owned()));
+    }
+    features
 }
 
 fn join_tags(tags: &[String]) -> String {

@@ -6,8 +6,13 @@ use crate::cells;
 use crate::time::TimestampParser;
 use docent_types::schema::attribute::parse_number;
 
-/// WooCommerce writes the hour without a leading zero.
-const SALE_TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S";
+/// WooCommerce writes the hour without a leading zero, and Magento writes American dates.
+const SALE_TIME_FORMATS: [&str; 3] = ["%Y-%m-%d %H:%M:%S", "%m/%d/%y", "%m/%d/%y, %I:%M %p"];
+/// How PrestaShop writes that a sale has no start or no end.
+const ZERO_DATE: &str = "0000-00-00";
+const DAY_MS: i64 = 86_400_000;
+/// What Shopify writes as the quantity of a variant that a location never has.
+const NOT_STOCKED: &str = "not stocked";
 /// No price is longer. The limit keeps the lowest prices of a whole file small.
 const MAX_PRICE_BYTES: usize = 40;
 
@@ -52,7 +57,7 @@ impl Availability {
             "instock" | "limitedavailability" | "1" => Some(Availability::InStock),
             "outofstock" | "discontinued" | "0" => Some(Availability::OutOfStock),
             "preorder" => Some(Availability::Preorder),
-            "backorder" | "onbackorder" | "availablefororder" => Some(Availability::Backorder),
+            "backorder" | "onbackorder" | "availablefororder" | "ondisplaytoorder" => Some(Availability::Backorder),
             _ => None,
         }
     }
@@ -77,6 +82,15 @@ pub(super) struct Stock {
 }
 
 impl Stock {
+    pub(super) fn can_be_ordered(self) -> bool {
+        self.availability > Some(Availability::OutOfStock)
+    }
+
+    /// Returns the stock of a product that is sold as one of its `parts`, unless it is marked as sold out itself.
+    pub(super) fn with_parts(self, parts: Stock) -> Stock {
+        Stock { availability: self.availability.into_iter().chain(parts.availability).min(), quantity: parts.quantity }
+    }
+
     /// Returns the stock of a product that has both variants.
     pub(super) fn combine(self, other: Stock) -> Stock {
         let quantity = self.quantity.into_iter().chain(other.quantity).reduce(u64::saturating_add);
@@ -88,7 +102,7 @@ impl RowReader<'_> {
     /// Returns a row's price, or `None` if it has none that can be read.
     pub(super) fn read_price(self, cells: &[String]) -> Option<VariantPrice> {
         let price = self.read_amount(cells, FeedField::Price)?;
-        let sale_price = self.read_amount(cells, FeedField::SalePrice);
+        let sale_price = self.read_amount(cells, FeedField::SalePrice).or_else(|| self.apply_discount(cells, &price));
         // Some generators of feeds write 0 where there is no sale.
         let sale_price = sale_price.filter(|sale| sale.value > 0.0 && sale.value < price.value);
         if let Some(sale_price) = sale_price
@@ -99,6 +113,15 @@ impl RowReader<'_> {
         }
         let regular = self.read_amount(cells, FeedField::CompareAtPrice).filter(|regular| regular.value > price.value);
         Some(VariantPrice { current: price, regular })
+    }
+
+    /// Returns `price` less the row's discount, rounded to cents, or `None` if it has no discount.
+    fn apply_discount(self, cells: &[String], price: &Amount) -> Option<Amount> {
+        let amount = self.read_amount(cells, FeedField::DiscountAmount).map(|amount| amount.value);
+        let share = self.read_amount(cells, FeedField::DiscountPercent).map(|percent| percent.value / 100.0);
+        let mut discounts = amount.into_iter().chain(share.map(|share| share * price.value));
+        let value = price.value - discounts.find(|discount| *discount > 0.0)?;
+        Some(Amount { text: format!("{value:.2}"), value, currency: price.currency })
     }
 
     fn read_amount(self, cells: &[String], field: FeedField) -> Option<Amount> {
@@ -120,17 +143,44 @@ impl RowReader<'_> {
             ),
         };
         let mut parser: TimestampParser = self.context.options.entity.timestamp_parser.clone();
-        parser.formats.push(SALE_TIME_FORMAT.to_owned());
-        let start_ms = if start.is_empty() { Ok(i64::MIN) } else { parser.parse(start) };
-        let end_ms = if end.is_empty() { Ok(i64::MAX) } else { parser.parse(end) };
+        parser.formats.extend(SALE_TIME_FORMATS.map(str::to_owned));
+        let start_ms =
+            if start.is_empty() || start.starts_with(ZERO_DATE) { Ok(i64::MIN) } else { parser.parse(start) };
+        let end_ms = if end.is_empty() || end.starts_with(ZERO_DATE) { Ok(i64::MAX) } else { parser.parse(end) };
         let (Ok(start_ms), Ok(end_ms)) = (start_ms, end_ms) else {
             self.warn("the period of the sale cannot be read, so the regular price is used");
             return false;
         };
+        // A sale that ends on a date includes that day.
+        let is_date = !end.contains(':') && end_ms % DAY_MS == 0;
+        let end_ms = if is_date { end_ms.saturating_add(DAY_MS - 1) } else { end_ms };
         (start_ms..=end_ms).contains(&self.context.options.now_ms)
     }
 
+    /// Reads a quantity of a stock file, in which an empty cell says nothing.
+    pub(super) fn read_counted_stock(self, cell: &str) -> Stock {
+        let count = if cell.eq_ignore_ascii_case(NOT_STOCKED) {
+            Some(0.0)
+        } else {
+            parse_amount(cell, false).map(|amount| amount.value)
+        };
+        let Some(count) = count else {
+            if !cell.is_empty() {
+                self.warn("the quantity is not a number, and is not used");
+            }
+            return Stock::default();
+        };
+        let availability = if count > 0.0 { Availability::InStock } else { Availability::OutOfStock };
+        Stock { availability: Some(availability), quantity: Some(count.max(0.0).ceil() as u64) }
+    }
+
     pub(super) fn read_stock(self, cells: &[String]) -> Stock {
+        if self.context.format.is_stock_file {
+            let counted = self.read_counted_stock(self.columns.cell(cells, FeedField::Quantity).unwrap_or_default());
+            let word = self.columns.filled_cell(cells, FeedField::Availability);
+            let stated = word.and_then(|word| self.read_availability(word));
+            return Stock { availability: stated.or(counted.availability), ..counted };
+        }
         let is_tracked = self.columns.cell(cells, FeedField::InventoryTracker) != Some("");
         // The quantity is negative if more was sold than there is, and a word if a variation shares its parent's stock.
         let quantity = self.columns.cell(cells, FeedField::Quantity).and_then(parse_number).filter(|_| is_tracked);
@@ -138,6 +188,7 @@ impl RowReader<'_> {
         let availability = match self.columns.cell(cells, FeedField::Availability) {
             Some("") => None,
             Some(word) => self.read_availability(word),
+            None if self.columns.cell(cells, FeedField::IsOrderable) == Some("0") => Some(Availability::OutOfStock),
             None if quantity != Some(0) => Some(Availability::InStock),
             None if self.can_oversell(cells) => Some(Availability::Backorder),
             None => Some(Availability::OutOfStock),
@@ -185,7 +236,7 @@ impl RowReader<'_> {
         let can_be_ordered = stock.availability.map(|availability| availability != Availability::OutOfStock);
         self.set_attribute(offer, "availability", stock.availability.map_or("", Availability::name));
         self.set_attribute(offer, "in_stock", &can_be_ordered.map(|flag| flag.to_string()).unwrap_or_default());
-        if self.columns.has(FeedField::Quantity) {
+        if self.columns.has_quantity() {
             self.set_attribute(offer, "stock", &stock.quantity.map(|count| count.to_string()).unwrap_or_default());
         }
     }

@@ -77,6 +77,12 @@ fn a_format_is_recognized_by_its_header_and_ordinary_tables_are_not() {
         ("\u{feff} <?xml version=\"1.0\"?><rss/>", Some("merchant")),
         ("item_id,title,price,in_stock", None),
         ("handle,title,price", None),
+        ("sku,qty", Some("stock")),
+        ("source_code,sku,status,quantity", Some("store-stock")),
+        ("item_id,qty", None),
+        ("sku,name,quantity", None),
+        ("order_id,store_id,sku,quantity", None),
+        ("id,name,category,final price", None),
         ("id,type,name,published,price", None),
         ("id,name,genres,price,availability", None),
     ];
@@ -346,4 +352,100 @@ fn xml_with_entities_or_beyond_the_limits_is_refused() {
     let feed = read(format!("<rss><item>{}</item><item><id>a</id></item></rss>", "<a/>".repeat(600)));
     assert!(rejection(&feed.rows[0]).contains("more than 500 elements"));
     assert_eq!(feed.item("a").item_id, "a");
+}
+
+#[test]
+fn a_row_may_end_early_but_not_before_its_status_or_price() {
+    let feed = read(
+        "ID,Type,Name,Published,Regular price,Attribute 1 name,Attribute 1 value(s)\n1,simple,Jug,1,7\n2,simple,Cup\n",
+    );
+    assert_eq!(feed.attributes("1", ["price"]), ["7"]);
+    assert!(feed.warnings.contains("count as empty\": 1"), "{}", feed.warnings);
+    assert_eq!(rejection(&feed.rows[1]), "3 fields where the header has 7");
+}
+
+const MAGENTO: &str = r#"sku,store_view_code,product_type,categories,name,product_online,visibility,price,special_price,special_price_to_date,qty,is_in_stock,additional_attributes,configurable_variations
+cap-s,,simple,,Cap S,1,Not Visible Individually,20,15,6/1/26,0,0,size=S,
+cap-m,,simple,,Cap M,1,Not Visible Individually,22,9,5/31/26,4.0000,1,size=M,
+cap-l,,simple,,Cap L,2,Not Visible Individually,5,,,9,1,size=L,
+cap,fr,configurable,,Casquette,,,,,,,,,
+cap,,configurable,"Default Category,Default Category/Men/Hats, caps,Default Category/In\/Outdoor",Cap,1,"Catalog, Search",,,,0,1,"cost=3,care=Wash cold, dry flat,note=""a,b=c"",season=Spring|Autumn","sku=cap-s,size=S|sku=cap-m,size=M|sku=cap-l,size=L"
+cap,de,configurable,,Kappe,,,,,,,,,
+belt,de,simple,,Riemen,,,,,,,,,
+"#;
+
+#[test]
+fn a_configurable_product_of_magento_stands_for_its_enabled_variants() {
+    let feed = read_with(MAGENTO, &FeedOptions { now_ms: NOW_MS + 1_000, ..options(&[]) });
+    assert_eq!(feed.item("cap").categories, ["Men > Hats, caps", "In/Outdoor"]);
+    assert_eq!(feed.attributes("cap", ["price", "stock", "in_stock", "size"]), ["15", "4", "true", "S|M"]);
+    assert_eq!(
+        feed.attributes("cap", ["care", "note", "season", "cost"]),
+        ["Wash cold, dry flat", "a,b=c", "Spring|Autumn", "-"]
+    );
+    assert_eq!(["cap", "cap-m"].map(|id| feed.attributes(id, ["product"])), [["cap"]; 2]);
+    assert_eq!(["cap", "cap-m"].map(|id| feed.is_shown(id)), [true, false]);
+}
+
+#[test]
+fn the_row_of_a_store_view_neither_replaces_nor_removes_values() {
+    let feed = read(MAGENTO);
+    assert_eq!(feed.rows.len(), 5);
+    assert_eq!(feed.item("cap").title, "Cap");
+    let belt = feed.update("belt");
+    assert!(belt.removed_fields.is_empty() && belt.removed_attributes.is_empty(), "{belt:?}");
+}
+
+const PRESTASHOP: &str = "Product ID;Active (0/1);Name *;Categories (x,y,z...);Price tax excluded;Wholesale price;Discount percent;Discount to (yyyy-mm-dd);Reference #;Quantity;Visibility;Image URLs (x,y,z...);Feature(Name:Value:Position)
+1;1;Kettle;Kitchen,Gifts;40;20;25;0000-00-00;K-1;3;both;https://a.example/1.jpg,https://a.example/2.jpg;Material:Steel:1,Litres:2:2:0
+;0;Tray;Kitchen;8;2;;;T-1;0;;;
+";
+
+#[test]
+fn a_prestashop_product_has_its_discount_features_and_status() {
+    let feed = read(PRESTASHOP);
+    assert_eq!(feed.item("1").categories, ["Kitchen", "Gifts"]);
+    let names = ["price", "regular_price", "material", "litres", "image", "wholesale_price"];
+    assert_eq!(feed.attributes("1", names), ["30.00", "40", "Steel", "2", "https://a.example/1.jpg", "-"]);
+    assert_eq!([feed.is_shown("1"), feed.is_shown("T-1")], [true, false]);
+}
+
+#[test]
+fn the_product_list_of_prestashop_is_read_in_any_language_and_its_status_hides_nothing() {
+    for names in [
+        "Image;Name;Reference;Category;Price (tax excl.);Price (tax incl.);Quantity;Status;Position",
+        "Image;Nom;Référence;Catégorie;Montant HT;Montant TTC;Quantité;État;Position",
+    ] {
+        let feed = read(format!("\"Product ID\";{names}\n4;;Wok;W-1;Pots, pans;10.000000;12;5;0;\n"));
+        assert_eq!(feed.item("4").categories, ["Pots, pans"]);
+        assert_eq!(feed.attributes("4", ["price", "in_stock", "sku"]), ["12", "true", "W-1"]);
+        assert!(feed.is_shown("4"));
+    }
+}
+
+#[test]
+fn a_stock_file_adds_up_its_stores_and_changes_nothing_else() {
+    for file in [
+        "source_code,sku,status,quantity\neast,jug,1,2\neast,cup,0,0\nwest,jug,1,3\nport,jug,0,0\n",
+        "store_code,id,quantity,price\neast,jug,2,\neast,cup,0,\nwest,jug,3,\n",
+        "Handle,Title,Option1 Value,COO,Location,Available,On hand\njug,Jug,S,,east,2,9\njug,,M,,west,3,9\ncup,Cup,,,east,not stocked,\n",
+        "Handle,Title,Option1 Value,COO,east,west\njug,Jug,S,,1,0\njug,,M,,1,3\ncup,Cup,,,-1,not stocked\n",
+    ] {
+        let feed = read(file);
+        assert_eq!(feed.attributes("jug", ["in_stock", "stock", "stores"]), ["true", "5", "east|west"], "{file}");
+        assert_eq!(feed.attributes("cup", ["in_stock", "stock"]), ["false", "0"], "{file}");
+        let cup = feed.update("cup");
+        assert!(cup.record.title.is_empty() && cup.removed_fields.is_empty(), "{cup:?}");
+        assert_eq!(cup.removed_attributes, ["stores"]);
+    }
+    let feed = read("sku,qty\njug,2\ncup,0\nmug,many\n");
+    assert_eq!(["jug", "cup", "mug"].map(|id| feed.attributes(id, ["in_stock"])), [["true"], ["false"], ["-"]]);
+}
+
+#[test]
+fn more_stores_than_an_attribute_holds_are_added_up_with_a_warning() {
+    let rows: Vec<String> = (0..1_000).map(|store| format!("s{store},jug,1")).collect();
+    let feed = read(format!("store,sku,qty\n{}", rows.join("\n")));
+    assert_eq!(feed.attributes("jug", ["stock", "stores"]), ["1000", "-"]);
+    assert!(feed.warnings.contains("stores is not set"), "{}", feed.warnings);
 }

@@ -6,7 +6,7 @@ use super::formats::FeedField;
 use super::header::{FeedColumns, cell_text};
 use super::offer::{Offer, RowReader};
 use super::terms::{Stock, VariantPrice};
-use super::{Cells, FeedContext, TableRows};
+use super::{Cells, FeedContext, MAX_INDEX_BYTES, TableRows};
 use crate::entities::EntityRow;
 use crate::error::{IngestError, Result};
 use crate::row::{RejectReason, SourceRow};
@@ -18,14 +18,12 @@ use std::sync::Arc;
 /// The limits on the adjacent rows of one product. Shopify allows 2,048 variants and 250 images.
 const MAX_PRODUCT_ROWS: usize = 2_500;
 const MAX_PRODUCT_BYTES: usize = 32 << 20;
-/// The limit on the memory for the parents of one file, which is enough for about 300,000.
-const MAX_PARENT_BYTES: usize = 1 << 30;
 /// The approximate memory of an entry of a [`ParentIndex`], without its key and its offer.
 const PARENT_ENTRY_BYTES: usize = 200;
 
 /// Returns a row's id, which is empty if it is missing. Returns `None`, with a warning, if the user has chosen a column
 /// such as the SKU, and the shop has not filled it: such an item cannot be named by events either.
-fn read_item_id<'a>(reader: RowReader<'_>, cells: &'a [String]) -> Option<&'a str> {
+pub(super) fn read_item_id<'a>(reader: RowReader<'_>, cells: &'a [String]) -> Option<&'a str> {
     match reader.columns.cell(cells, FeedField::ChosenId) {
         Some("") => {
             let column = reader.columns.name(FeedField::ChosenId);
@@ -40,7 +38,12 @@ fn read_item_id<'a>(reader: RowReader<'_>, cells: &'a [String]) -> Option<&'a st
     }
 }
 
-fn to_entity_row(reader: RowReader<'_>, line: u64, id: &str, offer: Result<Offer, RejectReason>) -> EntityRow<Item> {
+pub(super) fn to_entity_row(
+    reader: RowReader<'_>,
+    line: u64,
+    id: &str,
+    offer: Result<Offer, RejectReason>,
+) -> EntityRow<Item> {
     if id.is_empty() {
         let reason = RejectReason::for_field(reader.columns.name(FeedField::Id), "the id is missing");
         return EntityRow { line, id: None, update: Err(reason) };
@@ -235,14 +238,14 @@ impl ParentIndex {
         let silent_context = FeedContext { warnings: ImportWarnings::default(), ..context.clone() };
         let reader = RowReader { context: &silent_context, columns };
         let mut index = ParentIndex::default();
-        while let Some(SourceRow { record, .. }) = rows.next_row()? {
+        while let Some(SourceRow { record, .. }) = rows.next_row(reader)? {
             let Ok(cells) = record else { continue };
             match ParentRole::of_row(columns, &cells) {
                 ParentRole::Parent => index.add_parent(reader, &cells),
                 ParentRole::Variation(parent) => index.add_price(parent, reader.read_price(&cells)),
                 ParentRole::Standalone => {}
             }
-            if index.bytes > MAX_PARENT_BYTES {
+            if index.bytes > MAX_INDEX_BYTES {
                 let message = format!("the variable products of {} take more than 1 GiB of memory", context.name);
                 return Err(IngestError::unreadable(message).with_hint("export some categories at a time"));
             }

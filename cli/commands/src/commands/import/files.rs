@@ -85,7 +85,7 @@ pub(super) enum FileCommand {
         delimited: DelimitedFileFlags,
     },
     /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
-    /// columns as attributes; or one property per line), from a Shopify or WooCommerce export, or from a Google
+    /// columns as attributes; or one property per line), from a shop's export or stock file, or from a Google
     /// Merchant feed. Take-down marks are applied
     Items {
         /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV

@@ -20,7 +20,7 @@ pub(super) struct ItemFlags {
     /// Format of a shop's export or feed; auto recognizes it by its header, and plain reads it as an ordinary table
     #[arg(long, default_value = "auto", value_parser = format_parser())]
     format: ItemFormat,
-    /// Further columns of a Shopify or WooCommerce export to keep as attributes
+    /// Further columns of a shop's export to keep as attributes
     #[arg(long, value_delimiter = ',', value_name = "COLUMN,...")]
     attributes: Vec<String>,
     /// Hide every item that the files do not have, until a later file has it

@@ -1,0 +1,246 @@
+//! Takes the row out of a database's change record, as Debezium writes it (decision 0124).
+//!
+//! Each record is recognized by itself, so files, uploads and streams need neither a setting nor any state. See
+//! <https://debezium.io/documentation/reference/stable/connectors/postgresql.html#postgresql-events>.
+
+use crate::json::{self, JsonObject};
+use crate::messages::shorten_quote;
+use crate::nested;
+use crate::object_mapper::ObjectMapper;
+use crate::row::{EntityUpdate, RejectReason};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use docent_proto::v1::Item;
+use serde_json::Value;
+
+/// The expiry by which a shard knows that an item without `available_from` has left the catalog.
+pub(crate) const LEFT_CATALOG_EXPIRY_MS: i64 = 0;
+/// The key that marks a row which Debezium has taken out of its envelope itself.
+const DELETED_KEY: &str = "__deleted";
+/// What Debezium writes for a large value that an update in PostgreSQL has not changed.
+const UNCHANGED_VALUE: &str = "__debezium_unavailable_value";
+const DECIMAL_TYPE: &str = "org.apache.kafka.connect.data.Decimal";
+/// The most decimals of a number that is decoded.
+const MAX_SCALE: usize = 38;
+const DAY_MS: i64 = 86_400_000;
+
+/// The row of a change record.
+pub(crate) struct ChangedRow {
+    /// The row after the change. That of a deletion may have nothing but its key.
+    pub(crate) row: JsonObject,
+    pub(crate) is_deleted: bool,
+    /// Reads the row. Its keys are relative to the row, even if the user has written `after.id`.
+    pub(crate) mapper: ObjectMapper,
+}
+
+/// Returns true if an object is a change record, with or without the schema of Kafka Connect around it.
+pub(crate) fn is_change_record(object: &JsonObject) -> bool {
+    is_change(object) || object.get("payload").and_then(Value::as_object).is_some_and(is_change)
+}
+
+fn is_change(object: &JsonObject) -> bool {
+    let has_operation = object.get("op").and_then(Value::as_str).is_some_and(|operation| operation.len() == 1);
+    let is_envelope = has_operation && (object.contains_key("after") || object.contains_key("before"));
+    is_envelope || object.contains_key(DELETED_KEY)
+}
+
+/// Returns the row of an object for which [`is_change_record`] holds.
+///
+/// # Errors
+/// The record is not about one row, lacks that row, or has a value that cannot be decoded.
+pub(crate) fn read_row(record: &JsonObject, mapper: &ObjectMapper) -> Result<ChangedRow, RejectReason> {
+    let payload = record.get("payload").and_then(Value::as_object).filter(|_| !is_change(record));
+    let change = payload.unwrap_or(record);
+    let mut schema = record.get("schema");
+    let mut row;
+    let is_deleted;
+    if let Some(flag) = change.get(DELETED_KEY) {
+        is_deleted = flag == "true" || flag == true;
+        row = change.clone();
+        row.retain(|key, _| !key.starts_with("__"));
+    } else {
+        is_deleted = is_deletion(change)?;
+        let key = if is_deleted { "before" } else { "after" };
+        row = copy_row(change, key)?;
+        schema = schema_fields(schema).iter().find(|field| field["field"] == key);
+    }
+    row.retain(|_, value| value != UNCHANGED_VALUE);
+    decode_columns(&mut row, schema)?;
+    for (key, value) in &row {
+        if key.contains("price") && value.as_str().is_some_and(|text| text.ends_with('=')) {
+            mapper
+                .warnings
+                .record(format!("{key} seems to be in Base64; set decimal.handling.mode=string in Debezium"));
+        }
+    }
+
+    let mut mapper = mapper.clone();
+    for (_, path) in &mut mapper.map {
+        let in_change = path.strip_prefix("payload.").filter(|_| payload.is_some()).unwrap_or(path);
+        let in_row = in_change.strip_prefix("after.").unwrap_or(in_change).to_owned();
+        // A mapping may also name a key of the envelope, such as `source.ts_ms`.
+        if nested::get(&row, &in_row).is_none()
+            && let Some(value) = nested::get(change, in_change).filter(|value| *value != UNCHANGED_VALUE)
+        {
+            row.insert(in_row.clone(), value.clone());
+        }
+        *path = in_row;
+    }
+    Ok(ChangedRow { row, is_deleted, mapper })
+}
+
+fn is_deletion(envelope: &JsonObject) -> Result<bool, RejectReason> {
+    match envelope.get("op").and_then(Value::as_str).unwrap_or_default() {
+        "c" | "r" | "u" => Ok(false),
+        "d" => Ok(true),
+        other => {
+            Err(RejectReason::for_field("op", format!("{other:?} is not applied; only c, r, u and d change one row")))
+        }
+    }
+}
+
+fn copy_row(envelope: &JsonObject, key: &str) -> Result<JsonObject, RejectReason> {
+    match envelope.get(key) {
+        Some(Value::Object(row)) => Ok(row.clone()),
+        // The connector for MongoDB writes a document as text.
+        Some(Value::String(text)) => json::parse_object(text.as_bytes()),
+        _ => Err(RejectReason::for_field(
+            key,
+            "the change record lacks its row; have the database log whole rows, as with REPLICA IDENTITY FULL",
+        )),
+    }
+}
+
+fn schema_fields(schema: Option<&Value>) -> &[Value] {
+    schema.and_then(|schema| schema["fields"].as_array()).map_or(&[], Vec::as_slice)
+}
+
+/// Decodes the columns that would be misread without their schema: decimals in Base64, and dates as numbers of days.
+fn decode_columns(row: &mut JsonObject, schema: Option<&Value>) -> Result<(), RejectReason> {
+    for field in schema_fields(schema) {
+        let Some(column) = field["field"].as_str() else { continue };
+        let Some(value) = row.get_mut(column).filter(|value| !value.is_null()) else { continue };
+        let decoded = match field["name"].as_str().unwrap_or_default() {
+            DECIMAL_TYPE if value.is_string() => decode_decimal(value, &field["parameters"]["scale"]),
+            "io.debezium.data.VariableScaleDecimal" => decode_decimal(&value["value"], &value["scale"]),
+            "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date" => decode_date(value),
+            _ => continue,
+        };
+        let Some(decoded) = decoded else {
+            let message = format!("{} does not fit its type in the record's schema", shorten_quote(&value.to_string()));
+            return Err(RejectReason::for_field(column, message));
+        };
+        *value = decoded.into();
+    }
+    Ok(())
+}
+
+/// Decodes a big-endian integer in two's complement, whose last `scale` digits are decimals.
+fn decode_decimal(encoded: &Value, scale: &Value) -> Option<String> {
+    let scale: usize = json::attribute_text(scale)?.parse().ok().filter(|scale| *scale <= MAX_SCALE)?;
+    let bytes = BASE64_STANDARD.decode(encoded.as_str()?).ok()?;
+    let is_negative = *bytes.first()? >= 0x80;
+    let mut extended = [if is_negative { 0xff } else { 0 }; size_of::<i128>()];
+    extended[size_of::<i128>().checked_sub(bytes.len())?..].copy_from_slice(&bytes);
+    let mut text = format!("{:0width$}", i128::from_be_bytes(extended).unsigned_abs(), width = scale + 1);
+    if scale > 0 {
+        text.insert(text.len() - scale, '.');
+    }
+    Some(if is_negative { format!("-{text}") } else { text })
+}
+
+/// Databases write 9999-12-31 for "never", which is a day after the latest time that can be parsed.
+fn decode_date(days: &Value) -> Option<String> {
+    let time_ms = days.as_i64()?.checked_mul(DAY_MS)?.min(jiff::Timestamp::MAX.as_second() * 1_000);
+    Some(jiff::Timestamp::from_millisecond(time_ms).ok()?.to_string())
+}
+
+/// Returns the update that hides the item of a deleted row. It removes `available_from`, whose stored value is unknown
+/// here, because an item cannot expire before that time.
+pub(crate) fn hide_item(item_id: Option<String>) -> Result<EntityUpdate<Item>, RejectReason> {
+    let Some(item_id) = item_id.filter(|id| !id.is_empty()) else {
+        let message =
+            "the deleted row lacks the item's id; have the database log whole rows, as with REPLICA IDENTITY FULL";
+        return Err(RejectReason::for_field("item_id", message));
+    };
+    let item = Item { item_id, expires_ms: Some(LEFT_CATALOG_EXPIRY_MS), ..Item::default() };
+    Ok(EntityUpdate { removed_fields: vec!["available_from"], ..EntityUpdate::new(item) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entities::{EntityReadOptions, open_items_jsonl};
+    use crate::test_support::{owned_pairs, read_entities, temp_input};
+    use serde_json::json;
+
+    fn mapper(map: &[(&str, &str)]) -> ObjectMapper {
+        ObjectMapper { map: owned_pairs(map), ..ObjectMapper::default() }
+    }
+
+    fn object(record: &Value) -> JsonObject {
+        record.as_object().unwrap().clone()
+    }
+
+    #[test]
+    fn the_row_is_read_without_its_envelope_however_its_keys_are_mapped() {
+        let row = json!({"id": 7, "name": "Vase", "price": 12, "description": UNCHANGED_VALUE});
+        let record =
+            json!({"before": {"id": 7, "price": 15}, "after": row, "op": "u", "ts_ms": 1, "source": {"db": "a"}});
+        let wrapped = json!({"schema": {}, "payload": record});
+        for (record, path) in [(&record, "id"), (&record, "after.id"), (&wrapped, "payload.after.id"), (&wrapped, "id")]
+        {
+            let update = mapper(&[("item_id", path)]).read_item(object(record)).unwrap();
+            let attributes = [("price".to_owned(), "12".to_owned())].into();
+            let expected = Item { item_id: "7".into(), title: "Vase".into(), attributes, ..Item::default() };
+            assert_eq!(update, EntityUpdate::new(expected), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_deletion_only_hides_its_item_and_the_tombstone_after_it_is_skipped() {
+        let (_dir, input) = temp_input(
+            r#"{"before":{"id":7,"name":"","price":0},"after":null,"op":"d"}
+            null
+            {"id":7,"name":null,"__deleted":"true"}"#,
+        );
+        let rows = read_entities(open_items_jsonl(input, &EntityReadOptions::default()).unwrap());
+        assert_eq!(rows.len(), 2);
+        for row in rows {
+            assert_eq!(row.record.unwrap(), Item { item_id: "7".into(), expires_ms: Some(0), ..Item::default() });
+        }
+    }
+
+    #[test]
+    fn decimals_and_dates_are_decoded_by_the_schema() {
+        let decimal = |field| json!({"field": field, "name": DECIMAL_TYPE, "parameters": {"scale": "2"}});
+        let fields = json!([decimal("price"), decimal("margin"), {"field": "released", "name": "io.debezium.time.Date"},
+            {"field": "valid_until", "name": "io.debezium.time.Date"}]);
+        let row = json!({"id": 1, "price": "B8Y=", "margin": "+w==", "released": 20_000, "valid_until": 2_932_896});
+        let record =
+            json!({"schema": {"fields": [{"field": "after", "fields": fields}]}, "payload": {"op": "c", "after": row}});
+        let item = mapper(&[]).read_item(object(&record)).unwrap().record;
+        assert_eq!(json!(item.attributes), json!({"price": "19.90", "margin": "-0.05"}));
+        assert_eq!(item.published_ms, Some(20_000 * DAY_MS));
+    }
+
+    #[test]
+    fn a_change_that_cannot_be_applied_is_rejected() {
+        let mapper = mapper(&[]);
+        for record in
+            [json!({"op": "t", "after": null}), json!({"op": "d", "before": null}), json!({"op": "d", "before": {}})]
+        {
+            assert!(mapper.read_item(object(&record)).is_err(), "{record}");
+        }
+        let deletion = object(&json!({"op": "d", "before": {"user_id": "u", "item_id": "i"}}));
+        assert!(mapper.read_user(deletion.clone()).unwrap_err().message.contains("erase"));
+        assert!(mapper.read_events(deletion)[0].is_err());
+    }
+
+    #[test]
+    fn an_event_may_take_its_time_from_the_envelope() {
+        let record =
+            json!({"op": "c", "after": {"user_id": "u", "sku": "i"}, "source": {"ts_ms": 1_700_000_000_000_i64}});
+        let event = mapper(&[("timestamp", "source.ts_ms")]).read_events(object(&record)).remove(0).unwrap().event;
+        assert_eq!((event.item_id.as_str(), event.timestamp_ms), ("i", Some(1_700_000_000_000)));
+    }
+}

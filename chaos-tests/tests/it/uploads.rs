@@ -117,6 +117,51 @@ fn uploaded_files_are_imported_as_by_the_command_and_can_be_inspected() {
     assert_eq!(must(client.get("/v1/users/person-0/events"))["events"], json!([]));
 }
 
+#[test]
+fn orders_find_the_catalog_and_are_stored_alike_by_the_command_and_by_an_upload() {
+    let products = "Handle,Title,Body (HTML),Option1 Name,Option1 Value,Variant SKU,Variant Price\n\
+                    coat,Wool coat,,Size,S,WC-S,50\ncoat,,,,L,WC-L,50\ncap,Cap,,Title,Default Title,,10\n";
+    let orders = "Name,Email,Financial Status,Created at,Lineitem quantity,Lineitem name,Lineitem price,Lineitem sku\n\
+                  1,kim,paid,2026-05-11 09:55:00 -0400,1,Wool coat - L,50,WC-L\n\
+                  1,kim,,2026-05-11 09:55:00 -0400,1,Cap,10,\n\
+                  2,,paid,2026-05-12 09:55:00 -0400,1,Gift wrap,2,GW\n\
+                  3,kim,refunded,2026-05-13 09:55:00 -0400,1,Cap,10,\n";
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let dir = tempfile::tempdir().unwrap();
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
+    std::fs::write(dir.path().join("products.csv"), products).unwrap();
+    std::fs::write(dir.path().join("orders.csv"), orders).unwrap();
+
+    // The catalog is imported first, wherever it is named.
+    let printed = docent("docent import orders.csv products.csv");
+    assert!(printed.contains("\"GW\" matches nothing"), "{printed}");
+    assert_eq!(texts(&must(client.get("/v1/users/kim/buy-again"))["items"], "id"), ["coat"]);
+    assert_eq!(must(client.get("/v1/items/GW"))["title"], "Gift wrap");
+    let imported = must(client.get("/v1/users/kim/events"));
+
+    docent("docent imports undo 1; docent import products.csv");
+    assert_eq!(client.get("/v1/items/GW").unwrap().0, 404);
+    let preview = must(client.post("/v1/imports:preview", &upload_request("orders.csv", orders)));
+    assert_eq!(texts(&preview["events"], "item_id"), ["coat", "cap", "GW", "cap"]);
+    assert_eq!(upload(&client, "orders.csv", orders)[1]["counts"]["accepted"], 4);
+    let uploaded = must(client.get("/v1/users/kim/events"));
+    for field in ["event_id", "item_id", "type", "session_id"] {
+        assert_eq!(texts(&uploaded["events"], field), texts(&imported["events"], field));
+    }
+    assert_eq!(texts(&must(client.get("/v1/users/session:2/events"))["events"], "item_id"), ["GW"]);
+    assert_eq!(must(client.get("/v1/items/GW"))["title"], "Gift wrap");
+
+    // A key that may not read the catalog learns nothing about it, and is told so.
+    let ingest_key = must(client.post("/v1/keys", &json!({ "roles": ["ingest"] })));
+    let ingest_client = client.with_key(ingest_key["secret"].as_str());
+    let preview = must(ingest_client.post("/v1/imports:preview", &upload_request("orders.csv", orders)));
+    assert_eq!(preview["events"][0]["item_id"], "WC-L");
+    let finished = &upload(&ingest_client, "orders.csv", orders)[1];
+    assert_eq!(finished["counts"]["duplicate"], 4);
+    assert!(finished["warnings"].to_string().contains("needs the role catalog"), "{finished}");
+}
+
 /// Checks that the pages of a listing by prefix are sorted, complete, and bound to their prefix.
 fn check_listing_by_prefix(client: &NodeClient) {
     let first_page = must(client.get("/v1/items?prefix=1&limit=40"));

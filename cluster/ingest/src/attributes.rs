@@ -35,6 +35,27 @@ pub fn describe_attribute_types<'a, T: ImportEntity>(
     descriptions
 }
 
+/// Returns a note if most of the sampled items have no title or no category.
+pub fn describe_missing_content<'a, T: ImportEntity>(records: impl Iterator<Item = &'a T>) -> Option<String> {
+    let mut record_count = 0;
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for record in records {
+        record_count += 1;
+        for name in record.missing_content() {
+            *counts.entry(name).or_default() += 1;
+        }
+    }
+    counts.retain(|_, count| 2 * *count > record_count);
+    if counts.is_empty() {
+        return None;
+    }
+    let names: Vec<&str> = counts.into_keys().collect();
+    Some(format!(
+        "most of the first items have no {} in this file; unless the catalog has that already, map its column",
+        names.join(" and no ")
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -119,6 +119,15 @@ pub const REQUIRED_PROPERTY_FIELDS: [&str; 3] = ["item_id", "property", "value"]
 /// The only field of a user is the id. Other columns become attributes.
 pub const USER_FIELDS: [FieldSynonyms; 1] = [("user_id", &[&["userid", "id"], USER_ID_SYNONYMS])];
 
+/// What precedes the name of an attribute in a map, as in `attributes.brand=Maker`.
+pub(crate) const ATTRIBUTE_PREFIX: &str = "attributes.";
+
+/// Returns the attribute that a field of a map names, if records with these fields have attributes.
+pub(crate) fn mapped_attribute<'a>(field: &'a str, synonyms_by_field: &[FieldSynonyms]) -> Option<&'a str> {
+    let name = field.strip_prefix(ATTRIBUTE_PREFIX).filter(|name| !name.is_empty())?;
+    (synonyms_by_field == ITEM_FIELDS || synonyms_by_field == USER_FIELDS).then_some(name)
+}
+
 /// Formats the field-to-column mapping for display.
 pub(crate) fn describe_mapping(fields: &[(&'static str, String)]) -> String {
     fields.iter().map(|(field, column)| format!("{field} is {column}")).collect::<Vec<_>>().join(", ")
@@ -127,7 +136,9 @@ pub(crate) fn describe_mapping(fields: &[(&'static str, String)]) -> String {
 /// Checks that `--map` names only existing fields. Used for JSON, whose keys are not known before the file is read.
 pub(crate) fn check_map(map: &[(String, String)], synonyms_by_field: &[FieldSynonyms]) -> Result<()> {
     for (field, column) in map {
-        lookup_field(synonyms_by_field, field, column)?;
+        if mapped_attribute(field, synonyms_by_field).is_none() {
+            lookup_field(synonyms_by_field, field, column)?;
+        }
     }
     Ok(())
 }
@@ -155,6 +166,8 @@ pub fn parse_map(text: &str) -> Result<(String, String), String> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnMapping {
     index_by_field: BTreeMap<&'static str, usize>,
+    /// The names of the attributes that the map gives, with the indexes of their columns.
+    attributes: Vec<(String, usize)>,
     header: Vec<String>,
 }
 
@@ -170,21 +183,25 @@ impl ColumnMapping {
         required: &[&str],
         map: &[(String, String)],
     ) -> Result<ColumnMapping> {
-        let mut index_by_field = resolve_explicit_mapping(file, header, synonyms_by_field, map)?;
+        let mut mapping = resolve_explicit_mapping(file, header, synonyms_by_field, map)?;
         for &(field, synonyms) in synonyms_by_field {
-            if index_by_field.contains_key(field) {
+            if mapping.has_field(field) {
                 continue;
             }
             let mut preferred_names = synonyms.iter().copied().flatten();
             let Some(index) = preferred_names.find_map(|synonym| find_column(header, synonym)) else { continue };
-            let is_column_taken = index_by_field.values().any(|&taken| taken == index);
-            if !is_column_taken {
-                index_by_field.insert(field, index);
+            if !mapping.is_column_taken(index) {
+                mapping.index_by_field.insert(field, index);
             }
         }
         let detail = format!("its first line is: {}", messages::shorten_quote(&header.join(",")));
-        check_required_fields(file, &index_by_field, required, &detail)?;
-        Ok(ColumnMapping { index_by_field, header: header.to_vec() })
+        check_required_fields(file, &mapping.index_by_field, required, &detail)?;
+        Ok(mapping)
+    }
+
+    fn is_column_taken(&self, index: usize) -> bool {
+        let attribute_indexes = self.attributes.iter().map(|(_, index)| index);
+        self.index_by_field.values().chain(attribute_indexes).any(|&taken| taken == index)
     }
 
     /// Maps the columns of a file without a header, for which `map` gives column numbers.
@@ -194,14 +211,22 @@ impl ColumnMapping {
         required: &[&str],
         map: &[(String, String)],
     ) -> Result<ColumnMapping> {
-        let index_by_field = resolve_explicit_mapping(file, &[], synonyms_by_field, map)?;
-        check_required_fields(file, &index_by_field, required, "without a header every column needs its number")?;
-        Ok(ColumnMapping { index_by_field, header: Vec::new() })
+        let mapping = resolve_explicit_mapping(file, &[], synonyms_by_field, map)?;
+        check_required_fields(
+            file,
+            &mapping.index_by_field,
+            required,
+            "without a header every column needs its number",
+        )?;
+        Ok(mapping)
     }
 
     /// Returns a field's trimmed text in a record, or `None` if the column is absent or the cell is empty.
     pub fn cell<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
         let text = fields.get(*self.index_by_field.get(field)?)?.trim();
+        // Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
+        let formula_text = text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
+        let text = formula_text.unwrap_or(text);
         (!text.is_empty()).then_some(text)
     }
 
@@ -246,15 +271,17 @@ impl ColumnMapping {
         }
     }
 
-    /// Returns the name and index of every named column that is not mapped to a field.
+    /// Returns the name and index of every named column that is not mapped to a field. Those that the map makes
+    /// attributes come last, under their new names.
     pub fn unmapped_columns(&self) -> Vec<(String, usize)> {
         let mut unmapped = Vec::new();
         for (index, name) in self.header.iter().enumerate() {
-            let is_mapped = self.index_by_field.values().any(|&mapped| mapped == index);
-            if !is_mapped && !name.is_empty() {
+            if !self.is_column_taken(index) && !name.is_empty() {
                 unmapped.push((strip_type_suffix(name).to_owned(), index));
             }
         }
+        unmapped.retain(|(name, _)| self.attributes.iter().all(|(attribute, _)| attribute != name));
+        unmapped.extend(self.attributes.iter().cloned());
         unmapped
     }
 
@@ -308,29 +335,32 @@ pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
     suggests_rating || (is_mapped && !suggests_amount)
 }
 
-/// Returns the column index of each field that `--map` names. `header` is empty for a file without one.
+/// Maps the fields and attributes that `--map` names. `header` is empty for a file without one.
 fn resolve_explicit_mapping(
     file: &str,
     header: &[String],
     synonyms_by_field: &[FieldSynonyms],
     map: &[(String, String)],
-) -> Result<BTreeMap<&'static str, usize>> {
-    let mut index_by_field = BTreeMap::new();
+) -> Result<ColumnMapping> {
+    check_map(map, synonyms_by_field)?;
+    let mut mapping =
+        ColumnMapping { index_by_field: BTreeMap::new(), attributes: Vec::new(), header: header.to_vec() };
     for (field, column) in map {
-        let field = lookup_field(synonyms_by_field, field, column)?;
         let by_name = header.iter().position(|name| name == column);
         let by_number = column.parse::<usize>().ok().filter(|&n| n > 0).map(|n| n - 1);
-        match by_name.or(by_number) {
-            Some(index) if header.is_empty() || index < header.len() => index_by_field.insert(field, index),
-            _ => {
-                return Err(IngestError::invalid_options(format!(
-                    "--map {field}={column}: {file} has no column {column:?}"
-                ))
-                .with_hint(format!("its columns are {}", header.join(", "))));
-            }
+        let Some(index) = by_name.or(by_number).filter(|index| header.is_empty() || *index < header.len()) else {
+            let message = format!("--map {field}={column}: {file} has no column {column:?}");
+            return Err(
+                IngestError::invalid_options(message).with_hint(format!("its columns are {}", header.join(", ")))
+            );
         };
+        if let Some(name) = mapped_attribute(field, synonyms_by_field) {
+            mapping.attributes.push((name.to_owned(), index));
+        } else {
+            mapping.index_by_field.insert(lookup_field(synonyms_by_field, field, column)?, index);
+        }
     }
-    Ok(index_by_field)
+    Ok(mapping)
 }
 
 fn check_required_fields(

@@ -4,6 +4,7 @@ use crate::change_records::LEFT_CATALOG_EXPIRY_MS;
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::convert;
 use crate::csv::CsvDialect;
+use crate::detection::{ReadingPlan, TableSample};
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::item_fields::{
@@ -20,6 +21,7 @@ use crate::row::{
 use crate::time::{self, TimestampParser};
 use crate::typed_header::SequenceColumns;
 use crate::warnings::ImportWarnings;
+use docent_api::uploads::UploadFormat;
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
 use docent_types::limits::MAX_TEXT_BYTES;
@@ -99,6 +101,7 @@ pub struct EntitySource<T> {
     seen_ids: HashSet<u64>,
     hasher: RandomState,
     rejected_id: Option<String>,
+    detection_notes: Vec<String>,
 }
 
 /// Validates an item, and returns a warning if its dates keep it from being recommended now.
@@ -119,6 +122,20 @@ pub(crate) fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectR
 pub(crate) fn validate_user(user: &User) -> Result<Option<&'static str>, RejectReason> {
     check_user(user)?;
     Ok(None)
+}
+
+/// Opens a file of items, and chooses its columns by a sample of its rows.
+pub fn open_items(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
+    let plan = TableSample::read(&input, &options.dialect, format)?.plan_items();
+    let open = if format == UploadFormat::Csv { open_items_csv } else { open_items_jsonl };
+    Ok(open(plan.input(input), &plan.entity_options(options))?.with_notes(plan))
+}
+
+/// Opens a file of users, and chooses its columns by a sample of its rows.
+pub fn open_users(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<User>> {
+    let plan = TableSample::read(&input, &options.dialect, format)?.plan_users();
+    let open = if format == UploadFormat::Csv { open_users_csv } else { open_users_jsonl };
+    Ok(open(plan.input(input), &plan.entity_options(options))?.with_notes(plan))
 }
 
 /// Opens a delimited file of items. Unmapped columns become attributes, and categories are separated by `|`.
@@ -206,7 +223,13 @@ impl<T: ImportEntity> EntitySource<T> {
             seen_ids: HashSet::new(),
             hasher: RandomState::new(),
             rejected_id: None,
+            detection_notes: Vec::new(),
         }
+    }
+
+    /// Adds the notes of the file's reading plan to the source's own.
+    fn with_notes(self, plan: ReadingPlan) -> EntitySource<T> {
+        EntitySource { detection_notes: plan.notes, ..self }
     }
 
     fn parse_next(&mut self) -> Result<Option<EntityRow<T>>> {
@@ -377,13 +400,15 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        match &self.reader {
+        let mut notes = match &self.reader {
             EntityReader::Csv { columns, .. } => {
                 vec![format!("{}: {}", self.input.name(), columns::describe_mapping(&columns.mapped_fields()))]
             }
             EntityReader::Jsonl { .. } => Vec::new(),
             EntityReader::Custom(reader) => reader.plan_notes(),
-        }
+        };
+        notes.extend(self.detection_notes.iter().map(|note| format!("{}: {note}", self.name())));
+        notes
     }
 
     fn warnings(&self) -> ImportWarnings {

@@ -15,6 +15,7 @@ use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_flo
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
+use docent_types::id::user_or_visitor;
 use docent_types::schema::{INTERACTION, RATING};
 use std::collections::{HashMap, VecDeque};
 
@@ -34,8 +35,8 @@ pub struct EventDefaults {
 }
 
 impl EventDefaults {
-    /// Fills in an event's missing type, id and time, and validates it. `is_rating` says whether its value column holds
-    /// ratings. `fallback_time_ms` applies if neither the event nor these defaults have a time.
+    /// Fills in an event's missing user, type, id and time, and validates it. `is_rating` says whether its value is a
+    /// rating. `fallback_time_ms` applies if neither the event nor these defaults have a time.
     pub(crate) fn complete_event(
         &self,
         mut event: Event,
@@ -43,6 +44,10 @@ impl EventDefaults {
         fallback_time_ms: i64,
         warnings: &ImportWarnings,
     ) -> Result<Event, RejectReason> {
+        if event.user_id.is_empty() && !event.session_id.is_empty() {
+            event.user_id = user_or_visitor(None, Some(&event.session_id))?.unwrap_or_default();
+            warnings.record("the line has no user, so it is stored for the guest session:ID of its order or session");
+        }
         if event.value == self.unrated {
             event.value = None;
         }

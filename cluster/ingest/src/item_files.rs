@@ -8,6 +8,7 @@ use crate::file::InputFile;
 use crate::folders;
 use crate::properties::PropertyTableSource;
 use crate::row::{EntityUpdate, ImportSource};
+use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Item;
 use std::io::BufRead;
 
@@ -43,6 +44,11 @@ pub enum ItemFile {
 /// Returns true for JSON Lines and for Parquet, whose rows are read as JSON objects too.
 pub fn has_json_objects(input: &InputFile) -> bool {
     input.is_parquet() || folders::is_json_lines(input.path())
+}
+
+/// Returns the format that a file's name and its first bytes suggest. `Jsonl` stands for Parquet too.
+pub fn row_format(input: &InputFile) -> UploadFormat {
+    if has_json_objects(input) { UploadFormat::Jsonl } else { UploadFormat::Csv }
 }
 
 /// Finds the format of each input. The result is in the order of the inputs, except that property tables come last.
@@ -97,8 +103,8 @@ impl ItemFile {
     /// The file cannot be read, or the options do not fit it.
     pub fn open(&self, options: &FeedOptions) -> Result<ItemSource> {
         Ok(match self.clone() {
-            ItemFile::Objects(input) => Box::new(entities::open_items_jsonl(input, &options.entity)?),
-            ItemFile::Table(input) => Box::new(entities::open_items_csv(input, &options.entity)?),
+            ItemFile::Objects(input) => Box::new(entities::open_items(input, UploadFormat::Jsonl, &options.entity)?),
+            ItemFile::Table(input) => Box::new(entities::open_items(input, UploadFormat::Csv, &options.entity)?),
             ItemFile::FeedTable(input, format) | ItemFile::FeedXml(input, format) => {
                 Box::new(feeds::open(input, format, options)?)
             }

@@ -265,14 +265,18 @@ fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
 /// validates the values.
 pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
     let mut fields = FieldReader(object);
+    let session_id = fields.optional_id("session_id")?.unwrap_or_default();
+    // A visitor is known only by their session.
+    let user_id =
+        if session_id.is_empty() { fields.id("user_id")? } else { fields.optional_id("user_id")?.unwrap_or_default() };
     let event = v1::Event {
         event_id: fields.optional_id("event_id")?.unwrap_or_default(),
-        user_id: fields.id("user_id")?,
+        user_id,
         item_id: fields.id("item_id")?,
         r#type: fields.optional_id("type")?.unwrap_or_default(),
         value: fields.float("value")?,
         timestamp_ms: fields.time("timestamp")?,
-        session_id: fields.optional_id("session_id")?.unwrap_or_default(),
+        session_id,
         recommendation_id: fields.optional_id("recommendation_id")?.unwrap_or_default(),
         position: fields.position("position")?,
         context: fields.string_map("context")?,

@@ -23,6 +23,8 @@
 //! | [`records`] | splitting lines into delimited, quoted fields |
 //! | [`parquet`] | decoding Parquet rows into JSON objects, and writing the tables of an export |
 //! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
+//! | `table` | reading any of these formats as rows of text cells |
+//! | [`detection`] | telling from a sample what a file holds, and which column is which |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
 //! | [`nested`] | making an event of each element of a list inside a record |
@@ -39,6 +41,7 @@
 //! | [`multi_item`] | splitting cells that hold several items |
 //! | [`csv`] | CSV dialects, and events from delimited files |
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
+//! | [`orders`] | purchases, returns and titles from the lines of a shop's orders |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
 //! | [`feeds`] | items from the exports of shop systems, Google Merchant feeds and stock files |
@@ -55,6 +58,7 @@ pub mod convert;
 pub mod csv;
 pub mod datasets;
 mod delta;
+pub mod detection;
 pub mod entities;
 mod error;
 pub mod escaping;
@@ -74,6 +78,7 @@ pub mod nested;
 mod nested_attributes;
 pub mod object_mapper;
 pub mod object_reader;
+pub mod orders;
 pub mod parquet;
 pub mod preview;
 pub mod properties;
@@ -81,6 +86,7 @@ pub mod rating_scale;
 pub mod records;
 pub mod row;
 pub mod stream;
+mod table;
 #[cfg(test)]
 mod test_support;
 pub mod time;

@@ -339,8 +339,13 @@ impl ObjectMapper {
     ) -> Result<MappedObject, RejectReason> {
         let mut fields: JsonObject = export_keys.iter().filter_map(|key| unmapped.remove_entry(*key)).collect();
         let mut source_keys = Vec::new();
+        let mut attributes = Vec::new();
         for (field, key) in &self.map {
             if let Some(value) = nested::take(&mut unmapped, key) {
+                if let Some(name) = columns::mapped_attribute(field, synonyms_by_field) {
+                    attributes.push((name.to_owned(), value));
+                    continue;
+                }
                 fields.insert(field.clone(), value);
                 source_keys.push((field.clone(), key.clone()));
             }
@@ -354,6 +359,8 @@ impl ObjectMapper {
                 source_keys.push((field.to_owned(), key));
             }
         }
+        // These are added last, so that an attribute with a name such as `year` is not taken for a field.
+        unmapped.extend(attributes);
         let mapped = MappedObject { fields, unmapped, source_keys };
         mapped.check_readable()?;
         Ok(mapped)

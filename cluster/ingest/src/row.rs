@@ -121,6 +121,10 @@ pub trait ImportEntity: ImportRecord {
     fn attributes_mut(&mut self) -> &mut BTreeMap<String, String>;
     /// Selects the schema's declarations for this kind of record.
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes;
+    /// Returns the names of what the record lacks to be shown and compared with others.
+    fn missing_content(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
 }
 
 impl ImportEntity for v1::Item {
@@ -140,6 +144,11 @@ impl ImportEntity for v1::Item {
 
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.items
+    }
+
+    fn missing_content(&self) -> Vec<&'static str> {
+        let fields = [("title", self.title.is_empty()), ("category", self.categories.is_empty())];
+        fields.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name).collect()
     }
 }
 

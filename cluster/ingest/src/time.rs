@@ -112,7 +112,7 @@ fn parse_compact_date(text: &str) -> Option<i64> {
     if is_date { parse_with_format(format, text) } else { None }
 }
 
-fn parse_with_format(format: &str, text: &str) -> Option<i64> {
+pub(crate) fn parse_with_format(format: &str, text: &str) -> Option<i64> {
     let time = strtime::parse(format, text).ok()?;
     match time.to_timestamp() {
         Ok(time) => Some(time.as_millisecond()),

@@ -6,7 +6,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `layout` | validating the options, and detecting the format, the columns and the kind of the rows |
+//! | `layout` | validating the options, and detecting the format and the columns |
 //! | `chunk` | reading the whole rows of a chunk, and finding the byte at which the next row starts |
 //! | `reader` | the state between two chunks |
 //! | `preview` | sampling the first rows |
@@ -18,6 +18,7 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+pub use layout::MovieLensFile;
 pub use preview::{InspectedUpload, inspect_upload};
 pub use reader::{UploadReader, UploadRows};
 

@@ -31,6 +31,16 @@ impl ImportWarnings {
         *counts.entry(key.to_owned()).or_default() += line_count;
     }
 
+    /// Counts one line for a warning about a product. Only the first `max_named` different ones are named.
+    pub(crate) fn record_for_product(&self, warning: &str, product: &str, max_named: usize) {
+        let named = format!("{product:?} {warning}");
+        let counts = self.0.lock();
+        let can_be_named =
+            counts.contains_key(&named) || counts.keys().filter(|known| known.ends_with(warning)).count() < max_named;
+        drop(counts);
+        self.record(if can_be_named { named } else { format!("a further product {warning}") });
+    }
+
     /// Adds numbers of lines by warning, such as the [`ImportWarnings::counts`] of another source.
     pub fn record_all(&self, counts: impl IntoIterator<Item = (String, u64)>) {
         for (warning, line_count) in counts {

@@ -4,7 +4,7 @@
 use crate::error::{CliError, Result};
 use docent_backup::schema;
 use docent_client::ClusterClient;
-use docent_ingest::attributes::{PREVIEW_RECORDS, describe_attribute_types};
+use docent_ingest::attributes::{PREVIEW_RECORDS, describe_attribute_types, describe_missing_content};
 use docent_ingest::convert::AttributeConverter;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::{EntityUpdate, ImportEntity, ImportSource};
@@ -45,6 +45,9 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
     let descriptions = describe_attribute_types(source.preview_records().map(|update| &update.record), &declared);
     if !descriptions.is_empty() {
         source.add_plan_note(&format!("attributes: {}", descriptions.join(", ")));
+    }
+    if let Some(note) = describe_missing_content(source.preview_records().map(|update| &update.record)) {
+        source.add_plan_note(&note);
     }
     Ok(source)
 }

@@ -100,6 +100,11 @@ impl ImportReport {
         self.planned_steps.get_or_insert(source_count);
     }
 
+    /// Adds a step that was not known when the steps were planned.
+    pub fn add_step(&mut self) {
+        *self.planned_steps.get_or_insert(0) += 1;
+    }
+
     /// Names the step that imports the next source, as in `step 2 of 3: events`.
     pub fn next_step_label(&self, kind: &str) -> String {
         let step = self.sources.len() + 1;

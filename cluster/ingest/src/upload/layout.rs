@@ -1,8 +1,9 @@
-//! Validates the options of an upload, and detects what they leave open: the format, the columns and the kind of rows.
+//! Validates the options of an upload, and detects what they leave open: the format and the columns.
 
 use super::to_api_error;
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::csv::CsvDialect;
+use crate::detection::ReadingPlan;
 use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::file::{self, InputFile};
@@ -11,6 +12,7 @@ use crate::messages::shorten_quote;
 use crate::multi_item::MultiItemFormat;
 use crate::object_mapper::{self, ObjectMapper};
 use crate::object_reader::ObjectReader;
+use crate::orders::ORDER_FIELDS;
 use crate::records::{self, QuoteStyle};
 use crate::time::{self, TimestampParser, TimestampUnit};
 use crate::{IngestError, folders, ga4, nested};
@@ -37,7 +39,7 @@ const SAMPLED_OBJECTS: usize = 100;
 
 /// The files of MovieLens, which are recognized by their headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum MovieLensFile {
+pub enum MovieLensFile {
     Movies,
     Ratings,
     Links,
@@ -45,7 +47,8 @@ pub(super) enum MovieLensFile {
 }
 
 impl MovieLensFile {
-    fn from_header(header: &[String]) -> Option<MovieLensFile> {
+    /// Recognizes a file by the names of its columns.
+    pub fn from_header(header: &[String]) -> Option<MovieLensFile> {
         match header.join(",").as_str() {
             "movieId,title,genres" => Some(MovieLensFile::Movies),
             "userId,movieId,rating,timestamp" => Some(MovieLensFile::Ratings),
@@ -78,6 +81,8 @@ pub(super) struct UploadLayout {
     /// The name of the encoding that the options or a byte order mark give, or else `UTF-8`.
     encoding_name: String,
     pub(super) movielens_file: Option<MovieLensFile>,
+    /// Has only the map of the options until the file has been sampled.
+    pub(super) plan: ReadingPlan,
 }
 
 impl UploadLayout {
@@ -99,6 +104,7 @@ impl UploadLayout {
             delimiter: delimiter.to_owned(),
             encoding_name: encoding.name().to_owned(),
             movielens_file: None,
+            plan: ReadingPlan { map: options.map.clone().into_iter().collect(), ..ReadingPlan::default() },
             options,
         };
 
@@ -130,7 +136,7 @@ impl UploadLayout {
     /// Returns `text` as an input. `is_last` says whether the file ends with it.
     pub(super) fn input(&self, text: Bytes, is_last: bool) -> Result<InputFile, IngestError> {
         let input = InputFile::from_chunk(&self.file.name, self.file.modified_ms, text, is_last)?;
-        Ok(input.with_encoding(Some(self.encoding())))
+        Ok(self.plan.input(input.with_encoding(Some(self.encoding()))))
     }
 
     fn quote_style(&self) -> QuoteStyle {
@@ -146,7 +152,7 @@ impl UploadLayout {
             delimiter: self.delimiter.clone(),
             quotes: self.quote_style(),
             has_header: self.has_header(),
-            map: self.options.map.clone().into_iter().collect(),
+            map: self.plan.map.clone(),
             context_columns: self.options.context.clone(),
             multi_item: MultiItemFormat::default(),
         }
@@ -169,13 +175,13 @@ impl UploadLayout {
 
     pub(super) fn event_defaults(&self, now_ms: i64) -> EventDefaults {
         let dataset_type = (self.movielens_file == Some(MovieLensFile::Ratings)).then_some(RATING);
-        EventDefaults {
+        self.plan.event_defaults(EventDefaults {
             event_type: self.options.event_type.as_deref().or(dataset_type).unwrap_or_default().to_owned(),
             timestamp_ms: None,
             timestamp_parser: self.timestamp_parser(),
             now_ms,
             unrated: self.options.unrated,
-        }
+        })
     }
 
     /// Returns the names of the given options that do not apply to this format, or to rows of this kind.
@@ -186,7 +192,7 @@ impl UploadLayout {
         let checks = [
             ("delimiter", options.delimiter.is_some() && !is_csv),
             ("quotes", options.quotes.is_some() && !is_csv),
-            ("context", !(options.context.is_empty() || (is_csv && has_events))),
+            ("context", !(options.context.is_empty() || (is_csv && has_events) || self.plan.has_orders())),
             ("event_type", options.event_type.is_some() && !has_events),
             ("unrated", options.unrated.is_some() && !has_events),
         ];
@@ -215,8 +221,9 @@ fn validate(file: &UploadedFile, options: &UploadOptions) -> Result<()> {
 }
 
 /// Returns the fields of a kind of rows, and the names of those that every row needs.
-fn fields_of_kind(kind: ImportKind) -> (&'static [FieldSynonyms], &'static [&'static str]) {
+fn fields_of_kind(kind: ImportKind, plan: &ReadingPlan) -> (&'static [FieldSynonyms], &'static [&'static str]) {
     match kind {
+        ImportKind::Events if plan.has_orders() => (&ORDER_FIELDS, &[]),
         ImportKind::Events => (&columns::EVENT_FIELDS, &["user_id", "item_id"]),
         ImportKind::Items => (&columns::ITEM_FIELDS, &["item_id"]),
         ImportKind::Users => (&columns::USER_FIELDS, &["user_id"]),
@@ -306,45 +313,17 @@ impl FileColumns {
         self.names.iter().map(|name| (name.clone(), Value::Null)).collect()
     }
 
-    /// Guesses the kind of the rows from the ids that they have. A plain `id` is an item's, unless the file's name
-    /// suggests users.
-    pub(super) fn detect_kind(&self, layout: &UploadLayout) -> Option<ImportKind> {
-        if self.is_ga4_export(layout) {
-            return Some(ImportKind::Events);
-        }
-        let has_column = |fields: &[FieldSynonyms], field: &str| {
-            let is_detected = ColumnMapping::from_header("", &self.names, fields, &[field], &[]).is_ok();
-            is_detected || layout.options.map.contains_key(field)
-        };
-        let file_name = layout.file.name.to_lowercase();
-        let is_named_after_users = ["user", "customer", "member"].iter().any(|word| file_name.contains(word));
-        match (has_column(&columns::EVENT_FIELDS, "user_id"), has_column(&columns::EVENT_FIELDS, "item_id")) {
-            (true, true) => Some(ImportKind::Events),
-            // These are probably events whose other id has a column with an unusual name. Taking them for items or
-            // users would overwrite each one's attributes with every line.
-            _ if has_column(&columns::EVENT_FIELDS, "timestamp")
-                && (has_column(&columns::EVENT_FIELDS, "type") || has_column(&columns::EVENT_FIELDS, "value"))
-                && !has_column(&columns::ITEM_FIELDS, "title") =>
-            {
-                Some(ImportKind::Events)
-            }
-            (true, false) => Some(ImportKind::Users),
-            (false, true) => Some(ImportKind::Items),
-            (false, false) if !has_column(&columns::ITEM_FIELDS, "item_id") => None,
-            (false, false) if is_named_after_users => Some(ImportKind::Users),
-            (false, false) => Some(ImportKind::Items),
-        }
-    }
-
     /// Lists the fields of `kind`, each with the column that it is read from.
     ///
     /// # Errors
     /// The options map a field or a column that does not exist.
     pub(super) fn map_fields(&self, layout: &UploadLayout, kind: ImportKind) -> Result<Vec<PreviewField>, IngestError> {
-        let (fields, _) = fields_of_kind(kind);
+        let (fields, _) = fields_of_kind(kind, &layout.plan);
         let map = layout.dialect().map;
         let mut column_by_field = BTreeMap::new();
-        if layout.format == UploadFormat::Csv {
+        if layout.plan.has_orders() && layout.format == UploadFormat::Jsonl {
+            column_by_field.extend(map);
+        } else if layout.format == UploadFormat::Csv {
             let mapping = ColumnMapping::from_header(&layout.file.name, &self.names, fields, &[], &map)?;
             for (field, _) in fields {
                 column_by_field.extend(mapping.column_name(field).map(|name| ((*field).to_owned(), name.to_owned())));
@@ -359,7 +338,7 @@ impl FileColumns {
             column_by_field.extend(map.iter().cloned());
             column_by_field.extend(ObjectMapper { map, ..ObjectMapper::default() }.source_keys(object, fields));
         }
-        Ok(list_fields(kind, column_by_field))
+        Ok(list_fields(kind, &layout.plan, column_by_field))
     }
 
     /// Says what becomes of each column, given the columns of the fields.
@@ -390,19 +369,28 @@ impl FileColumns {
 }
 
 /// Lists the fields of `kind` with their columns.
-pub(super) fn list_fields(kind: ImportKind, mut column_by_field: BTreeMap<String, String>) -> Vec<PreviewField> {
-    let (fields, required) = fields_of_kind(kind);
+pub(super) fn list_fields(
+    kind: ImportKind,
+    plan: &ReadingPlan,
+    mut column_by_field: BTreeMap<String, String>,
+) -> Vec<PreviewField> {
+    let (fields, required) = fields_of_kind(kind, plan);
     let mut listed = Vec::new();
     for (name, _) in fields {
         let column = column_by_field.remove(*name);
         listed.push(PreviewField { name: (*name).to_owned(), is_required: required.contains(name), column });
+    }
+    // Choosing a column for this field has the file read as orders.
+    if kind == ImportKind::Events && !plan.has_orders() {
+        listed.push(PreviewField { name: "order_id".to_owned(), is_required: false, column: None });
     }
     listed
 }
 
 fn usage_of_unmapped(name: &str, layout: &UploadLayout, kind: Option<ImportKind>) -> ColumnUsage {
     let is_json = layout.format == UploadFormat::Jsonl;
-    let is_context = !is_json && layout.options.context.iter().any(|column| column == name);
+    let is_context =
+        (!is_json || layout.plan.has_orders()) && layout.options.context.iter().any(|column| column == name);
     match kind {
         Some(ImportKind::Events) if is_context => ColumnUsage::Context,
         Some(ImportKind::Items) if is_json && object_mapper::ITEM_EXPORT_KEYS.contains(&name) => ColumnUsage::Field,

@@ -4,18 +4,21 @@ use super::chunk::{self, ChunkRows, RowLimits};
 use super::layout::{self, FileColumns, MovieLensFile, UploadLayout};
 use super::reader::{UploadReader, UploadSource, check_chunk_length};
 use super::to_api_error;
-use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types};
+use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types, describe_missing_content};
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::csv::CsvDialect;
+use crate::detection::{FileContent, TableSample};
 use crate::entities::EntitySource;
 use crate::error::IngestError;
 use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::{format_count, pluralize};
+use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
 use crate::row::{ImportEntity, ImportSource, SourceRow};
+use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{
     ImportKind, ImportPreview, ImportWarning, PreviewEventType, UploadFormat, UploadOptions, UploadedFile,
@@ -41,6 +44,25 @@ pub struct InspectedUpload {
     pub reader: Option<UploadReader>,
     /// The rating types that were inferred from the sample, by name, and that the import should add to the schema.
     pub inferred_types: BTreeMap<String, EventType>,
+    /// The sample of a file of orders, whose products should be looked up for [`InspectedUpload::show_matches`].
+    pub order_rows: Vec<OrderRow>,
+}
+
+impl InspectedUpload {
+    /// Makes the preview show the catalog's items for the sampled orders, and what matched nothing.
+    pub fn show_matches(&mut self, matcher: &CatalogMatcher) {
+        let warnings = ImportWarnings::default();
+        let rows = std::mem::take(&mut self.order_rows);
+        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)?.record.ok()).collect();
+        show_events(&mut self.preview, events);
+        self.preview.notes.extend(matcher.plan_notes().iter().map(|note| format!("in the sample, {note}")));
+        self.preview.warnings.extend(ImportWarning::from_counts(warnings.counts()));
+    }
+}
+
+fn show_events(preview: &mut ImportPreview, events: Vec<Event>) {
+    let shown = events.into_iter().take(SHOWN_ROWS).filter_map(|event| event::Event::try_from(event).ok());
+    preview.events = shown.map(Into::into).collect();
 }
 
 /// Previews the import of a file that starts with `head`. `now_ms` bounds future timestamps.
@@ -61,7 +83,16 @@ pub fn inspect_upload(
     let input = layout.head_input(&head).map_err(to_api_error)?;
     refuse_feed_that_needs_whole_file(&layout, &input).map_err(to_api_error)?;
     let preview = empty_preview(&layout);
-    let mut builder = PreviewBuilder { layout, head, input, schema, now_ms, preview, inferred_types: BTreeMap::new() };
+    let mut builder = PreviewBuilder {
+        layout,
+        head,
+        input,
+        schema,
+        now_ms,
+        preview,
+        inferred_types: BTreeMap::new(),
+        order_rows: Vec::new(),
+    };
     let reader = match builder.inspect() {
         Ok(reader) => Some(reader),
         Err(error) => {
@@ -72,7 +103,12 @@ pub fn inspect_upload(
     if builder.preview.kind.is_none() {
         builder.preview.skip_reason = Some("this does not look like a table of events, items or users".to_owned());
     }
-    Ok(InspectedUpload { preview: builder.preview, reader, inferred_types: builder.inferred_types })
+    Ok(InspectedUpload {
+        preview: builder.preview,
+        reader,
+        inferred_types: builder.inferred_types,
+        order_rows: builder.order_rows,
+    })
 }
 
 /// Refuses XML, and the exports in which one product takes several rows, which a chunk could separate. They are looked
@@ -123,6 +159,7 @@ struct PreviewBuilder<'a> {
     now_ms: i64,
     preview: ImportPreview,
     inferred_types: BTreeMap<String, EventType>,
+    order_rows: Vec<OrderRow>,
 }
 
 impl PreviewBuilder<'_> {
@@ -158,15 +195,14 @@ impl PreviewBuilder<'_> {
         if self.layout.movielens_file.is_some() && self.preview.skip_reason.is_none() {
             self.preview.dataset = Some("movielens".to_owned());
         }
-        self.preview.kind = self.layout.options.kind.or_else(|| columns.detect_kind(&self.layout));
         self.preview.columns = columns.describe(&self.layout, None, &[]);
-        let Some(kind) = self.preview.kind else {
-            return Err(IngestError::invalid_options("no column has a usual name for the id of a user or an item")
-                .with_hint("choose whether the rows are events, items or users, and the columns of their ids"));
-        };
+        let kind = self.plan_reading()?;
+        // The plan may have added constant columns.
+        self.input = self.layout.head_input(&self.head)?;
+        let columns = FileColumns::read(&self.layout, &self.input)?;
 
         // A client needs the list of fields to correct a mapping that fails.
-        self.preview.fields = layout::list_fields(kind, BTreeMap::new());
+        self.preview.fields = layout::list_fields(kind, &self.layout.plan, BTreeMap::new());
         self.preview.fields = columns.map_fields(&self.layout, kind)?;
         self.preview.columns = columns.describe(&self.layout, Some(kind), &self.preview.fields);
         match self.preview.fields.iter().find(|field| field.is_required && field.column.is_none()) {
@@ -174,6 +210,30 @@ impl PreviewBuilder<'_> {
                 .with_hint("choose its column")),
             None => Ok(kind),
         }
+    }
+
+    /// Detects the kind of the rows, unless the options give it, and the columns that they leave open.
+    fn plan_reading(&mut self) -> Result<ImportKind, IngestError> {
+        let sample = TableSample::read(&self.input, &self.layout.dialect(), self.layout.format)?;
+        let kind = match self.layout.options.kind {
+            Some(kind) => kind,
+            None => {
+                let content = sample.detect_content()?;
+                if content == FileContent::Stock {
+                    self.preview.notes.push(format!("the file holds {}", content.name()));
+                }
+                content.kind()
+            }
+        };
+        self.preview.kind = Some(kind);
+        self.layout.plan = match kind {
+            ImportKind::Events => sample.plan_events(&self.layout.event_defaults(self.now_ms)),
+            ImportKind::Items if sample.is_feed()? => return Ok(kind),
+            ImportKind::Items => sample.plan_items(),
+            ImportKind::Users => sample.plan_users(),
+        };
+        self.preview.notes.append(&mut self.layout.plan.notes);
+        Ok(kind)
     }
 
     fn no_rows_error(&self) -> IngestError {
@@ -196,6 +256,10 @@ impl PreviewBuilder<'_> {
                 self.sample_events(source);
                 AttributeFormats::default()
             }
+            UploadSource::Orders(source) => {
+                self.sample_orders(*source);
+                AttributeFormats::default()
+            }
             UploadSource::Items(source) => {
                 let (records, formats) = self.sample_entities(source);
                 let states = records.into_iter().filter_map(|item| ItemState::try_from(item).ok());
@@ -216,6 +280,16 @@ impl PreviewBuilder<'_> {
     fn sample_events(&mut self, mut source: impl ImportSource<Record = Event>) {
         let rows = self.read_sample(&mut source, PREVIEW_EVENTS);
         let events = self.summarize(&source, rows);
+        self.describe_events(events);
+    }
+
+    fn sample_orders(&mut self, mut source: OrderLineSource) {
+        self.order_rows = self.read_sample(&mut source, PREVIEW_EVENTS);
+        let lines = self.summarize(&source, self.order_rows.clone());
+        self.describe_events(lines.into_iter().flatten().map(|line| line.event).collect());
+    }
+
+    fn describe_events(&mut self, events: Vec<Event>) {
         for (event_type, values) in rating_scale::values_by_type(events.iter()) {
             match rating_scale::check_rating_scale(self.schema, &event_type, &values) {
                 RatingScaleAction::Accept => {}
@@ -235,8 +309,7 @@ impl PreviewBuilder<'_> {
             let declared = self.inferred_types.get(name).or(self.schema.types.get(name));
             self.preview.event_types.push(describe_event_type(name, &values, declared));
         }
-        let shown = events.into_iter().take(SHOWN_ROWS).filter_map(|event| event::Event::try_from(event).ok());
-        self.preview.events = shown.map(Into::into).collect();
+        show_events(&mut self.preview, events);
     }
 
     /// Returns the records to show, and the formats that the whole sample suggests for the attributes.
@@ -258,6 +331,7 @@ impl PreviewBuilder<'_> {
         if !descriptions.is_empty() {
             self.preview.notes.push(format!("attributes: {}", descriptions.join(", ")));
         }
+        self.preview.notes.extend(describe_missing_content(updates.iter().map(|update| &update.record)));
         self.preview.notes.push("fields that the file lacks are kept; an empty cell or a null removes a value".into());
         (updates.into_iter().take(SHOWN_ROWS).map(|update| update.record).collect(), formats)
     }

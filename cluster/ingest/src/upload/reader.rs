@@ -11,6 +11,7 @@ use crate::events::JsonlEventSource;
 use crate::feeds::{self, FeedOptions};
 use crate::file::InputFile;
 use crate::nested::MAX_LIST_ELEMENTS;
+use crate::orders::{CurrentOrder, OrderLineSource, OrderRow};
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::{ImportKind, MAX_CHUNK_BYTES, UploadFormat};
@@ -41,12 +42,16 @@ pub struct UploadReader {
     line_count: u64,
     next_chunk_bytes: usize,
     pub(super) attribute_formats: AttributeFormats,
+    /// The order that the next chunk may continue.
+    order: CurrentOrder,
 }
 
 /// The rows of one chunk, with their line numbers in the file.
 #[derive(Debug, PartialEq)]
 pub enum UploadRows {
     Events(Vec<SourceRow<Event>>),
+    /// These become events through a [`crate::orders::CatalogMatcher`].
+    Orders(Vec<OrderRow>),
     Items(Vec<SourceRow<EntityUpdate<Item>>>),
     Users(Vec<SourceRow<EntityUpdate<User>>>),
 }
@@ -55,6 +60,7 @@ pub enum UploadRows {
 pub(super) enum UploadSource {
     CsvEvents(CsvEventSource),
     JsonlEvents(JsonlEventSource),
+    Orders(Box<OrderLineSource>),
     Items(EntitySource<Item>),
     Users(EntitySource<User>),
 }
@@ -69,6 +75,11 @@ impl UploadSource {
     ) -> Result<UploadSource, IngestError> {
         let options = layout.entity_options();
         let source = match (kind, layout.format) {
+            (ImportKind::Events, format) if layout.plan.has_orders() => {
+                let defaults = layout.event_defaults(now_ms);
+                let source = OrderLineSource::open(input, &options.dialect, format, &layout.plan, defaults)?;
+                UploadSource::Orders(Box::new(source))
+            }
             (ImportKind::Events, UploadFormat::Csv) => {
                 UploadSource::CsvEvents(CsvEventSource::open(input, &options.dialect, layout.event_defaults(now_ms))?)
             }
@@ -132,6 +143,7 @@ impl UploadReader {
             line_count: header_line_count,
             next_chunk_bytes: MIN_CHUNK_BYTES,
             attribute_formats: AttributeFormats::default(),
+            order: CurrentOrder::default(),
         })
     }
 
@@ -165,8 +177,14 @@ impl UploadReader {
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data, warnings };
         Ok(match source {
-            UploadSource::CsvEvents(source) => UploadRows::Events(self.read_events(source, &text)?),
-            UploadSource::JsonlEvents(source) => UploadRows::Events(self.read_events(source, &text)?),
+            UploadSource::CsvEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
+            UploadSource::JsonlEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
+            UploadSource::Orders(mut source) => {
+                source.order = std::mem::take(&mut self.order);
+                let rows = self.read_rows(&mut source, &text)?;
+                self.order = source.order;
+                UploadRows::Orders(rows)
+            }
             UploadSource::Items(source) => UploadRows::Items(self.read_entities(source, &text, schema)?),
             UploadSource::Users(source) => UploadRows::Users(self.read_entities(source, &text, schema)?),
         })
@@ -179,12 +197,12 @@ impl UploadReader {
         RowLimits { max_rows: MAX_BATCH_SIZE - room_for_last_line, max_bytes: MAX_BATCH_BYTES }
     }
 
-    fn read_events(
+    fn read_rows<S: ImportSource>(
         &mut self,
-        mut source: impl ImportSource<Record = Event>,
+        source: &mut S,
         text: &ChunkText<'_>,
-    ) -> Result<Vec<SourceRow<Event>>> {
-        let rows = chunk::read_rows(&mut source, &text.input, self.layout.format, self.batch_limits());
+    ) -> Result<Vec<SourceRow<S::Record>>> {
+        let rows = chunk::read_rows(source, &text.input, self.layout.format, self.batch_limits());
         text.warnings.record_all(source.warnings().counts());
         self.advance(rows, text.data)
     }

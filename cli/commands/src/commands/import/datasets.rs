@@ -24,9 +24,9 @@ use std::sync::Arc;
 /// The arguments that a dataset definition gives for a group of files, parsed like a command line.
 #[derive(Debug, clap::Parser)]
 #[command(name = "docent import", no_binary_name = true)]
-struct FileGroupArgs {
+pub(super) struct FileGroupArgs {
     #[command(subcommand)]
-    command: FileCommand,
+    pub(super) command: FileCommand,
 }
 
 /// The import of one group of a dataset's files.

@@ -18,7 +18,8 @@ use docent_storage::Location;
 /// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
 pub(super) struct DelimitedFileFlags {
-    /// Map fields to columns, by name or 1-based number: --map user_id=uid,item_id=3
+    /// Map fields to columns, by name or 1-based number: --map user_id=uid,item_id=3. FIELD==TEXT gives a
+    /// constant, and attributes.NAME=COLUMN names an attribute
     #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=COLUMN,...")]
     map: Vec<(String, String)>,
     /// Field delimiter of one or more characters; "\t" is a tab [default: detected from the first line: , ; | :: or
@@ -125,16 +126,21 @@ pub struct TextFlags {
 impl TextFlags {
     /// Opens all files before any is read, so that a missing one cannot leave a partial import.
     pub(super) fn open_files(&self, locations: &[Location], report: &mut ImportReport) -> Result<Vec<InputFile>> {
-        let paths: Vec<_> = locations.iter().map(input_path).collect();
-        let found = folders::find_files(&paths)?;
-        report.add_plan_notes(found.notes);
-        report.plan_steps(found.inputs.len());
-        Ok(found.inputs.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
+        Ok(find_inputs(locations, report)?.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
     }
 
     fn timestamp_parser(&self) -> TimestampParser {
         TimestampParser { unit: self.timestamp_unit.into(), formats: self.time_format.clone() }
     }
+}
+
+/// Opens the files at or under the locations, and plans a step for each.
+pub(super) fn find_inputs(locations: &[Location], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+    let paths: Vec<_> = locations.iter().map(input_path).collect();
+    let found = folders::find_files(&paths)?;
+    report.add_plan_notes(found.notes);
+    report.plan_steps(found.inputs.len());
+    Ok(found.inputs)
 }
 
 /// Defaults for every event of a file.

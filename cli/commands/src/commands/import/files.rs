@@ -2,6 +2,7 @@
 
 use super::file_flags::{DelimitedFileFlags, EventFlags, EventFormatFlag, TextFlags};
 use super::items::{self, ItemFlags};
+use super::orders;
 use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
 use crate::import::event_preview::preview_events;
@@ -10,11 +11,15 @@ use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
 use crate::import::visitor_merges;
 use crate::path_arguments::LocationParser;
+use docent_api::uploads::UploadFormat;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
-use docent_ingest::events::{AdjacencyEventSource, JsonlEventSource};
+use docent_ingest::detection::{ReadingPlan, TableSample};
+use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
+use docent_ingest::file::InputFile;
 use docent_ingest::ga4::VisitorLinks;
-use docent_ingest::item_files::has_json_objects;
+use docent_ingest::item_files::row_format;
 use docent_ingest::multi_item::MultiItemFormat;
+use docent_ingest::orders::OrderLineSource;
 use docent_ingest::row::{self, EntityUpdate, ImportEntity};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::{columns, entities};
@@ -25,7 +30,7 @@ use std::fmt;
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum FileCommand {
     /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
-    /// session_id, ...
+    /// session_id, ...; or a shop's orders, with a line for each product
     Csv {
         /// Files, folders or s3:// URLs to import
         #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
@@ -130,34 +135,68 @@ pub(super) async fn import(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
+    let inputs = match command {
+        FileCommand::Csv { files, delimited, .. }
+        | FileCommand::Users { files, delimited }
+        | FileCommand::Items { files, delimited, .. } => delimited.text.open_files(files, report)?,
+        FileCommand::Adjacency { files, text, .. } | FileCommand::Jsonl { files, text, .. } => {
+            text.open_files(files, report)?
+        }
+    };
+    import_inputs(command, inputs, target, options, report).await
+}
+
+/// Imports `inputs` with the flags of the command.
+pub(super) async fn import_inputs(
+    command: &FileCommand,
+    inputs: Vec<InputFile>,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
     match command {
-        FileCommand::Csv { files, delimited, context, item_separator, item_suffixes, events } => {
+        FileCommand::Csv { delimited, context, item_separator, item_suffixes, events, .. } => {
             let multi_item =
                 MultiItemFormat { separator: item_separator.clone(), item_suffixes: item_suffixes.clone() };
             let dialect = CsvDialect { multi_item, ..delimited.dialect(context)? };
-            let inputs = delimited.text.open_files(files, report)?;
             if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
                 return Err(CliError::usage(format!("{} is a parquet file", input.name()))
                     .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
-                let source = CsvEventSource::open(input, &dialect, events.defaults(&delimited.text)?)?;
+                let file =
+                    EventFile::plan(input, &dialect, UploadFormat::Csv, events.defaults(&delimited.text)?, report)?;
+                if file.plan.has_orders() {
+                    orders::import(|| file.open_orders(), target, options, report).await?;
+                    continue;
+                }
+                let source = CsvEventSource::open(file.input, &file.dialect, file.defaults)?;
                 import_events(source, target, options, report).await?;
             }
         }
-        FileCommand::Adjacency { files, text, events } => {
-            for input in text.open_files(files, report)? {
+        FileCommand::Adjacency { text, events, .. } => {
+            for input in inputs {
                 let source = AdjacencyEventSource::open(input, events.defaults(text)?)?;
                 import_events(source, target, options, report).await?;
             }
         }
-        FileCommand::Jsonl { files, map, format, merge_visitors, text, events } => {
+        FileCommand::Jsonl { map, format, merge_visitors, text, events, .. } => {
             if *merge_visitors && target.is_undo {
                 return Err(CliError::usage("merges cannot be undone").with_hint("leave out --merge-visitors"));
             }
             let visitor_links = merge_visitors.then(VisitorLinks::default);
-            for input in text.open_files(files, report)? {
-                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?
+            let dialect = CsvDialect { map: map.clone(), ..CsvDialect::default() };
+            for input in inputs {
+                let defaults = events.defaults(text)?;
+                let file = match format {
+                    EventFormatFlag::Auto => EventFile::plan(input, &dialect, UploadFormat::Jsonl, defaults, report)?,
+                    _ => EventFile::new(input, &dialect, UploadFormat::Jsonl, defaults, ReadingPlan::from_map(map)),
+                };
+                if file.plan.has_orders() {
+                    orders::import(|| file.open_orders(), target, options, report).await?;
+                    continue;
+                }
+                let source = JsonlEventSource::open(file.input, &file.dialect.map, file.defaults)?
                     .with_format((*format).into())
                     .with_visitor_links(visitor_links.clone());
                 import_events(source, target, options, report).await?;
@@ -166,17 +205,60 @@ pub(super) async fn import(
                 visitor_merges::run(target.cluster, links.take(), target.is_dry_run, report).await?;
             }
         }
-        FileCommand::Users { files, delimited } => import_users(files, delimited, target, options, report).await?,
-        FileCommand::Items { files, delimited, items } => {
-            let inputs = delimited.text.open_files(files, report)?;
+        FileCommand::Users { delimited, .. } => import_users(inputs, delimited, target, options, report).await?,
+        FileCommand::Items { delimited, items, .. } => {
             items::import(inputs, delimited, items, target, options, report).await?;
         }
     }
     Ok(())
 }
 
+/// A file of events or orders, with the options that its plan has completed.
+struct EventFile {
+    input: InputFile,
+    dialect: CsvDialect,
+    format: UploadFormat,
+    defaults: EventDefaults,
+    plan: ReadingPlan,
+}
+
+impl EventFile {
+    fn new(
+        input: InputFile,
+        dialect: &CsvDialect,
+        format: UploadFormat,
+        defaults: EventDefaults,
+        plan: ReadingPlan,
+    ) -> EventFile {
+        EventFile {
+            input: plan.input(input),
+            dialect: plan.dialect(dialect),
+            format,
+            defaults: plan.event_defaults(defaults),
+            plan,
+        }
+    }
+
+    /// Samples the file, and reports what was detected.
+    fn plan(
+        input: InputFile,
+        dialect: &CsvDialect,
+        format: UploadFormat,
+        defaults: EventDefaults,
+        report: &mut ImportReport,
+    ) -> Result<EventFile> {
+        let plan = TableSample::read(&input, dialect, format)?.plan_events(&defaults);
+        report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());
+        Ok(EventFile::new(input, dialect, format, defaults, plan))
+    }
+
+    fn open_orders(&self) -> docent_ingest::Result<OrderLineSource> {
+        OrderLineSource::open(self.input.clone(), &self.dialect, self.format, &self.plan, self.defaults.clone())
+    }
+}
+
 async fn import_users(
-    files: &[Location],
+    inputs: Vec<InputFile>,
     delimited: &DelimitedFileFlags,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
@@ -184,12 +266,9 @@ async fn import_users(
 ) -> Result<()> {
     let read_options = delimited.read_options()?;
     let timestamp_parser = &read_options.timestamp_parser;
-    for input in delimited.text.open_files(files, report)? {
-        let source = if has_json_objects(&input) {
-            entities::open_users_jsonl(input, &read_options)?
-        } else {
-            entities::open_users_csv(input, &read_options)?
-        };
+    for input in inputs {
+        let format = row_format(&input);
+        let source = entities::open_users(input, format, &read_options)?;
         import_entities("users", source, timestamp_parser, target, options, report).await?;
     }
     Ok(())

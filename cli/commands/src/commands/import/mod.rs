@@ -1,18 +1,22 @@
-//! `docent import all|dataset|movielens|csv|adjacency|jsonl|users|items|generated`.
+//! `docent import FILE...` and `docent import all|dataset|movielens|csv|adjacency|jsonl|users|items|generated`.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `file_flags` | the flags that describe the format of a file |
 //! | `files` | the subcommands that read files of events, users or items |
+//! | `detected` | choosing one of those subcommands by the content of each file |
+//! | `orders` | the import of a shop's orders |
 //! | `items` | the import of items: tables, shop feeds and whole catalogs |
 //! | `datasets` | known public datasets and the generated one |
 //! | `full_export` | the directory that `docent export all` writes |
 
 mod datasets;
+mod detected;
 mod file_flags;
 mod files;
 mod full_export;
 mod items;
+mod orders;
 
 pub use datasets::{import_generated, import_movielens};
 pub(crate) use file_flags::EventFormatFlag;
@@ -40,9 +44,13 @@ pub(super) const MAX_CONCURRENT_BATCHES: usize = 64;
 
 /// Flags of `docent import`.
 #[derive(Debug, clap::Args)]
+#[command(subcommand_negates_reqs = true, arg_required_else_help = true)]
 pub struct ImportArgs {
     #[command(subcommand)]
-    source: ImportCommand,
+    source: Option<ImportCommand>,
+    /// Files, folders or s3:// URLs whose content is detected: events, orders, items, stock or users
+    #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+    files: Vec<Location>,
     /// Number of rejected lines to tolerate; with more, the exit code is 4
     #[arg(long, global = true, default_value_t = 0)]
     max_errors: u64,
@@ -140,11 +148,14 @@ impl ImportArgs {
     fn validate(&self) -> Result<()> {
         check_range("--batch", self.batch, MAX_BATCH_SIZE)?;
         check_range("--parallel", self.parallel, MAX_CONCURRENT_BATCHES)?;
-        let reads_only_events = matches!(&self.source, ImportCommand::Files(command) if command.reads_events());
+        if let (Some(_), [file, ..]) = (&self.source, &self.files[..]) {
+            return Err(CliError::usage(format!("{file} stands before the subcommand; name the files after it")));
+        }
+        let reads_only_events = matches!(&self.source, Some(ImportCommand::Files(command)) if command.reads_events());
         if self.replace && reads_only_events {
             return Err(CliError::usage("--replace applies to items and users, not to events"));
         }
-        if self.undo && !self.source.can_undo_events() && !self.is_undo_of_items() {
+        if self.undo && !self.source.as_ref().is_some_and(ImportCommand::can_undo_events) && !self.is_undo_of_items() {
             return Err(CliError::usage(
                 "--undo applies to items, and to the events of csv, adjacency, jsonl and dataset",
             )
@@ -154,7 +165,15 @@ impl ImportArgs {
     }
 
     fn is_undo_of_items(&self) -> bool {
-        self.undo && matches!(self.source, ImportCommand::Files(FileCommand::Items { .. }))
+        self.undo && matches!(self.source, Some(ImportCommand::Files(FileCommand::Items { .. })))
+    }
+
+    /// Returns the command and its files as the import registry records them.
+    fn describe_source(&self) -> String {
+        match &self.source {
+            Some(source) => source.to_string(),
+            None => self.files.iter().map(Location::to_string).collect::<Vec<_>>().join(" "),
+        }
     }
 
     fn pipeline_options(&self) -> PipelineOptions {
@@ -176,7 +195,7 @@ pub(super) fn check_range(flag: &str, value: usize, max: usize) -> Result<()> {
 /// Runs the import and prints its summary.
 pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     args.validate()?;
-    if let ImportCommand::Dataset { name: None, definitions, .. } = &args.source {
+    if let Some(ImportCommand::Dataset { name: None, definitions, .. }) = &args.source {
         return datasets::print_known_datasets(definitions.as_deref());
     }
     let cluster = flags.cluster_client()?;
@@ -190,7 +209,7 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     }
     // Only an import that adds data gets a number, with which it can be undone later.
     let adds_data = !args.undo && !args.dry_run;
-    let registry_entry = adds_data.then(|| ActiveImport::new(&cluster, &args.source.to_string()));
+    let registry_entry = adds_data.then(|| ActiveImport::new(&cluster, &args.describe_source()));
     let target = ImportTarget {
         restore_deleted: args.restore_deleted,
         replace: args.replace,
@@ -199,7 +218,10 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         registry_entry: registry_entry.as_ref(),
         ..ImportTarget::new(&cluster)
     };
-    let result = import_source(&args.source, &target, args.pipeline_options(), &mut report).await;
+    let result = match &args.source {
+        Some(source) => import_source(source, &target, args.pipeline_options(), &mut report).await,
+        None => detected::import(&args.files, &target, args.pipeline_options(), &mut report).await,
+    };
 
     // A failed import is recorded too, because it may have sent some of its records.
     let import_number = match &registry_entry {
@@ -212,7 +234,7 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
 
 /// Undoes the latest import of the same item files. The files are not read, because they lack the previous values.
 async fn undo_latest_item_import(flags: &GlobalFlags, cluster: &ClusterClient, args: &ImportArgs) -> Result<()> {
-    let command_text = args.source.to_string();
+    let command_text = args.describe_source();
     let Some(earlier) = ActiveImport::new(cluster, &command_text).find_earlier().await? else {
         return Err(CliError::usage(format!("there is no import of \"{command_text}\" left to undo"))
             .with_hint("find it with `docent imports list`, and run `docent imports undo NUMBER`"));

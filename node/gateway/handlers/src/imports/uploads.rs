@@ -16,6 +16,7 @@ use docent_api::uploads::{
 };
 use docent_gateway::data::events::{EventIngester, EventInput, IngestOutcome};
 use docent_gateway::data::list_cursor::ListCursorCodec;
+use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
 use docent_ingest::rating_scale::ScaleDeclaration;
 use docent_ingest::row::{EntityUpdate, RejectReason, SourceRow};
 use docent_ingest::upload::{InspectedUpload, UploadReader, UploadRows, inspect_upload};
@@ -106,9 +107,7 @@ impl<'a> ImportHandlers<'a> {
     /// # Errors
     /// `Invalid` for a bad option, and for a file that is empty or not plain text.
     pub fn preview_import(self, request: UploadRequest) -> BoxFuture<'a, Result<ImportPreview>> {
-        Box::pin(
-            async move { Ok(self.gateway.admit(Operation::PreviewImport, self.inspect_head(request)).await?.preview) },
-        )
+        Box::pin(async move { Ok(self.inspect(Operation::PreviewImport, request).await?.preview) })
     }
 
     /// Prepares a file's import, and returns the first chunk to send. No row is stored yet, so a call whose response
@@ -120,7 +119,7 @@ impl<'a> ImportHandlers<'a> {
     pub fn start_upload(self, request: UploadRequest) -> BoxFuture<'a, Result<UploadProgress>> {
         Box::pin(async move {
             let source = format!("upload {}", request.file.name);
-            let inspected = self.gateway.admit(Operation::StartUpload, self.inspect_head(request)).await?;
+            let inspected = self.inspect(Operation::StartUpload, request).await?;
             let Some(reader) = inspected.reader else {
                 return Err(Error::invalid("file", inspected.preview.problem.unwrap_or_default()));
             };
@@ -163,6 +162,7 @@ impl<'a> ImportHandlers<'a> {
             let import_number = cursor.import.as_ref().map(|import| import.number);
             match rows {
                 UploadRows::Events(rows) => self.store_events(rows, import_number, &mut outcome).await?,
+                UploadRows::Orders(rows) => self.store_orders(rows, import_number, &mut outcome).await?,
                 UploadRows::Items(rows) => self.store_items(rows, import_number, &mut outcome).await?,
                 UploadRows::Users(rows) => self.store_users(rows, &mut outcome).await?,
             }
@@ -183,6 +183,18 @@ impl<'a> ImportHandlers<'a> {
             }
             Ok(self.describe_progress(cursor, outcome.rejected, notes))
         })
+    }
+
+    /// Inspects the start of a file and, if it has orders, looks up their products.
+    async fn inspect(self, operation: Operation, request: UploadRequest) -> Result<InspectedUpload> {
+        let mut inspected = self.gateway.admit(operation, self.inspect_head(request)).await?;
+        if inspected.reader.is_some() && !inspected.order_rows.is_empty() {
+            match self.match_with_catalog(&inspected.order_rows).await? {
+                Some(matcher) => inspected.show_matches(&matcher),
+                None => inspected.preview.notes.push(missing_role_note()),
+            }
+        }
+        Ok(inspected)
     }
 
     async fn inspect_head(self, request: UploadRequest) -> Result<InspectedUpload> {
@@ -263,6 +275,41 @@ impl<'a> ImportHandlers<'a> {
         Ok(())
     }
 
+    /// Stores the titles that order lines give to items without one, and then the lines' events.
+    async fn store_orders(self, rows: Vec<OrderRow>, import: Option<u32>, outcome: &mut ChunkOutcome) -> Result<()> {
+        let warnings = outcome.warnings.clone();
+        let matcher = self.match_with_catalog(&rows).await?;
+        match &matcher {
+            Some(matcher) => self.store_titles(matcher.title_updates(&warnings), import, &warnings).await?,
+            None => warnings.record_many(missing_role_note(), rows.len() as u64),
+        }
+        let matcher = matcher.unwrap_or_default();
+        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)).collect();
+        self.store_events(events, import, outcome).await
+    }
+
+    /// The outcome is reported in the warnings, because the counts are those of the lines' events.
+    async fn store_titles(
+        self,
+        rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
+        import: Option<u32>,
+        warnings: &ImportWarnings,
+    ) -> Result<()> {
+        if !rows.is_empty() && self.gateway.principal().check_roles(Operation::ImportItemUpdates).is_err() {
+            warnings.record_many(TITLES_NOT_STORED, rows.len() as u64);
+            return Ok(());
+        }
+        let mut titles = ChunkOutcome::default();
+        self.store_items(rows, import, &mut titles).await?;
+        if titles.counts.accepted > 0 {
+            warnings.record_many("the line gave its title to an item that had none", titles.counts.accepted);
+        }
+        for rejected in titles.rejected {
+            warnings.record(format!("the item gets no title: {}", rejected.message));
+        }
+        Ok(())
+    }
+
     async fn store_items(
         self,
         rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
@@ -326,6 +373,10 @@ impl<'a> ImportHandlers<'a> {
             notes,
         }
     }
+}
+
+fn missing_role_note() -> String {
+    format!("{CATALOG_NOT_READ}, because that needs the role catalog")
 }
 
 /// Returns the operation that stores rows of this kind.

@@ -1,0 +1,25 @@
+//! Detects what a file holds and which column is which, from its header and its first rows.
+//!
+//! The command and uploads both take a [`TableSample`] and make a [`ReadingPlan`] of it. The plan states what was
+//! detected as explicit options. The sources therefore pay nothing for detection, and all chunks of an upload are read
+//! in the same way.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `sample` | reading the first rows, and finding columns in them |
+//! | `names` | the column names that only detection knows |
+//! | `content` | telling events, orders, items, stock and users apart |
+//! | `plan` | choosing the column of each field |
+//! | `dates` | finding the format of dates |
+
+mod content;
+mod dates;
+mod names;
+mod plan;
+mod sample;
+#[cfg(test)]
+mod tests;
+
+pub use content::FileContent;
+pub use plan::ReadingPlan;
+pub use sample::TableSample;

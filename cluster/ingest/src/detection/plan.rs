@@ -1,0 +1,304 @@
+//! Chooses the column of each field that the user has not mapped.
+
+use super::names;
+use super::sample::TableSample;
+use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS, USER_FIELDS};
+use crate::csv::CsvDialect;
+use crate::entities::EntityReadOptions;
+use crate::events::EventDefaults;
+use crate::file::{InputFile, PartitionColumn};
+use crate::multi_item::MultiItemFormat;
+use crate::orders::is_order_field;
+use serde::{Deserialize, Serialize};
+
+/// An id column gives way to a flawless one if it serves fewer than this percentage of the sampled rows. A few bad
+/// rows must not change which ids a nightly import uses.
+const MIN_USABLE_ID_PERCENT: usize = 90;
+
+/// How a file is read: the user's map, completed by what its sample shows.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ReadingPlan {
+    /// `(field, column)` pairs. Except in orders, further fields find their columns by synonyms.
+    pub map: Vec<(String, String)>,
+    /// The names and values of the columns that are added to every row.
+    pub(crate) constants: Vec<(String, String)>,
+    pub(crate) time_formats: Vec<String>,
+    /// The names of all columns, if the rows are order lines.
+    pub(crate) order_columns: Option<Vec<String>>,
+    /// What the user should know about the choices. They do not name the file.
+    #[serde(skip)]
+    pub notes: Vec<String>,
+}
+
+impl ReadingPlan {
+    /// Creates the plan of a user's map, in which a column of the form `=TEXT` is a constant.
+    pub fn from_map(map: &[(String, String)]) -> ReadingPlan {
+        let mut plan = ReadingPlan::default();
+        for (field, column) in map {
+            let Some(value) = column.strip_prefix('=') else {
+                plan.map.push((field.clone(), column.clone()));
+                continue;
+            };
+            let name = field.strip_prefix(ATTRIBUTE_PREFIX).unwrap_or(field);
+            plan.constants.push((name.to_owned(), value.to_owned()));
+            plan.map.push((field.clone(), name.to_owned()));
+            plan.notes.push(format!("{name} is {value:?} in every row"));
+        }
+        plan
+    }
+
+    /// Returns true if the file is to be read by [`crate::orders::OrderLineSource`].
+    pub fn has_orders(&self) -> bool {
+        self.order_columns.is_some()
+    }
+
+    /// Adds the constant columns to an input.
+    pub fn input(&self, input: InputFile) -> InputFile {
+        let mut columns = input.partition().to_vec();
+        for (name, value) in &self.constants {
+            columns.push(PartitionColumn { name: name.clone(), value: Some(value.clone()) });
+        }
+        input.with_partition(columns)
+    }
+
+    /// Returns the dialect with the plan's map.
+    pub fn dialect(&self, given: &CsvDialect) -> CsvDialect {
+        CsvDialect { map: self.map.clone(), ..given.clone() }
+    }
+
+    /// Returns the options with the plan's map.
+    pub fn entity_options(&self, given: &EntityReadOptions) -> EntityReadOptions {
+        EntityReadOptions { dialect: self.dialect(&given.dialect), ..given.clone() }
+    }
+
+    /// Adds the detected formats of dates to the defaults.
+    pub fn event_defaults(&self, mut given: EventDefaults) -> EventDefaults {
+        given.timestamp_parser.formats.extend(self.time_formats.iter().cloned());
+        given
+    }
+
+    pub(crate) fn column_of(&self, field: &str) -> Option<&str> {
+        self.map.iter().find(|(mapped, _)| mapped == field).map(|(_, column)| column.as_str())
+    }
+}
+
+impl TableSample {
+    /// Plans the import of the file as events, which may turn out to be order lines.
+    pub fn plan_events(&self, defaults: &EventDefaults) -> ReadingPlan {
+        let mut plan = self.given.clone();
+        if self.is_ga4_export() {
+            return plan;
+        }
+        if self.has_order_lines() {
+            if !self.is_described_as_events(defaults) {
+                plan = self.choose_order_columns(plan);
+                plan.order_columns = Some(self.names.clone());
+                self.choose_time(&mut plan, defaults);
+                return plan;
+            }
+            plan.notes.push(
+                "the rows look like orders, but the options describe plain events, so returns and titles are not \
+                 recognized; leave out the event type and the mapping to read them as orders"
+                    .to_owned(),
+            );
+        }
+        // An empty user id may be a visitor's, so a fuller column is no reason to take another.
+        self.choose_if_unknown(&mut plan, &EVENT_FIELDS, "user_id", names::USER);
+        self.choose_id(&mut plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
+        self.choose_time(&mut plan, defaults);
+        plan
+    }
+
+    /// Plans the import of the file as items. It is not for a shop's feed, which has rules of its own.
+    pub fn plan_items(&self) -> ReadingPlan {
+        let mut plan = self.start_entity_plan();
+        self.choose_id(&mut plan, &ITEM_FIELDS, "item_id", &[names::ITEM, names::SKU], true);
+        self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "title", names::TITLE);
+        self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", names::CATEGORY);
+        plan
+    }
+
+    /// Plans the import of the file as users.
+    pub fn plan_users(&self) -> ReadingPlan {
+        let mut plan = self.start_entity_plan();
+        self.choose_id(&mut plan, &USER_FIELDS, "user_id", &[names::USER], true);
+        plan
+    }
+
+    fn start_entity_plan(&self) -> ReadingPlan {
+        let mut plan = self.given.clone();
+        if self.has_order_lines() {
+            let note = "the rows look like orders, so each would overwrite an earlier one; import them as events, \
+                        which also gives the items their titles";
+            plan.notes.push(note.to_owned());
+        }
+        plan
+    }
+
+    /// Returns true if the options say how to make plain events of the rows. Such an import must keep its event ids.
+    fn is_described_as_events(&self, defaults: &EventDefaults) -> bool {
+        if self.is_mapped_as_orders() {
+            return false;
+        }
+        let has_ids = self.has_field(&EVENT_FIELDS, "user_id") && self.has_field(&EVENT_FIELDS, "item_id");
+        (has_ids && !defaults.event_type.is_empty())
+            || self.given.map.iter().any(|(field, _)| !is_order_field(field))
+            || self.dialect.multi_item != MultiItemFormat::default()
+    }
+
+    pub(super) fn choose_order_columns(&self, mut plan: ReadingPlan) -> ReadingPlan {
+        // Shopify calls the order number its name. Elsewhere, a column `order` may be a position.
+        if self.has_named("lineitemname lineitemquantity") {
+            self.choose(&mut plan, "order_id", self.named("name"));
+        }
+        self.choose(&mut plan, "order_id", self.named(names::ORDER));
+        if self.has_named(names::QUANTITY) && self.has_named(names::TIME) {
+            self.choose(&mut plan, "order_id", self.named("order"));
+        }
+        let customers =
+            [self.named(names::USER), self.synonyms_of(&EVENT_FIELDS, "user_id"), self.named(names::CUSTOMER_NAME)];
+        self.choose(&mut plan, "user_id", customers.concat());
+        for (field, names) in [
+            ("item_id", names::ITEM),
+            ("sku", names::SKU),
+            ("title", names::TITLE),
+            ("categories", names::CATEGORY),
+            ("quantity", names::QUANTITY),
+            ("returned_quantity", names::RETURNED_QUANTITY),
+            ("status", names::STATUS),
+            ("cancelled", names::CANCELLED),
+        ] {
+            self.choose(&mut plan, field, self.named(names));
+        }
+        // A column `name` is the customer's, unless it follows the product's code.
+        let codes: Vec<usize> =
+            ["item_id", "sku"].iter().filter_map(|field| self.index_of(plan.column_of(field)?)).collect();
+        let mut titles = self.named("name");
+        titles.retain(|column| codes.iter().any(|code| code + 1 == *column));
+        titles.extend(self.named(names::LINE_TITLE));
+        self.choose(&mut plan, "title", titles);
+        // A total may be that of the whole order, so a price is preferred.
+        if plan.column_of("total").is_none() {
+            self.choose(&mut plan, "price", self.named(names::PRICE));
+        }
+        if plan.column_of("price").is_none() {
+            self.choose(&mut plan, "total", self.named(names::LINE_TOTAL));
+        }
+        plan
+    }
+
+    /// Maps a field that has no column yet to the first unused candidate that has values, or else to the first unused.
+    fn choose(&self, plan: &mut ReadingPlan, field: &str, mut candidates: Vec<usize>) {
+        if plan.column_of(field).is_some() {
+            return;
+        }
+        candidates.retain(|column| self.is_available(plan, *column));
+        let filled = candidates.iter().find(|column| self.values(**column).next().is_some());
+        if let Some(&column) = filled.or(candidates.first()) {
+            plan.map.push((field.to_owned(), self.names[column].clone()));
+        }
+    }
+
+    fn is_available(&self, plan: &ReadingPlan, column: usize) -> bool {
+        !self.is_nested(column) && !plan.map.iter().any(|(_, mapped)| self.index_of(mapped) == Some(column))
+    }
+
+    fn choose_if_unknown(&self, plan: &mut ReadingPlan, fields: &[FieldSynonyms], field: &str, names: &str) {
+        if !self.has_field(fields, field) {
+            self.choose(plan, field, self.named(names));
+        }
+    }
+
+    /// Chooses the id column with the best name, unless it has many gaps or repeats and another has none.
+    fn choose_id(
+        &self,
+        plan: &mut ReadingPlan,
+        fields: &[FieldSynonyms],
+        field: &str,
+        further_names: &[&str],
+        must_be_distinct: bool,
+    ) {
+        if plan.column_of(field).is_some() || self.names.iter().any(|name| name == field) {
+            return;
+        }
+        let mut candidates = self.synonyms_of(fields, field);
+        let default = candidates.first().copied();
+        candidates.extend(further_names.iter().flat_map(|names| self.named(names)));
+        candidates.retain(|column| Some(*column) == default || self.is_available(plan, *column));
+        let Some(&first) = candidates.first() else { return };
+
+        let row_count = self.rows.len();
+        let usable_count = self.usable_id_count(first, must_be_distinct);
+        let mut chosen = first;
+        if 100 * usable_count < MIN_USABLE_ID_PERCENT * row_count
+            && let Some(better) =
+                candidates.into_iter().find(|column| self.usable_id_count(*column, must_be_distinct) == row_count)
+        {
+            chosen = better;
+            plan.notes.push(format!(
+                "{field} is {} and not {}, which is empty, repeated or a formula in {} of the first {row_count} rows",
+                self.names[better],
+                self.names[first],
+                row_count - usable_count
+            ));
+        }
+        if Some(chosen) != default {
+            plan.map.push((field.to_owned(), self.names[chosen].clone()));
+        }
+    }
+
+    fn usable_id_count(&self, column: usize, must_be_distinct: bool) -> usize {
+        let mut ids: Vec<&str> = self.values(column).filter(|id| !id.starts_with("=\"")).collect();
+        if must_be_distinct {
+            ids.sort_unstable();
+            ids.dedup();
+        }
+        ids.len()
+    }
+
+    /// Chooses the column of the time by its name or else by its values, and detects the format of its dates.
+    fn choose_time(&self, plan: &mut ReadingPlan, defaults: &EventDefaults) {
+        let synonyms = self.synonyms_of(&EVENT_FIELDS, "timestamp");
+        if plan.has_orders() {
+            self.choose(plan, "timestamp", [self.named(names::TIME), synonyms.clone()].concat());
+        }
+        if synonyms.is_empty() && plan.column_of("timestamp").is_none() && defaults.timestamp_ms.is_none() {
+            let mut named = self.named(names::TIME);
+            named.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
+            self.choose(plan, "timestamp", named);
+            if plan.column_of("timestamp").is_none() {
+                self.choose_time_by_values(plan);
+            }
+        }
+        let column = match plan.column_of("timestamp") {
+            Some(name) => self.index_of(name),
+            None => synonyms.first().copied(),
+        };
+        if let Some(column) = column
+            && defaults.timestamp_parser.formats.is_empty()
+        {
+            self.detect_date_format(plan, column);
+        }
+    }
+
+    fn choose_time_by_values(&self, plan: &mut ReadingPlan) {
+        let mut dates: Vec<usize> = (0..self.names.len()).collect();
+        dates.retain(|&column| {
+            self.has_only_dates(column)
+                && self.is_available(plan, column)
+                && !self.dialect.context_columns.contains(&self.names[column])
+                && !names::OTHER_DATES.split(' ').any(|part| self.simple_names[column].contains(part))
+        });
+        match dates[..] {
+            [] => {}
+            [column] => {
+                plan.notes.push(format!("timestamp is {}, the only column of dates", self.names[column]));
+                self.choose(plan, "timestamp", dates);
+            }
+            [first, second, ..] => plan.notes.push(format!(
+                "both {} and {} hold dates; choose the column of timestamp",
+                self.names[first], self.names[second]
+            )),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads the first rows of a file, and finds columns in them by name and by content.
+
+use super::plan::ReadingPlan;
+use crate::columns::{self, FieldSynonyms};
+use crate::csv::CsvDialect;
+use crate::error::{IngestError, Result};
+use crate::file::InputFile;
+use crate::table::{TableReader, is_missing, simplify};
+use docent_api::uploads::UploadFormat;
+use std::collections::HashSet;
+
+/// The limits of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
+const MAX_SAMPLE_ROWS: usize = 200;
+const MAX_SAMPLE_BYTES: usize = 1 << 20;
+
+/// The columns and the first rows of a file.
+pub struct TableSample {
+    pub(super) input: InputFile,
+    pub(super) dialect: CsvDialect,
+    pub(super) format: UploadFormat,
+    /// The plan that has only what the user has said.
+    pub(super) given: ReadingPlan,
+    pub(super) names: Vec<String>,
+    pub(super) simple_names: Vec<String>,
+    pub(super) rows: Vec<Vec<String>>,
+}
+
+impl TableSample {
+    /// Reads the start of a file. `Jsonl` stands for Parquet too. Bad rows are left for the import to report.
+    ///
+    /// # Errors
+    /// The file or its header cannot be read, or the dialect's map has a constant that does not fit the file.
+    pub fn read(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
+        let mut reader = TableReader::open(input, dialect, format)?;
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for _ in 0..MAX_SAMPLE_ROWS {
+            let Ok(Some(row)) = reader.next_row() else { break };
+            let Ok(cells) = row.record else { continue };
+            bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
+            rows.push(cells);
+            if bytes >= MAX_SAMPLE_BYTES {
+                break;
+            }
+        }
+
+        let mut names = reader.names;
+        let given = ReadingPlan::from_map(&dialect.map);
+        for (name, _) in &given.constants {
+            if format == UploadFormat::Csv && !dialect.has_header {
+                return Err(IngestError::invalid_options(format!(
+                    "the constant for {name} needs a file with a header"
+                )));
+            }
+            if names.contains(name) {
+                let message = format!("{} has a column {name}, which a constant cannot replace", input.name());
+                return Err(IngestError::invalid_options(message));
+            }
+            names.push(name.clone());
+        }
+        let simple_names = names.iter().map(|name| simplify(columns::strip_type_suffix(name))).collect();
+        Ok(TableSample { input: input.clone(), dialect: dialect.clone(), format, given, names, simple_names, rows })
+    }
+
+    /// Returns the names of the columns.
+    pub fn column_names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Finds a column by its exact name or its number, as a map names it.
+    pub(super) fn index_of(&self, column: &str) -> Option<usize> {
+        let by_number = column.parse::<usize>().ok().filter(|number| (1..=self.names.len()).contains(number));
+        self.names.iter().position(|name| name == column).or(by_number.map(|number| number - 1))
+    }
+
+    /// Returns the columns that have one of the names in a list of [`super::names`], the best first.
+    pub(super) fn named(&self, names: &str) -> Vec<usize> {
+        names.split(' ').filter_map(|wanted| self.simple_names.iter().position(|name| name == wanted)).collect()
+    }
+
+    pub(super) fn has_named(&self, names: &str) -> bool {
+        !self.named(names).is_empty()
+    }
+
+    /// Returns the columns that a source would take for `field` without a plan, the best first.
+    pub(super) fn synonyms_of(&self, fields: &[FieldSynonyms], field: &str) -> Vec<usize> {
+        let Some((_, synonyms)) = fields.iter().find(|(name, _)| *name == field) else { return Vec::new() };
+        let names: Vec<String> = self.names.iter().map(|name| columns::normalize_name(name)).collect();
+        synonyms.iter().copied().flatten().filter_map(|wanted| names.iter().position(|name| name == wanted)).collect()
+    }
+
+    /// Returns true if a source would find a column for `field` without a plan.
+    pub(super) fn has_field(&self, fields: &[FieldSynonyms], field: &str) -> bool {
+        self.given.column_of(field).is_some() || !self.synonyms_of(fields, field).is_empty()
+    }
+
+    /// Returns the cells of a column that are not missing.
+    pub(super) fn values(&self, column: usize) -> impl Iterator<Item = &str> {
+        self.rows.iter().filter_map(move |row| row.get(column)).map(|cell| cell.trim()).filter(|cell| !is_missing(cell))
+    }
+
+    pub(super) fn distinct_count(&self, column: usize) -> usize {
+        self.values(column).collect::<HashSet<_>>().len()
+    }
+
+    /// Returns true if a key of JSON objects holds lists or further objects.
+    pub(super) fn is_nested(&self, column: usize) -> bool {
+        self.format == UploadFormat::Jsonl
+            && self.values(column).any(|cell| cell.starts_with("{\"") || (cell.starts_with('[') && cell.ends_with(']')))
+    }
+}

@@ -1,0 +1,121 @@
+//! Tests what is detected about files of each kind. The rows are invented.
+
+use super::*;
+use crate::attributes::describe_missing_content;
+use crate::csv::{CsvDialect, CsvEventSource};
+use crate::entities::{EntityReadOptions, open_items};
+use crate::events::EventDefaults;
+use crate::row::SourceRow;
+use crate::test_support::{event_defaults, owned_pairs, read_entities, read_rows, rejection, temp_input};
+use crate::time::parse_date;
+use docent_api::uploads::UploadFormat;
+use docent_proto::v1::{Event, Item};
+
+fn format_of(text: &str) -> UploadFormat {
+    if text.starts_with('{') { UploadFormat::Jsonl } else { UploadFormat::Csv }
+}
+
+fn dialect(map: &[(&str, &str)]) -> CsvDialect {
+    CsvDialect { map: owned_pairs(map), ..CsvDialect::default() }
+}
+
+fn read_events(text: &str, map: &[(&str, &str)]) -> (Vec<SourceRow<Event>>, ReadingPlan) {
+    let (_dir, input) = temp_input(text);
+    let defaults = EventDefaults { timestamp_ms: None, ..event_defaults() };
+    let plan = TableSample::read(&input, &dialect(map), UploadFormat::Csv).unwrap().plan_events(&defaults);
+    let source = CsvEventSource::open(plan.input(input), &plan.dialect(&dialect(map)), plan.event_defaults(defaults));
+    (read_rows(&mut source.unwrap()), plan)
+}
+
+fn read_items(text: &str, map: &[(&str, &str)]) -> Vec<Item> {
+    let (_dir, input) = temp_input(text);
+    let options = EntityReadOptions { dialect: dialect(map), ..EntityReadOptions::default() };
+    let rows = read_entities(open_items(input, format_of(text), &options).unwrap());
+    rows.into_iter().map(|row| row.record.unwrap()).collect()
+}
+
+#[test]
+fn the_content_is_told_by_the_header_and_the_rows_or_else_left_to_the_user() {
+    use FileContent::{Events, Items, Orders, Stock, Users};
+    for (text, content) in [
+        ("InvoiceNo,StockCode,Quantity,CustomerID\n1,a,2,7", Some(Orders)),
+        ("order_id,product_id,add_to_cart_order,reordered\n1,2,1,0", Some(Orders)),
+        ("Type,Order Id,Product Name\nDEBIT,1,Lamp", Some(Orders)),
+        ("type,order_id,user_id,item_id\nview,,ann,lamp", Some(Events)),
+        ("order_id,user_id,item_id,rating\n1,ann,lamp,5", Some(Events)),
+        ("Customer No,Product Code\n1,a", Some(Events)),
+        ("Product Code,Product Title,Quantity,Order\na,Lamp,3,1", Some(Items)),
+        ("sku,title,quantity,email\na,Lamp,3,seller@example.com", Some(Items)),
+        ("sku,qty\na,3", Some(Stock)),
+        ("Email,City\nann@example.com,Ulm", Some(Users)),
+        ("CustomerID,Thing\n7,a\n7,b\n7,c", None),
+        ("Who,sku\nann,a\nbob,a\ncy,a", None),
+        ("order_id,customer_id,order_status\n1,7,delivered", None),
+    ] {
+        let (_dir, input) = temp_input(text);
+        let sample = TableSample::read(&input, &dialect(&[]), format_of(text)).unwrap();
+        assert_eq!(sample.detect_content().ok(), content, "{text}");
+    }
+}
+
+#[test]
+fn a_library_export_is_read_by_its_filled_id_with_a_constant_user() {
+    let text = "Book Id,ISBN,Date Added\n7,\"=\"\"0012\"\"\",2026/01/05\n8,\"=\"\"\"\"\",2026/02/07\n";
+    let (rows, plan) = read_events(text, &[("user_id", "=kim")]);
+    let event = rows[1].record.as_ref().unwrap();
+    assert_eq!((event.user_id.as_str(), event.item_id.as_str()), ("kim", "8"));
+    assert_eq!(event.timestamp_ms, parse_date("2026-02-07").ok());
+    assert!(plan.notes.join("\n").contains("item_id is Book Id and not ISBN"), "{plan:?}");
+
+    let (rows, _) = read_events(text, &[("user_id", "=kim"), ("item_id", "ISBN")]);
+    assert_eq!(rows[0].record.as_ref().unwrap().item_id, "0012");
+    assert!(rejection(&rows[1]).starts_with("item_id"));
+}
+
+#[test]
+fn items_get_the_id_that_is_filled_and_distinct() {
+    for text in
+        ["product_id,sku\n1,a\n1,b\n", "{\"isbn\":\"\",\"book_id\":\"a\"}\n{\"isbn\":\"1\",\"book_id\":\"b\"}\n"]
+    {
+        assert_eq!(read_items(text, &[])[1].item_id, "b", "{text}");
+    }
+}
+
+#[test]
+fn a_column_or_a_constant_can_be_any_attribute() {
+    let map = [("attributes.vintage", "year"), ("attributes.shop", "=Ulm"), ("categories", "=Wine")];
+    for text in ["id,year\na,1999\n", "{\"id\":\"a\",\"year\":1999}\n"] {
+        let items = read_items(text, &map);
+        assert_eq!(Vec::from_iter(items[0].attributes.clone()), owned_pairs(&[("shop", "Ulm"), ("vintage", "1999")]));
+        assert_eq!((items[0].published_ms, items[0].categories.join("|")), (None, "Wine".to_owned()));
+        assert!(describe_missing_content(items.iter()).unwrap().contains("have no title in"));
+    }
+}
+
+#[test]
+fn a_later_date_decides_between_day_and_month_and_nothing_is_guessed() {
+    let start = format!("user,item,seen\n{}", "ann,lamp,12/1/2010 8:26\n".repeat(300));
+    for (later, first) in [("12/13/2010 9:00", "2010-12-01 08:26"), ("13/1/2010", "2010-01-12 08:26")] {
+        let (rows, _) = read_events(&format!("{start}ann,mug,{later}\n"), &[]);
+        assert_eq!(rows[0].record.as_ref().unwrap().timestamp_ms, parse_date(first).ok());
+        assert!(rows[300].record.is_ok());
+    }
+    let (rows, plan) = read_events(&start, &[]);
+    assert!(rejection(&rows[0]).starts_with("timestamp"));
+    assert!(plan.notes.join("\n").contains("with the day or with the month"), "{plan:?}");
+}
+
+#[test]
+fn dates_with_dots_or_names_of_months_need_no_format() {
+    for date in ["02.05.2024", "2.5.24", "\"May 2, 2024\"", "02-May-24", "2-May-2024", "2 May 2024"] {
+        let (rows, _) = read_events(&format!("user,item,date\nann,lamp,{date}\n"), &[]);
+        assert_eq!(rows[0].record.as_ref().expect(date).timestamp_ms, parse_date("2024-05-02").ok(), "{date}");
+    }
+}
+
+#[test]
+fn orders_that_are_mapped_as_events_stay_events_and_keep_their_guests() {
+    let (rows, plan) = read_events("InvoiceNo,StockCode,CustomerID\n5,a,\n", &[("session_id", "InvoiceNo")]);
+    assert!(!plan.has_orders() && plan.notes[0].contains("look like orders"), "{plan:?}");
+    assert_eq!(rows[0].record.as_ref().unwrap().user_id, "session:5");
+}

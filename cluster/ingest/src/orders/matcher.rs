@@ -1,0 +1,353 @@
+//! Finds the catalog's item for each product of a file of orders, by id, SKU or title.
+//!
+//! The matcher holds the products of the lines and sees the catalog once, so its memory does not grow with the catalog.
+//! Nothing that an import of orders stores changes a match. The chunks of an upload, which see what earlier chunks have
+//! stored, therefore get the same items as the command.
+
+use super::{OrderLine, OrderLineSource, OrderRow, ProductReference};
+use crate::error::{IngestError, Result};
+use crate::item_fields::parse_categories;
+use crate::messages::{format_count, pluralize, shorten_quote};
+use crate::row::{EntityUpdate, ImportSource, SourceRow, check_item};
+use crate::warnings::ImportWarnings;
+use docent_proto::v1;
+use docent_types::item::Item;
+use std::collections::{HashMap, HashSet};
+
+/// The attribute of an item whose title came from an order, and its value.
+const TITLE_SOURCE: &str = "title_source";
+const FROM_ORDERS: &str = "orders";
+/// The attributes by which a line's SKU finds an item, in any case.
+const CODE_ATTRIBUTES: [&str; 6] = ["sku", "barcode", "gtin", "ean", "upc", "reference"];
+/// The most endings such as ` - M` that are removed from a variant's title to find its product.
+const MAX_VARIANT_SUFFIXES: usize = 3;
+/// The number of products that the warnings name as missing from the catalog.
+const MAX_NAMED_PRODUCTS: usize = 10;
+/// The limit on the memory of a matcher, which is enough for about a million products.
+const MAX_MATCHER_BYTES: usize = 1 << 30;
+/// The approximate memory of an entry of a hash table, without its texts.
+const ENTRY_BYTES: usize = 128;
+
+/// A text by which an item can be found.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum LookupKey {
+    Id(String),
+    Sku(String),
+    Title(String),
+}
+
+impl LookupKey {
+    fn for_title(title: &str) -> LookupKey {
+        LookupKey::Title(title.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
+    }
+
+    fn text(&self) -> &str {
+        let (LookupKey::Id(text) | LookupKey::Sku(text) | LookupKey::Title(text)) = self;
+        text
+    }
+}
+
+/// Returns the keys by which a product is looked up, the most reliable first.
+fn lookup_keys(product: &ProductReference) -> Vec<LookupKey> {
+    let mut keys = vec![
+        LookupKey::Id(product.id.clone()),
+        LookupKey::Sku(product.sku.clone()),
+        LookupKey::Id(product.sku.clone()),
+        // A column with a name such as `product` may hold ids, SKUs or titles.
+        LookupKey::Id(product.own_id().to_owned()),
+        LookupKey::Sku(product.own_id().to_owned()),
+        LookupKey::for_title(&product.title),
+    ];
+    for (end, _) in product.title.rmatch_indices(" - ").take(MAX_VARIANT_SUFFIXES) {
+        keys.push(LookupKey::for_title(&product.title[..end]));
+    }
+    keys.retain(|key| !key.text().is_empty());
+    keys
+}
+
+/// The catalog's items that have one key.
+#[derive(Debug)]
+enum KeyOwners {
+    None,
+    One(String),
+    Several,
+}
+
+/// The result of looking a product up.
+enum ProductMatch<'a> {
+    Found { item_id: &'a str, key: &'a LookupKey },
+    Ambiguous,
+    Missing,
+}
+
+/// The first line that names a product.
+#[derive(Debug)]
+struct FirstLine {
+    line: u64,
+    categories: String,
+}
+
+/// Matches order lines with the catalog. Add all rows first, then all items, and then ask for titles and events.
+#[derive(Debug, Default)]
+pub struct CatalogMatcher {
+    products: HashMap<ProductReference, FirstLine>,
+    owners_by_key: HashMap<LookupKey, KeyOwners>,
+    /// The items that lines may refer to and that must not be given a title.
+    protected_ids: HashSet<String>,
+    /// Whether any item was described by something other than orders. If not, finding nothing is no news.
+    has_catalog: bool,
+    bytes: usize,
+}
+
+impl CatalogMatcher {
+    /// Notes the product of a row.
+    ///
+    /// # Errors
+    /// The rows have too many different products.
+    pub fn add_row(&mut self, row: &OrderRow) -> Result<()> {
+        let Ok(Some(OrderLine { product, categories, .. })) = &row.record else { return Ok(()) };
+        if self.products.contains_key(product) {
+            return Ok(());
+        }
+        for key in lookup_keys(product) {
+            self.bytes += ENTRY_BYTES + key.text().len();
+            self.owners_by_key.insert(key, KeyOwners::None);
+        }
+        self.bytes += 2 * ENTRY_BYTES + product.text_bytes() + categories.len();
+        self.products.insert(product.clone(), FirstLine { line: row.line, categories: categories.clone() });
+        if self.bytes > MAX_MATCHER_BYTES {
+            let count = format_count(self.products.len() as u64);
+            return Err(IngestError::unreadable(format!("the orders have more than {count} different products"))
+                .with_hint("check the columns of item_id, sku and title, or split the file"));
+        }
+        Ok(())
+    }
+
+    /// Returns the approximate memory that the products take.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Compares one item of the catalog with the products.
+    pub fn add_item(&mut self, item: &Item) {
+        let item_id = item.item_id.as_str();
+        let is_titled_by_orders = item.attributes.get(TITLE_SOURCE).is_some_and(|source| source == FROM_ORDERS);
+        let is_described = if is_titled_by_orders {
+            item.attributes.len() > 1 || item.description.is_some()
+        } else {
+            item.has_content()
+        };
+        self.has_catalog |= is_described;
+
+        let mut keys = vec![LookupKey::Id(item_id.to_owned())];
+        for (name, value) in &item.attributes {
+            if CODE_ATTRIBUTES.iter().any(|code| name.eq_ignore_ascii_case(code)) {
+                keys.push(LookupKey::Sku(value.clone()));
+            }
+        }
+        if !is_titled_by_orders {
+            keys.extend(item.title.as_deref().map(LookupKey::for_title));
+        }
+        // A title would bring back an item that has left the catalog.
+        let is_protected = item.title.is_some() || item.expires_ms.is_some();
+        for key in keys {
+            let Some(owners) = self.owners_by_key.get_mut(&key) else { continue };
+            match owners {
+                KeyOwners::None if is_described => *owners = KeyOwners::One(item_id.to_owned()),
+                KeyOwners::One(owner) if owner != item_id => *owners = KeyOwners::Several,
+                _ => {}
+            }
+            if is_protected && !matches!(owners, KeyOwners::Several) {
+                self.protected_ids.insert(item_id.to_owned());
+            }
+        }
+    }
+
+    fn find(&self, product: &ProductReference) -> ProductMatch<'_> {
+        let mut result = ProductMatch::Missing;
+        if !self.has_catalog {
+            return result;
+        }
+        for key in lookup_keys(product) {
+            match self.owners_by_key.get_key_value(&key) {
+                Some((key, KeyOwners::One(item_id))) => return ProductMatch::Found { item_id, key },
+                // A shorter title would be that of another product.
+                Some((LookupKey::Title(_), KeyOwners::Several)) => return ProductMatch::Ambiguous,
+                Some((_, KeyOwners::Several)) => result = ProductMatch::Ambiguous,
+                _ => {}
+            }
+        }
+        result
+    }
+
+    /// Says how many of the products are in the catalog, and whether most will lack a title or a category.
+    pub fn plan_notes(&self) -> Vec<String> {
+        let mut all_ids = HashSet::new();
+        let mut found_ids = HashSet::new();
+        let mut titled_ids = HashSet::new();
+        let mut categorized_ids = HashSet::new();
+        for (product, first) in &self.products {
+            let id = product.own_id();
+            let is_found = matches!(self.find(product), ProductMatch::Found { .. });
+            all_ids.insert(id);
+            if is_found {
+                found_ids.insert(id);
+            }
+            if is_found || is_title(&product.title) || self.protected_ids.contains(id) {
+                titled_ids.insert(id);
+            }
+            if is_found || !first.categories.is_empty() {
+                categorized_ids.insert(id);
+            }
+        }
+        let products = pluralize(all_ids.len() as u64, "product");
+        let mut notes = vec![format!("the catalog has {} of {products}", format_count(found_ids.len() as u64))];
+        for (field, ids) in [("title", titled_ids), ("category", categorized_ids)] {
+            if 2 * ids.len() < all_ids.len() {
+                notes.push(format!("most products will have no {field}; if you have a catalog, import it first"));
+            }
+        }
+        notes
+    }
+
+    /// Returns an update for each item without a title, from the first line that has one.
+    pub fn title_updates(&self, warnings: &ImportWarnings) -> Vec<SourceRow<EntityUpdate<v1::Item>>> {
+        let mut products: Vec<_> = self.products.iter().filter(|(product, _)| is_title(&product.title)).collect();
+        products.sort_unstable_by_key(|(_, first)| first.line);
+        let mut titled_ids = HashSet::new();
+        let mut updates = Vec::new();
+        for (product, first) in products {
+            let (item_id, categories) = match self.find(product) {
+                ProductMatch::Found { item_id, .. } => (item_id, ""),
+                ProductMatch::Ambiguous | ProductMatch::Missing => (product.own_id(), first.categories.as_str()),
+            };
+            if self.protected_ids.contains(item_id) || !titled_ids.insert(item_id) {
+                continue;
+            }
+            let mut item = v1::Item {
+                item_id: item_id.to_owned(),
+                title: product.title.clone(),
+                categories: parse_categories(categories).unwrap_or_default(),
+                attributes: [(TITLE_SOURCE.to_owned(), FROM_ORDERS.to_owned())].into(),
+                ..v1::Item::default()
+            };
+            if check_item(&item).is_err() {
+                warnings.record("the categories are too long or too many, so the item gets only its title");
+                item.categories.clear();
+            }
+            updates.push(SourceRow { line: first.line, record: Ok(EntityUpdate::new(item)) });
+        }
+        updates
+    }
+
+    /// Returns a row's event with the id of the catalog's item, or `None` if the row is left out.
+    pub fn resolve(&self, row: OrderRow, warnings: &ImportWarnings) -> Option<SourceRow<v1::Event>> {
+        let record = row.record.transpose()?.map(|line| self.resolve_line(line, warnings));
+        Some(SourceRow { line: row.line, record })
+    }
+
+    fn resolve_line(&self, line: OrderLine, warnings: &ImportWarnings) -> v1::Event {
+        let OrderLine { mut event, product, .. } = line;
+        let problem = match self.find(&product) {
+            ProductMatch::Found { item_id, key } => {
+                match key {
+                    LookupKey::Id(_) => {}
+                    LookupKey::Sku(_) => warnings.record("the catalog's item was found by its SKU"),
+                    LookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
+                }
+                item_id.clone_into(&mut event.item_id);
+                return event;
+            }
+            ProductMatch::Missing if !self.has_catalog => return event,
+            ProductMatch::Missing => "matches nothing in the catalog, and becomes an item of its own",
+            ProductMatch::Ambiguous => "matches several items of the catalog, and becomes an item of its own",
+        };
+        warnings.record_for_product(problem, &shorten_quote(product.own_id()), MAX_NAMED_PRODUCTS);
+        event
+    }
+}
+
+/// Returns false for a text such as `?` or a number.
+fn is_title(text: &str) -> bool {
+    text.contains(char::is_alphabetic)
+}
+
+/// The events of a file of orders, whose rows the matcher has seen before.
+pub struct OrderEventSource {
+    pub lines: OrderLineSource,
+    pub matcher: CatalogMatcher,
+}
+
+impl ImportSource for OrderEventSource {
+    type Record = v1::Event;
+
+    fn name(&self) -> &str {
+        self.lines.name()
+    }
+
+    fn total_size(&self) -> u64 {
+        self.lines.total_size()
+    }
+
+    fn position(&self) -> u64 {
+        self.lines.position()
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.lines.warnings()
+    }
+
+    fn next_row(&mut self) -> Result<Option<SourceRow<v1::Event>>> {
+        while let Some(row) = self.lines.next_row()? {
+            if let Some(row) = self.matcher.resolve(row, &self.lines.warnings()) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The [`CatalogMatcher::title_updates`] of a file, as a source.
+pub struct TitleSource {
+    name: String,
+    total: usize,
+    rows: std::vec::IntoIter<SourceRow<EntityUpdate<v1::Item>>>,
+    warnings: ImportWarnings,
+}
+
+impl TitleSource {
+    /// Creates the source for the file called `name`.
+    pub fn new(name: &str, matcher: &CatalogMatcher) -> TitleSource {
+        let warnings = ImportWarnings::default();
+        let rows = matcher.title_updates(&warnings);
+        TitleSource { name: name.to_owned(), total: rows.len(), rows: rows.into_iter(), warnings }
+    }
+}
+
+impl ImportSource for TitleSource {
+    type Record = EntityUpdate<v1::Item>;
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn total_size(&self) -> u64 {
+        self.total as u64
+    }
+
+    fn position(&self) -> u64 {
+        (self.total - self.rows.len()) as u64
+    }
+
+    fn plan_notes(&self) -> Vec<String> {
+        vec![format!("{}: the lines give a title to {} without one", self.name, pluralize(self.total_size(), "item"))]
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.warnings.clone()
+    }
+
+    fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>> {
+        Ok(self.rows.next())
+    }
+}

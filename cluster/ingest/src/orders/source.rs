@@ -1,0 +1,355 @@
+//! Makes a purchase or a return of each row of a file of orders.
+
+use super::values::{OrderStatus, is_guest, parse_number};
+use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference};
+use crate::columns::{self, ColumnMapping};
+use crate::csv::CsvDialect;
+use crate::detection::ReadingPlan;
+use crate::error::{IngestError, Result};
+use crate::events::{EventDefaults, EventFileContext};
+use crate::file::InputFile;
+use crate::messages::shorten_quote;
+use crate::row::{ImportSource, RejectReason, SourceRow};
+use crate::table::{TableReader, is_missing};
+use crate::warnings::ImportWarnings;
+use crate::{cells, nested};
+use docent_api::uploads::UploadFormat;
+use docent_proto::v1::Event;
+use docent_types::experiment::SESSION_IS_ORDER;
+use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const PURCHASE: &str = "purchase";
+const RETURN: &str = "return";
+/// The number of different lines of one order whose repeats are told apart. Repeats of further ones are duplicates.
+const MAX_TRACKED_LINES: usize = 5_000;
+
+/// What the adjacent rows of one order share. Many exports fill the order's cells only in its first row.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CurrentOrder {
+    order_id: String,
+    customer: String,
+    time: String,
+    status: OrderStatus,
+    cancelled: String,
+    /// Whether a row after the first had a status, which shows that each line has its own.
+    has_line_statuses: bool,
+    /// The number of lines so far that had each derived event id.
+    uses_by_event_id: BTreeMap<String, usize>,
+}
+
+/// Reads the lines of a file of orders.
+pub struct OrderLineSource {
+    file: EventFileContext,
+    table: TableReader,
+    format: UploadFormat,
+    columns: ColumnMapping,
+    /// The number of columns that the plan knows. Later JSON objects may have further keys.
+    column_count: usize,
+    /// The names and indexes of the columns that are kept as context.
+    context_columns: Vec<(String, usize)>,
+    /// An upload carries this from one chunk to the next.
+    pub(crate) order: CurrentOrder,
+}
+
+impl OrderLineSource {
+    /// Opens a file whose plan has orders. The plan must have been applied to `input` and `defaults`.
+    ///
+    /// # Errors
+    /// The file cannot be read, or lacks a column that is mapped or needed.
+    pub fn open(
+        input: InputFile,
+        dialect: &CsvDialect,
+        format: UploadFormat,
+        plan: &ReadingPlan,
+        defaults: EventDefaults,
+    ) -> Result<OrderLineSource> {
+        let names = plan.order_columns.as_deref().unwrap_or_default();
+        let columns = ColumnMapping::from_header(input.name(), names, &ORDER_FIELDS, &[], &plan.map)?;
+        for alternatives in [&["item_id", "sku", "title"][..], &["order_id", "user_id"]] {
+            if !alternatives.iter().any(|field| columns.has_field(field)) {
+                let message = format!("{} has no column for {}", input.name(), alternatives.join(" or "));
+                return Err(IngestError::invalid_options(message).with_hint("map one of them to its column"));
+            }
+        }
+        let mut context_columns = Vec::new();
+        for name in &dialect.context_columns {
+            let Some(index) = names.iter().position(|column| column == name) else {
+                let message = format!("{} has no column {name:?} to keep as context", input.name());
+                return Err(IngestError::invalid_options(message));
+            };
+            context_columns.push((name.clone(), index));
+        }
+        let mut table = TableReader::open(&input, dialect, format)?;
+        table.names = names.to_vec();
+        Ok(OrderLineSource {
+            file: EventFileContext::new(input, defaults),
+            table,
+            format,
+            columns,
+            column_count: names.len(),
+            context_columns,
+            order: CurrentOrder::default(),
+        })
+    }
+
+    /// Returns a field's cell, which is empty if the value is missing.
+    fn cell<'a>(&self, cells: &'a [String], field: &str) -> &'a str {
+        self.columns.cell(cells, field).filter(|cell| !is_missing(cell)).unwrap_or_default()
+    }
+
+    /// Continues the current order with a row, or starts another.
+    fn track_order(&mut self, cells: &[String]) -> Result<(), RejectReason> {
+        let fields = ["order_id", "user_id", "timestamp", "cancelled"];
+        let [order_id, customer, time, cancelled] = fields.map(|field| self.cell(cells, field));
+        if let Some(field) = fields.into_iter().find(|field| self.cell(cells, field).len() > MAX_ID_BYTES) {
+            self.order = CurrentOrder::default();
+            return Err(RejectReason::for_field(field, format!("has more than {MAX_ID_BYTES} bytes")));
+        }
+        let is_continued = if !order_id.is_empty() {
+            order_id == self.order.order_id
+        } else if self.order.order_id.is_empty() {
+            customer == self.order.customer && time == self.order.time
+        } else {
+            customer.is_empty() && time.is_empty()
+        };
+        if !is_continued {
+            self.order = CurrentOrder { order_id: order_id.to_owned(), ..CurrentOrder::default() };
+        }
+        self.check_cell_count(cells, is_continued)?;
+
+        if !customer.is_empty() {
+            customer.clone_into(&mut self.order.customer);
+        }
+        if !time.is_empty() {
+            time.clone_into(&mut self.order.time);
+        }
+        // Only a row whose status is left empty shares the cancellation of the row before. Otherwise it is the line's.
+        let status = self.cell(cells, "status");
+        self.order.has_line_statuses |= is_continued && !status.is_empty();
+        let inherits_status = status.is_empty() && !self.order.has_line_statuses && self.columns.has_field("status");
+        if !inherits_status {
+            self.order.status = OrderStatus::parse(status);
+        }
+        if !inherits_status || !cancelled.is_empty() {
+            cancelled.clone_into(&mut self.order.cancelled);
+        }
+        Ok(())
+    }
+
+    fn check_cell_count(&self, cells: &[String], is_continued: bool) -> Result<(), RejectReason> {
+        if self.format == UploadFormat::Jsonl {
+            for (name, cell) in self.table.names.iter().zip(cells).skip(self.column_count) {
+                if !cell.is_empty() {
+                    self.file.warnings.record(format!("the field {name} is not used, because the first rows lack it"));
+                }
+            }
+            return Ok(());
+        }
+        // The further rows of an order may end early, but not before or inside a cell that is used.
+        let whole_cells = &cells[..cells.len().saturating_sub(1)];
+        let is_harmlessly_short = is_continued
+            && cells.len() < self.column_count
+            && self.file.input.partition().is_empty()
+            && self.columns.mapped_fields().iter().all(|(field, _)| self.columns.has_cell(whole_cells, field));
+        if is_harmlessly_short { Ok(()) } else { self.columns.check_field_count(cells) }
+    }
+
+    fn read_quantity(&self, cells: &[String], field: &str) -> Result<Option<f32>, RejectReason> {
+        let cell = self.cell(cells, field);
+        if cell.is_empty() {
+            return Ok(None);
+        }
+        match parse_number(cell) {
+            Some(quantity) => Ok(Some(quantity)),
+            None => Err(RejectReason::for_field(field, format!("{:?} is not a number", shorten_quote(cell)))),
+        }
+    }
+
+    /// Returns what the whole line costs.
+    fn read_amount(&self, cells: &[String], quantity: f32) -> Option<f32> {
+        let total = self.cell(cells, "total");
+        let cell = if total.is_empty() { self.cell(cells, "price") } else { total };
+        if cell.is_empty() {
+            return None;
+        }
+        let Some(number) = parse_number(cell) else {
+            self.file.warnings.record("the price is not a number or is ambiguous, so the event has no value");
+            return None;
+        };
+        if !total.is_empty() {
+            return Some(number);
+        }
+        // Without rounding, 6 times 2.55 would be 15.299999.
+        Some(((f64::from(number) * f64::from(quantity) * 1e4).round() / 1e4) as f32)
+    }
+
+    fn read_line(&mut self, cells: &[String], line: u64) -> Result<Option<OrderLine>, RejectReason> {
+        self.track_order(cells)?;
+        let warnings = &self.file.warnings;
+        if self.order.status == OrderStatus::NeverPlaced {
+            warnings.record("left out, because the order is a draft or has failed");
+            return Ok(None);
+        }
+        let quantity = self.read_quantity(cells, "quantity")?.unwrap_or(1.0);
+        let amount = self.read_amount(cells, quantity);
+        let mut event = self.start_event(cells)?;
+        event.value = amount.map(f32::abs);
+        if quantity < 0.0 || amount.is_some_and(|amount| amount < 0.0) {
+            warnings.record("a return, because the quantity or the amount is negative");
+            RETURN.clone_into(&mut event.r#type);
+        } else {
+            self.apply_cancellation(&mut event, cells, quantity)?;
+        }
+        if quantity == 0.0 && event.r#type != RETURN {
+            warnings.record("left out, because the quantity is 0");
+            return Ok(None);
+        }
+
+        // A line without a customer and without money corrects the stock. Its text is a remark such as "damaged".
+        let is_by_guest = event.user_id.is_empty();
+        let is_stock_correction = is_by_guest && amount.map_or(quantity < 0.0, |amount| amount == 0.0);
+        let product = self.read_product(cells, is_stock_correction);
+        if product.own_id().is_empty() {
+            return Err(RejectReason::for_field("item_id", "the line has no product id, SKU or title"));
+        }
+        // The event's id is derived before the product is looked up, so that a changed catalog adds nothing twice.
+        product.own_id().clone_into(&mut event.item_id);
+        let mut event = self.file.complete_event(event, false, line).record?;
+        self.number_repeated_line(&mut event);
+        Ok(Some(OrderLine { event, product, categories: self.cell(cells, "categories").to_owned() }))
+    }
+
+    /// Returns a purchase with the customer, the order, the time and the context.
+    fn start_event(&self, cells: &[String]) -> Result<Event, RejectReason> {
+        let defaults = &self.file.defaults;
+        let time = Some(self.order.time.as_str()).filter(|time| !time.is_empty());
+        if time.is_none() && self.columns.has_field("timestamp") {
+            self.file.warnings.record("the line has no timestamp: the event gets the file's default time");
+        }
+        let mut event = Event {
+            user_id: if is_guest(&self.order.customer) { String::new() } else { self.order.customer.clone() },
+            r#type: if defaults.event_type.is_empty() { PURCHASE.to_owned() } else { defaults.event_type.clone() },
+            timestamp_ms: defaults.timestamp_parser.parse_cell("timestamp", time)?,
+            session_id: self.order.order_id.clone(),
+            ..Event::default()
+        };
+        for (name, index) in &self.context_columns {
+            if let Some(text) = cells.get(*index).map(|text| text.trim()).filter(|text| !text.is_empty()) {
+                event.context.insert(name.clone(), text.to_owned());
+            }
+        }
+        Ok(event)
+    }
+
+    /// Turns a purchase into a return if its row says that all of it was taken back.
+    fn apply_cancellation(&self, event: &mut Event, cells: &[String], quantity: f32) -> Result<(), RejectReason> {
+        let cancelled = self.order.cancelled.as_str();
+        let cancelled_flag = cells::parse_flag(cancelled.trim_end_matches(".0"));
+        let mut cancelled_ms = None;
+        if cancelled_flag.is_none() && !cancelled.is_empty() {
+            cancelled_ms = self.file.defaults.timestamp_parser.parse(cancelled).ok().filter(|time_ms| *time_ms > 0);
+        }
+        let returned_quantity = self.read_quantity(cells, "returned_quantity")?.unwrap_or(0.0).abs();
+        let is_taken_back = self.order.status == OrderStatus::Returned
+            || cancelled_flag == Some(true)
+            || cancelled_ms.is_some()
+            || OrderStatus::parse(cancelled) == OrderStatus::Returned
+            || (returned_quantity > 0.0 && returned_quantity >= quantity);
+        let warnings = &self.file.warnings;
+        if !is_taken_back {
+            if self.order.status == OrderStatus::PartlyRefunded || returned_quantity > 0.0 {
+                warnings.record("a purchase, although a part of the order was refunded");
+            }
+            return Ok(());
+        }
+        warnings.record("a return, because the order or the line is cancelled, refunded or returned");
+        RETURN.clone_into(&mut event.r#type);
+        // An earlier export may have had the line as a purchase. The return must be later, and apply to no other order.
+        event.timestamp_ms = cancelled_ms.max(event.timestamp_ms.map(|ordered_ms| ordered_ms.saturating_add(1)));
+        if !event.session_id.is_empty() {
+            let (key, value) = SESSION_IS_ORDER;
+            event.context.insert(key.to_owned(), value.to_owned());
+        }
+        Ok(())
+    }
+
+    fn read_product(&self, cells: &[String], is_stock_correction: bool) -> ProductReference {
+        let mut id = self.cell(cells, "item_id");
+        let sku = self.cell(cells, "sku");
+        let mut title = self.cell(cells, "title");
+        // WooCommerce gives all deleted products the id 0.
+        if id == "0" && !(sku.is_empty() && title.is_empty()) {
+            id = "";
+        }
+        // A shop that exports statuses has real orders only, and the title may be all that finds a free gift.
+        let is_remark = is_stock_correction && !self.columns.has_field("status");
+        if is_remark && !(id.is_empty() && sku.is_empty()) {
+            title = "";
+        }
+        if title.len() > MAX_TEXT_BYTES {
+            self.file.warnings.record(format!("the title is shortened to {MAX_TEXT_BYTES} bytes"));
+            title = &title[..title.floor_char_boundary(MAX_TEXT_BYTES)];
+        }
+        ProductReference { id: id.to_owned(), sku: sku.to_owned(), title: title.to_owned() }
+    }
+
+    /// Gives equal lines of one order different ids, because each of them was paid for.
+    fn number_repeated_line(&mut self, event: &mut Event) {
+        let uses_by_id = &mut self.order.uses_by_event_id;
+        if let Some(uses) = uses_by_id.get_mut(&event.event_id) {
+            event.event_id = nested::element_event_id(&event.event_id, *uses);
+            *uses += 1;
+        } else if uses_by_id.len() < MAX_TRACKED_LINES {
+            uses_by_id.insert(event.event_id.clone(), 1);
+        }
+    }
+}
+
+impl ImportSource for OrderLineSource {
+    type Record = Option<OrderLine>;
+
+    fn name(&self) -> &str {
+        self.file.input.name()
+    }
+
+    fn total_size(&self) -> u64 {
+        self.file.input.size_bytes()
+    }
+
+    fn position(&self) -> u64 {
+        self.file.input.position()
+    }
+
+    fn plan_notes(&self) -> Vec<String> {
+        let name = self.name();
+        let mapping = columns::describe_mapping(&self.columns.mapped_fields());
+        let mut notes = vec![format!("{name}: read as orders, with a purchase or a return for each line: {mapping}")];
+        if !self.columns.has_field("user_id") {
+            notes.push(format!(
+                "{name}: no column names the customer, so every order is a guest's; for personal lists, add the \
+                 customers to the file or choose the column of user_id"
+            ));
+        }
+        if !self.columns.has_field("timestamp") {
+            notes.push(self.file.missing_time_note());
+        }
+        let mut unused = self.columns.unmapped_columns();
+        unused.retain(|column| !self.context_columns.contains(column));
+        if !unused.is_empty() {
+            let unused: Vec<String> = unused.into_iter().map(|(column, _)| column).collect();
+            notes.push(format!("{name}: not used: {}", unused.join(", ")));
+        }
+        notes
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.file.warnings.clone()
+    }
+
+    fn next_row(&mut self) -> Result<Option<OrderRow>> {
+        let Some(SourceRow { line, record }) = self.table.next_row()? else { return Ok(None) };
+        Ok(Some(SourceRow { line, record: record.and_then(|cells| self.read_line(&cells, line)) }))
+    }
+}

@@ -1,20 +1,13 @@
 """Lists of recommended items: the options of a request, and the result with its forms for people and for frames."""
 
-import html
-import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypedDict, overload
+from typing import Any, TypedDict, overload
 
 from . import types
-from ._frames import add_attribute_columns, build_pandas_frame, build_polars_frame
+from ._frames import add_attribute_columns
+from ._tables import TabularResult
 from ._values import Id, Time
-
-if TYPE_CHECKING:
-    import pandas
-    import polars
-
-_MAX_TERMINAL_CELL_LENGTH = 48
 
 
 class ListOptions(TypedDict, total=False):
@@ -91,8 +84,10 @@ def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommend
     )
 
 
-class Recommendations(Sequence[Recommendation]):
+class Recommendations(Sequence[Recommendation], TabularResult):
     """A list of items, best first. It prints as a table, in a terminal and in a notebook.
+
+    Its frame has a row for each item, with `position`, `item_id`, `score`, `source`, its metadata and attributes.
 
     Attributes:
         response: The whole response of the HTTP API.
@@ -152,14 +147,6 @@ class Recommendations(Sequence[Recommendation]):
     def __len__(self) -> int:
         return len(self._items)
 
-    def to_pandas(self) -> "pandas.DataFrame":
-        """Returns a row for each item, with `position`, `item_id`, `score`, `source`, its metadata and attributes."""
-        return build_pandas_frame(self._frame_columns())
-
-    def to_polars(self) -> "polars.DataFrame":
-        """Returns the same columns as `to_pandas`."""
-        return build_polars_frame(self._frame_columns())
-
     def _frame_columns(self) -> dict[str, list[Any]]:
         columns: dict[str, list[Any]] = {
             "position": [item.position for item in self],
@@ -197,41 +184,3 @@ class Recommendations(Sequence[Recommendation]):
         lines = [f"{count}, {model}"]
         lines += [f"degraded: {each['kind']} in {each['shard']}" for each in self.response["coverage"]["degraded"]]
         return lines + [f"warning: {warning}" for warning in self.warnings]
-
-    def __repr__(self) -> str:
-        rows = [[_shorten(_printable(cell)) for cell in row] for row in self._table_rows()]
-        widths = [max(map(_terminal_width, column)) for column in zip(*rows, strict=True)]
-        lines = []
-        for row in rows:
-            cells = [cell + " " * (width - _terminal_width(cell)) for cell, width in zip(row, widths, strict=True)]
-            lines.append("  ".join(cells).rstrip())
-        return "\n".join(lines + [_printable(line) for line in self._footer_lines()])
-
-    def _repr_html_(self) -> str:
-        """Returns the table that Jupyter shows."""
-        rows = self._table_rows()
-        header = "".join(_html_row("th", row) for row in rows[:1])
-        body = "".join(_html_row("td", row) for row in rows[1:])
-        footer = "<br>".join(map(html.escape, self._footer_lines()))
-        # These classes keep Jupyter from typesetting the text between two dollar signs as a formula.
-        table = f'<table class="tex2jax_ignore mathjax_ignore"><thead>{header}</thead><tbody>{body}</tbody></table>'
-        return f"{table}<p>{footer}</p>"
-
-
-def _html_row(tag: str, cells: Iterable[str]) -> str:
-    html_cells = "".join(f'<{tag} style="text-align: left">{html.escape(cell)}</{tag}>' for cell in cells)
-    return f"<tr>{html_cells}</tr>"
-
-
-def _printable(text: str) -> str:
-    """Replaces control characters, with which the title of an item could give commands to a terminal."""
-    return "".join(character if character.isprintable() else " " for character in text)
-
-
-def _shorten(text: str) -> str:
-    return text if len(text) <= _MAX_TERMINAL_CELL_LENGTH else text[: _MAX_TERMINAL_CELL_LENGTH - 3] + "..."
-
-
-def _terminal_width(text: str) -> int:
-    spacing_characters = [character for character in text if not unicodedata.combining(character)]
-    return sum(2 if unicodedata.east_asian_width(character) in "WF" else 1 for character in spacing_characters)

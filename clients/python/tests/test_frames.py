@@ -26,7 +26,7 @@ def rejections(report):
 
 
 @both_libraries
-def test_invalid_rows_are_reported_and_a_frame_counts_once(docent, user, make_frame):
+def test_invalid_rows_are_reported_and_a_frame_counts_once(docent, user, make_frame, caplog):
     frame = make_frame(
         {
             "customer": [user, user, None, user, user, user, user],
@@ -41,7 +41,9 @@ def test_invalid_rows_are_reported_and_a_frame_counts_once(docent, user, make_fr
     report = docent.send_events(frame, **options)
     assert report.accepted == 2
     assert rejections(report) == [(1, "item_id"), (2, "user_id"), (3, "item_id"), (5, "value"), (6, "timestamp")]
-    assert "'note' was not sent" in repr(report) and "no timestamp" in repr(report)
+    shown = caplog.text + repr(report)
+    assert shown.count("'note' was not sent") == shown.count("no timestamp") == 1
+    assert "warnings in the log" in repr(report)
 
     assert docent.send_events(frame, **options).duplicate == 2
     first, second = stored_events(docent, user)
@@ -87,7 +89,7 @@ def test_an_event_counts_once_if_it_comes_in_a_file_and_in_a_frame(cluster, doce
 
 def test_common_names_of_the_type_and_the_time_are_recognized(docent, user):
     frame = polars.DataFrame({"user_id": user, "item_id": "a", "event_type": "purchase", "created_at": NOON})
-    assert "'created_at' was read as the timestamp" in repr(docent.send_events(frame))
+    assert "'created_at' was read as the timestamp" in str(docent.send_events(frame).warnings)
     assert [(event["type"], event["timestamp"]) for event in stored_events(docent, user)] == [("purchase", NOON_MS)]
 
 
@@ -171,7 +173,7 @@ def test_a_mistake_in_a_whole_column_stops_the_call(docent, user, monkeypatch):
 
 def test_users_take_their_ids_from_the_index_and_never_their_consent_from_a_frame(docent, user):
     frame = pandas.DataFrame({"user_id": [user], "age": [36], "consent": [False]}).set_index("user_id")
-    assert "'consent' was not sent" in repr(docent.put_users(frame))
+    assert "'consent' was not sent" in str(docent.put_users(frame).warnings)
     assert docent.get_user(user)["attributes"] == {"age": "36"}
 
 

@@ -67,5 +67,8 @@ class SendReport:
         lines += [f"row {each.row}: {each.error}" for each in self.rejected[:_MAX_PRINTED_REJECTIONS]]
         if len(self.rejected) > _MAX_PRINTED_REJECTIONS:
             lines.append(f"and {len(self.rejected) - _MAX_PRINTED_REJECTIONS:,} more in `rejected`")
-        lines += [f"warning for {count:,} of the rows: {message}" for message, count in self.warnings.items()]
+        if self.warnings:
+            # The call has logged their texts, which a terminal or a notebook shows just above this report.
+            count = "1 warning" if len(self.warnings) == 1 else f"{len(self.warnings)} warnings"
+            lines.append(f"{count} in the log and in `warnings`")
         return "\n".join(lines)

@@ -16,6 +16,7 @@ from docent_client import (
     Client,
     ListOptions,
     NotFoundError,
+    OnboardingOptions,
     TrainingError,
     create_user_token,
     quote_id,
@@ -43,6 +44,11 @@ def test_no_generated_type_has_lost_its_name_to_another():
 def test_every_field_of_a_request_for_a_list_is_an_option_or_an_argument():
     arguments = {"list", "user_id", "item_ids", "events", "event_types", "category"}
     assert ListOptions.__annotations__.keys() | arguments == types.RecommendRequest.__annotations__.keys()
+
+
+def test_onboarding_has_every_option_of_the_api(docent):
+    parameters = docent.request("GET", "/v1/openapi.json").json()["paths"]["/v1/onboarding"]["get"]["parameters"]
+    assert OnboardingOptions.__annotations__.keys() | {"user_id"} == {parameter["name"] for parameter in parameters}
 
 
 def test_both_clients_have_the_same_methods():
@@ -146,7 +152,9 @@ def test_every_kind_of_list_comes_from_a_trained_model(docent):
         for offset in range(4)
     )
     first = docent.train(dim=8, holdout=0)
-    assert first["state"] == "live"
+    assert first["state"] == "live" and docent.get_model().version == first.version
+    with pytest.raises(TrainingError, match="not evaluated"):
+        docent.evaluate(first.version)
 
     page = docent.recommend("shopper-0", n=2, explain=True)
     assert (sorted(page.ids), page.model_version) == (["tent-4", "tent-5"], first["version"])
@@ -159,7 +167,7 @@ def test_every_kind_of_list_comes_from_a_trained_model(docent):
     assert docent.explain("shopper-0", page[0].id)["rank"] == 1
     assert "shopper-0" in [member["user_id"] for member in docent.audience("tent-5", n=1_000)]
     assert docent.popular(category="none", window="1d").ids == docent.trending(category="none").ids == []
-    assert "tent-0" not in docent.onboarding("shopper-0", exclude_ids=["tent-0", "tent-1"]).ids
+    assert "tent-0" not in docent.onboarding("shopper-0", exclude_ids=["tent-0", "tent-1"], deadline_ms=5_000).ids
     with pytest.raises(ApiError, match="orders"):
         docent.bought_together("tent-0")  # Only the default model learns from orders, and it needs more data.
 

@@ -33,6 +33,9 @@ def test_mypy_finds_the_mistakes_of_a_caller_of_the_installed_package(mypy, tmp_
         "Client().recommend('ada')[0].score.upper()",
         "Client().get_item('dune')['tilte']",
         "Client().train(dimension=8)",
+        "Client().get_job(1).state == 'done'",
+        "Client().train().evaluation.metrics",
+        "Client().start_experiment('a', [{'name': 'control'}], metric='sales')",
         "AsyncClient().track('ada', 'dune')",
     ]
     (tmp_path / "caller.py").write_text("\n".join(["from docent_client import AsyncClient, Client", *mistakes]))

@@ -22,24 +22,35 @@ from ._errors import (
     UnavailableError,
 )
 from ._event_queue import BatchingOptions
+from ._experiments import Experiment, ExperimentOptions
 from ._frames import to_pandas, to_polars
-from ._lists import ListOptions, Recommendation, Recommendations
+from ._lists import ArmAssignment, ListOptions, OnboardingOptions, Recommendation, Recommendations
 from ._reports import RejectedRow, SendReport
 from ._tokens import create_user_token
+from ._training import BaselineComparison, Evaluation, Job, Model
 from ._transport import ApiResponse
 from ._values import quote_id
+from ._vectors import Vectors
 
 __all__ = [
     "ApiError",
     "ApiResponse",
+    "ArmAssignment",
     "AsyncClient",
+    "BaselineComparison",
     "BatchingOptions",
     "Client",
     "DeliveryError",
     "DocentError",
+    "Evaluation",
+    "Experiment",
+    "ExperimentOptions",
     "FailedEvent",
+    "Job",
     "ListOptions",
+    "Model",
     "NotFoundError",
+    "OnboardingOptions",
     "QueueFullError",
     "Recommendation",
     "Recommendations",
@@ -48,6 +59,7 @@ __all__ = [
     "TlsError",
     "TrainingError",
     "UnavailableError",
+    "Vectors",
     "create_user_token",
     "quote_id",
     "to_pandas",

@@ -75,7 +75,7 @@ class QueueFullError(DocentError):
 
 
 class TrainingError(DocentError):
-    """A training job failed or was cancelled, or its model did not become live."""
+    """A training job failed or was cancelled, or its model did not become live or has no evaluation."""
 
 
 @dataclass(frozen=True)

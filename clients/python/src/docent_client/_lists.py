@@ -41,6 +41,31 @@ class ListOptions(TypedDict, total=False):
     session: str | None
 
 
+class OnboardingOptions(TypedDict, total=False):
+    """Those of the `ListOptions` that apply to the questions for a new user."""
+
+    n: int | None
+    scenario: str | None
+    filter: str | None
+    exclude_ids: Iterable[Id] | None
+    diversity: float | None
+    exploration: float | None
+    serendipity: float | None
+    backfill: bool | None
+    shown: bool | None
+    cursor: str | None
+    explain: bool | None
+    deadline_ms: int | None
+
+
+@dataclass(frozen=True)
+class ArmAssignment:
+    """The `name` of the experiment in which a list takes part, and the `arm` of its user."""
+
+    name: str
+    arm: str
+
+
 @dataclass(frozen=True)
 class Recommendation:
     """One item of a list.
@@ -123,6 +148,12 @@ class Recommendations(Sequence[Recommendation], TabularResult):
         return self.response["model"]["version"]
 
     @property
+    def experiment(self) -> ArmAssignment | None:
+        """The experiment and the arm that served the list, or `None` if it takes part in no experiment."""
+        experiment = self.response.get("experiment")
+        return ArmAssignment(experiment["name"], experiment["arm"]) if experiment else None
+
+    @property
     def is_degraded(self) -> bool:
         """Whether a shard was missing or stale. `response["coverage"]` has the details."""
         return bool(self.response["coverage"]["degraded"])
@@ -182,5 +213,7 @@ class Recommendations(Sequence[Recommendation], TabularResult):
         count = "1 item" if len(self) == 1 else f"{len(self)} items"
         model = f"model version {self.model_version}" if self.model_version else "no live model"
         lines = [f"{count}, {model}"]
+        if self.experiment:
+            lines.append(f"arm {self.experiment.arm} of experiment {self.experiment.name}")
         lines += [f"degraded: {each['kind']} in {each['shard']}" for each in self.response["coverage"]["degraded"]]
         return lines + [f"warning: {warning}" for warning in self.warnings]

@@ -15,23 +15,27 @@ import msgspec
 from . import types
 from ._batches import Batch, events_route
 from ._entities import ITEM_UPDATES, ITEMS, USERS, EntityFormat, batch_entities
-from ._errors import ApiError, DocentError, QueueFullError, TrainingError
+from ._errors import ApiError, DocentError, NotFoundError, QueueFullError, TrainingError
 from ._event_queue import BatchingOptions, EventQueue
 from ._events import DEFAULT_TYPE, EventBatcher, encode_tracked_event
+from ._experiments import Experiment, ExperimentOptions
 from ._frames import FrameReader, Rows, open_rows
 from ._io import BlockingIo, Io, PerProcess
 from ._list_requests import ListRequester, to_query
-from ._lists import ListOptions, Recommendations
+from ._lists import ListOptions, OnboardingOptions, Recommendations
 from ._nodes import NodePool
 from ._reports import SendReport
 from ._settings import resolve_settings
+from ._training import Evaluation, Job, Model
 from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
-from ._values import Id, Time, quote_id, to_id, to_json, without_none
+from ._values import Id, Time, merge_patch, quote_id, to_id, to_json, without_none
+from ._vectors import Keyspace, Vectors
 
 logger = logging.getLogger("docent_client")
 
 _CONCURRENT_EVENT_BATCHES = 4
 _DEFAULT_BATCH_TIMEOUT_S = 60.0
+_DEFAULT_EXPORT_TIMEOUT_S = 600.0
 _FULL_QUEUE_POLL_INTERVAL_S = 0.005
 _STATUS_POLL_INTERVAL_S = 0.25
 _PAGE_SIZE = 1_000
@@ -60,6 +64,7 @@ class Operations(ABC):
         batching = batching or BatchingOptions()
         background_transport = Transport(BlockingIo(settings.tls_context), node_pool, settings.api_key)
 
+        self._settings = settings
         self._timeout_s = timeout
         self._batching = batching
         self._io = self._create_io(settings.tls_context)
@@ -118,19 +123,22 @@ class Operations(ABC):
         """Returns the items whose likes most exceed their earlier rate, in the last day or in the option `window`."""
         return await self._fetch_list(options, list="trending", category=category, user_id=user_id)
 
-    async def onboarding(
+    async def onboarding(self, user_id: Id | None = None, **options: Unpack[OnboardingOptions]) -> Recommendations:
+        """Returns popular and varied items to ask a new user about."""
+        query = to_query({**options, "user_id": user_id})
+        return Recommendations(await self._call("GET", "/v1/onboarding", params=query))
+
+    async def preview(
         self,
         user_id: Id | None = None,
         *,
-        n: int | None = None,
-        scenario: str | None = None,
-        filter: str | None = None,
-        exclude_ids: Iterable[Id] | None = None,
-        cursor: str | None = None,
+        version: int | None = None,
+        item_ids: Iterable[Id] | None = None,
+        **options: Unpack[ListOptions],
     ) -> Recommendations:
-        """Returns popular and varied items to ask a new user about."""
-        fields = dict(user_id=user_id, n=n, scenario=scenario, filter=filter, exclude_ids=exclude_ids, cursor=cursor)
-        return Recommendations(await self._call("GET", "/v1/onboarding", params=to_query(fields)))
+        """Like `recommend`, from a staged, live or previous version. The list is not stored and joins no experiment."""
+        body = {"version": version, "request": to_query({**options, "user_id": user_id, "item_ids": item_ids})}
+        return Recommendations(await self._call("POST", "/v1/recommend:preview", body))
 
     async def recommend_rows(
         self,
@@ -454,20 +462,81 @@ class Operations(ABC):
         receipt: types.ErasureReceipt = await self._call("GET", f"/v1/receipts/{quote_id(receipt_id)}")
         return receipt
 
+    # The schema
+
+    async def get_schema(self) -> types.Schema:
+        """Returns what each event type means, and the types of the attributes."""
+        schema: types.Schema = await self._call("GET", "/v1/schema")
+        return schema
+
+    async def put_schema(self, schema: types.Schema, *, dry_run: bool = False) -> types.SchemaChange:
+        """Replaces the whole schema. It applies to stored events too, from the next list and the next job on.
+
+        A schema from `get_schema` has a `revision`, and is refused with the kind `conflict` if another change came in
+        between. With `dry_run`, nothing changes, and the result counts the events that would be affected.
+        """
+        is_dry_run = dry_run or schema.get("dry_run", False)
+        # A repeated request with a revision would conflict with its own first attempt.
+        is_idempotent = is_dry_run or schema.get("revision") is None
+        body = {**schema, "dry_run": is_dry_run}
+        response = await self.request("PUT", "/v1/schema", json=body, idempotent=is_idempotent)
+        change: types.SchemaChange = response.json()
+        return change
+
+    async def update_schema(self, changes: Mapping[str, Any], *, dry_run: bool = False) -> types.SchemaChange:
+        """Changes only the given fields, as in `{"types": {"purchase": {"weight": 4}}}`. `None` removes one.
+
+        It never overwrites a concurrent change, but fails with the kind `conflict`. See `put_schema`.
+        """
+        schema = merge_patch(await self.get_schema(), to_json(changes))
+        return await self.put_schema(schema, dry_run=dry_run)
+
+    async def data_quality(self) -> types.DataQualityReport:
+        """Checks a sample of the stored data for problems, like `docent data-quality`."""
+        report: types.DataQualityReport = await self._call("GET", "/v1/data-quality")
+        return report
+
     # Training
 
-    async def train(self, **settings: Unpack[types.TrainSettings]) -> types.Model:
+    async def train(self, **settings: Unpack[types.TrainSettings]) -> Model:
         """Trains a model and waits for it, like `docent train --wait`. See `wait_for_model`."""
         job = await self.start_training(**settings)
-        return await self.wait_for_model(job["id"])
+        return await self.wait_for_model(job.id)
 
-    async def start_training(self, **settings: Unpack[types.TrainSettings]) -> types.Job:
+    async def evaluate(self, version: int | None = None, **settings: Unpack[types.TrainSettings]) -> Evaluation:
+        """Returns the quality that was measured when a version was trained, like `docent evaluate`.
+
+        Without a version, it trains a model with the settings and waits for it. That model stays staged, and is not
+        refitted on the held-out events unless `refit` is true.
+
+        Raises:
+            TrainingError: The job failed, or the model has no evaluation because no events were held out.
+        """
+        if version is not None and settings:
+            raise TypeError("give either a version or the settings for a new model")
+        if settings.get("activate"):
+            raise ValueError("an evaluation does not activate its model; use train(...).evaluation")
+        if settings.get("holdout") == 0:
+            raise ValueError("an evaluation needs a holdout above 0")
+
+        if version is None:
+            settings["activate"] = False
+            settings["refit"] = bool(settings.get("refit"))
+            model = await self.train(**settings)
+        else:
+            model = await self.get_model(version)
+        if model.evaluation is None:
+            causes = "its holdout is 0, no user has enough likes, or too few are new to an incremental job"
+            raise TrainingError(f"version {model.version} was not evaluated, because nothing was held out: {causes}")
+        return model.evaluation
+
+    async def start_training(self, **settings: Unpack[types.TrainSettings]) -> Job:
         """Queues a training job. Without settings, it derives them from the data."""
         await self._send_tracked_events_first()
-        job: types.Job = (await self.request("POST", "/v1/jobs", json=settings)).json()
-        return job
+        response = await self.request("POST", "/v1/jobs", json=settings)
+        return Job(response.json())
 
-    async def wait_for_model(self, job_id: int, *, timeout: float = math.inf) -> types.Model:
+    async def wait_for_model(self, job_id: int, *, timeout: float = math.inf) -> Model:
         """Waits until a job's model is live, or staged if the job does not activate it. Progress is logged as INFO.
 
         Raises:
@@ -477,30 +546,42 @@ class Operations(ABC):
         """
         deadline = Deadline(timeout)
         job = await self._wait_for_job(job_id, deadline)
-        version = job.get("version") or 0
-        should_activate = job["settings"].get("activate") is not False
+        version = job.version or 0
+        should_activate = job.settings.get("activate") is not False
         while True:
-            models = {model["version"]: model for model in await self.list_models()}
+            models = {model.version: model for model in await self.list_models()}
             if version in models and _is_model_ready(models[version], should_activate):
                 return models[version]
-            if any(other["state"] == "live" and other["version"] > version for other in models.values()):
+            if any(other.state == "live" and other.version > version for other in models.values()):
                 raise TrainingError(f"version {version} is not live, because a newer one has taken its place")
             await self._pause_polling(deadline, f"the model of job {job_id} is not ready yet")
 
-    async def get_job(self, job_id: int) -> types.Job:
+    async def get_job(self, job_id: int) -> Job:
         """Returns a training job with its state and progress."""
-        job: types.Job = await self._call("GET", f"/v1/jobs/{quote_id(job_id)}")
-        return job
+        return Job(await self._call("GET", f"/v1/jobs/{quote_id(job_id)}"))
 
-    async def cancel_job(self, job_id: int) -> types.Job:
+    async def list_jobs(self) -> AsyncIterator[Job]:
+        """Iterates over the training jobs that the cluster retains."""
+        async for page in self._read_pages("/v1/jobs", {"limit": _PAGE_SIZE}):
+            for job in page["jobs"]:
+                yield Job(job)
+
+    async def cancel_job(self, job_id: int) -> Job:
         """Cancels a training job."""
-        job: types.Job = await self._call("POST", f"/v1/jobs/{quote_id(job_id)}:cancel")
-        return job
+        return Job(await self._call("POST", f"/v1/jobs/{quote_id(job_id)}:cancel"))
 
-    async def list_models(self) -> list[types.Model]:
+    async def get_model(self, version: int | None = None) -> Model:
+        """Returns a version, by default the live one, or raises `NotFoundError`."""
+        for model in await self.list_models():
+            if model.version == version or (version is None and model.state == "live"):
+                return model
+        problem = "no model is live" if version is None else f"there is no model version {version}"
+        raise NotFoundError(f"{problem}; see list_models()", kind="not_found")
+
+    async def list_models(self) -> list[Model]:
         """Returns the model versions that the cluster retains, oldest first."""
-        models: list[types.Model] = (await self._call("GET", "/v1/models"))["models"]
-        return models
+        response = await self._call("GET", "/v1/models")
+        return [Model(model) for model in response["models"]]
 
     async def activate_model(self, version: int, *, force: bool = False) -> None:
         """Makes a version live. With `force`, it does so even if the version is worse than the live one."""
@@ -510,6 +591,75 @@ class Operations(ABC):
         """Returns to the version that was live before."""
         result: types.ActivateModelResponse = (await self.request("POST", "/v1/models:rollback")).json()
         return result
+
+    async def item_vectors(self, version: int | None = None, *, timeout: float = _DEFAULT_EXPORT_TIMEOUT_S) -> Vectors:
+        """Returns the item embeddings of a staged version, or of the live one. It needs the extra `vectors`.
+
+        The algorithm must rank by vectors alone, which the default does not. `train(algorithm="ials", activate=False)`
+        makes such a version. If a node fails, the export starts over on another; `timeout` limits all of it.
+        """
+        return await self._export_vectors("items", version, timeout, is_pseudonymous=False)
+
+    async def user_vectors(
+        self, version: int | None = None, *, pseudonymous: bool = False, timeout: float = _DEFAULT_EXPORT_TIMEOUT_S
+    ) -> Vectors:
+        """Like `item_vectors`, computed from the current events of the users who have not opted out of recommendations.
+
+        The ids are pseudonyms with `pseudonymous`, and for a key without the role `personal-data`.
+        """
+        return await self._export_vectors("users", version, timeout, is_pseudonymous=pseudonymous)
+
+    # Scenarios and experiments
+
+    async def put_scenario(self, name: str, **rules: Unpack[types.Scenario]) -> types.Scenario:
+        """Creates or replaces a named set of business rules, for the option `scenario` of lists and for arms."""
+        scenario: types.Scenario = await self._call("PUT", f"/v1/scenarios/{quote_id(name)}", rules)
+        return scenario
+
+    async def list_scenarios(self) -> dict[str, types.Scenario]:
+        """Returns all scenarios by their names."""
+        response: types.ListScenariosResponse = await self._call("GET", "/v1/scenarios")
+        return response["scenarios"]
+
+    async def delete_scenario(self, name: str) -> None:
+        """Deletes a scenario that no running experiment uses."""
+        await self._call("DELETE", f"/v1/scenarios/{quote_id(name)}")
+
+    async def start_experiment(
+        self, name: str, arms: Sequence[types.ArmRequest], **options: Unpack[ExperimentOptions]
+    ) -> Experiment:
+        """Starts an A/B test, with arms such as `[{"name": "control"}, {"name": "new", "version": 2}]`.
+
+        The first arm is the control. Repeating the call while the experiment runs changes nothing.
+        """
+        return Experiment(await self._call("POST", "/v1/experiments", {"name": name, "arms": arms, **options}))
+
+    async def get_experiment(self, name: str) -> Experiment:
+        """Returns an experiment with its latest results, which may lag behind the events."""
+        return Experiment(await self._call("GET", f"/v1/experiments/{quote_id(name)}"))
+
+    async def list_experiments(self) -> list[Experiment]:
+        """Returns the running and the ended experiments."""
+        response = await self._call("GET", "/v1/experiments")
+        return [Experiment(experiment) for experiment in response["experiments"]]
+
+    async def end_experiment(self, name: str) -> Experiment:
+        """Ends an experiment and waits for its final results. Activate a winning version first, or it may be unloaded.
+
+        Raises:
+            TimeoutError: The experiment has ended, but was not counted within the client's timeout.
+        """
+        await self._send_tracked_events_first()
+        deadline = self._start_call()
+        experiment = Experiment(await self._call("POST", f"/v1/experiments/{quote_id(name)}/end"))
+        while not experiment.is_final:
+            await self._pause_polling(deadline, f"experiment {name} has ended, but its results are not final yet")
+            experiment = await self.get_experiment(name)
+        return experiment
+
+    async def delete_experiment(self, name: str) -> None:
+        """Deletes an ended experiment with its results."""
+        await self._call("DELETE", f"/v1/experiments/{quote_id(name)}")
 
     # The cluster
 
@@ -614,22 +764,31 @@ class Operations(ABC):
             report.add(batch.report)
         return _finish_report(report, entity_format.route.list_field)
 
-    async def _wait_for_job(self, job_id: int, deadline: Deadline) -> types.Job:
+    async def _export_vectors(
+        self, keyspace: Keyspace, version: int | None, timeout_s: float, *, is_pseudonymous: bool
+    ) -> Vectors:
+        from ._vector_export import VectorExport
+
+        if not 0 < timeout_s < math.inf:
+            raise ValueError("timeout must be a finite number of seconds above 0")
+        deadline = self._start_call(timeout_s)
+        # A node reports an unknown version as a shard that is not ready, which would be retried until the timeout.
+        model = await self.get_model(version)
+        export = VectorExport(self._io, self._settings, keyspace, model.version, is_pseudonymous)
+        return await export.read(deadline, retry_s=self._timeout_s)
+
+    async def _wait_for_job(self, job_id: int, deadline: Deadline) -> Job:
         logged_activity = None
         while True:
             job = await self.get_job(job_id)
-            if job["state"] == "succeeded":
+            if job.state == "succeeded":
                 return job
-            if job["state"] == "failed":
-                raise TrainingError(f"job {job_id} failed: {job.get('error')}")
-            if job["state"] == "cancelled":
-                raise TrainingError(f"job {job_id} was cancelled")
-            progress = job.get("progress")
-            activity = f"step {progress['step']} of {progress['steps']}: {progress['activity']}" if progress else None
-            if activity is not None and activity != logged_activity:
-                logger.info("job %d, %s", job_id, activity)
-                logged_activity = activity
-            await self._pause_polling(deadline, f"job {job_id} is still {job['state']}")
+            if job.is_finished:
+                raise TrainingError(str(job))
+            if job.activity is not None and job.activity != logged_activity:
+                logger.info("job %d, %s", job_id, job.activity)
+                logged_activity = job.activity
+            await self._pause_polling(deadline, f"job {job_id} is still {job.state}")
 
     async def _pause_polling(self, deadline: Deadline, state: str) -> None:
         if deadline.remaining_s() <= 0:
@@ -637,16 +796,16 @@ class Operations(ABC):
         await self._io.sleep(_STATUS_POLL_INTERVAL_S)
 
 
-def _is_model_ready(model: types.Model, should_activate: bool) -> bool:
+def _is_model_ready(model: Model, should_activate: bool) -> bool:
     """Returns true if the model has reached its final state. Raises `TrainingError` if it never will."""
-    version = model["version"]
-    if model["state"] == "failed":
-        raise TrainingError(f"version {version} failed: {model.get('error')}")
-    if model["state"] == "staged" and should_activate and model.get("held_back"):
+    version = model.version
+    if model.state == "failed":
+        raise TrainingError(f"version {version} failed: {model.error}")
+    if model.state == "staged" and should_activate and model.held_back:
         advice = f"activate_model({version}, force=True) makes it live anyway"
-        raise TrainingError(f"version {version} is staged and not live: {model.get('held_back')}; {advice}")
+        raise TrainingError(f"version {version} is staged and not live: {model.held_back}; {advice}")
     # A retired version was live, and another one replaced it between two polls.
-    return model["state"] in ("live", "retired") or (model["state"] == "staged" and not should_activate)
+    return model.state in ("live", "retired") or (model.state == "staged" and not should_activate)
 
 
 def _to_query_string(params: Mapping[str, object]) -> str:

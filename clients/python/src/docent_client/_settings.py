@@ -38,6 +38,8 @@ class ConnectionSettings:
     addresses: list[NodeAddress]
     tls_context: ssl.SSLContext
     api_key: str | None = field(repr=False)
+    # The certificates of `tls_context` for gRPC, which cannot use that context. `None` stands for the system's CAs.
+    ca_pem: bytes | None
 
 
 @dataclass(frozen=True)
@@ -75,7 +77,11 @@ def resolve_settings(
         api_key = api_key.strip()
         if not _KEY_PATTERN.fullmatch(api_key):
             raise ValueError("this is not an API key, which is one word of printable ASCII characters")
-    return ConnectionSettings(addresses, _create_tls_context(addresses, ca_file, stored.ca), api_key)
+    tls_context = _create_tls_context(addresses, ca_file, stored.ca)
+    ca_pem = stored.ca.encode() if stored.ca else None
+    if ca_file is not None:
+        ca_pem = Path(ca_file).read_bytes()
+    return ConnectionSettings(addresses, tls_context, api_key, ca_pem)
 
 
 def _read_profile(name: str) -> _Profile:

@@ -191,3 +191,16 @@ def to_json_object(value: object) -> dict[str, Any] | None:
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the fields that have a value."""
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def merge_patch(target: object, patch: object) -> Any:
+    """Returns `target` with a JSON merge patch (RFC 7396): dictionaries are merged, and `None` removes a key."""
+    if not isinstance(patch, dict):
+        return patch
+    merged = dict(target) if isinstance(target, dict) else {}
+    for name, value in patch.items():
+        if value is None:
+            merged.pop(name, None)
+        else:
+            merged[name] = merge_patch(merged.get(name), value)
+    return merged

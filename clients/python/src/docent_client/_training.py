@@ -1,0 +1,260 @@
+"""Training jobs, the models that they produce, and the evaluations of those models."""
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Literal
+
+from . import types
+from ._tables import TabularResult
+
+# The half-width of a 95 % confidence interval, in standard errors, rounded as the cluster rounds it.
+_Z_95 = 2
+# With fewer users, the normal approximation behind that interval does not hold.
+_MIN_USERS_FOR_INTERVAL = 30
+# Matches `ndcg@20` and `recall@20.users.5-19`, but not the ends of an interval or the size of a group.
+_RANKING_METRIC = re.compile(r"(?!users@)(?P<metric>[a-z_]+)@(?P<k>\d+)(\.(?P<group>(users|items)\..+))?")
+
+
+class _ResponseFields(Mapping[str, Any]):
+    """Gives access by key to the fields of a response, for code from 0.1.0, where jobs and models were dictionaries."""
+
+    response: Mapping[str, Any]
+
+    def __getitem__(self, name: str) -> Any:
+        return self.response[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.response)
+
+    def __len__(self) -> int:
+        return len(self.response)
+
+
+class Job(_ResponseFields):
+    """A training job, as it was when it was read. `get_job` reads it again.
+
+    Attributes:
+        id, state, settings, created_at: Its number, its state, its settings, and the time at which it was queued.
+        progress: The estimated share of its work that is done, from 0 to 1.
+        activity: What it is doing or waiting for, in words, or `None` if that is unknown or it has finished.
+        version: The model that it produced.
+        error: The error of its last failed attempt.
+        history: The loss and the seconds after each phase and epoch, for `to_pandas`. Only the latest ten jobs have it.
+        response: The whole response of the HTTP API.
+    """
+
+    response: types.Job
+
+    def __init__(self, response: types.Job) -> None:
+        self.response = response
+        self.id = response["id"]
+        self.state: types.JobState = response["state"]
+        self.settings = response["settings"]
+        self.created_at = datetime.fromtimestamp(response["created_ms"] / 1000, UTC)
+        self.version = response.get("version")
+        self.error = response.get("error")
+        self.history = response.get("progress_history", [])
+
+        progress = response.get("progress")
+        self.progress = progress["share"] if progress else 0.0
+        if self.state == "succeeded":
+            self.progress = 1.0
+        self.activity = None if self.is_finished else _describe_activity(response)
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the job has succeeded, has failed or was cancelled."""
+        return self.state in ("succeeded", "failed", "cancelled")
+
+    def __repr__(self) -> str:
+        if self.state == "succeeded":
+            return f"job {self.id} succeeded: model version {self.version}"
+        if self.state == "failed":
+            return f"job {self.id} failed: {self.error}"
+        if self.state == "cancelled":
+            return f"job {self.id} was cancelled"
+        summary = f"job {self.id} is {self.state}, {self.progress:.0%} done"
+        return f"{summary}; {self.activity}" if self.activity else summary
+
+
+def _describe_activity(job: types.Job) -> str | None:
+    parts = []
+    if progress := job.get("progress"):
+        parts.append(f"step {progress['step']} of {progress['steps']}: {progress['activity']}")
+    if waiting_reason := job.get("waiting_reason"):
+        parts.append(waiting_reason)
+    return "; ".join(parts) or None
+
+
+@dataclass(frozen=True)
+class BaselineComparison:
+    """A model's headline figure beside that of a simple baseline, measured on the same users.
+
+    Attributes:
+        metric, value: What was measured, and the model's result.
+        baseline, baseline_value: The baseline in words, and its result.
+        users: The number of users on whom both were measured.
+        margin: The half-width of the 95 % confidence interval of `gain`, or `None` if there are too few users.
+        is_replayed: Whether the lists were judged as they would have been served, as those of the default model are.
+            Such a value cannot be compared with one that is not.
+    """
+
+    metric: str
+    value: float
+    baseline: str
+    baseline_value: float
+    users: int
+    margin: float | None
+    is_replayed: bool
+
+    @property
+    def gain(self) -> float:
+        """The model's value minus the baseline's."""
+        return self.value - self.baseline_value
+
+    @property
+    def verdict(self) -> Literal["better", "worse", "undecided"]:
+        """How the model compares with the baseline. It is `undecided` unless the interval of `gain` excludes zero."""
+        if self.margin is None or abs(self.gain) <= self.margin:
+            return "undecided"
+        return "better" if self.gain > 0 else "worse"
+
+    def __str__(self) -> str:
+        relation = "not clearly different from" if self.verdict == "undecided" else f"{self.verdict} than"
+        uncertainty = "with too few users for an interval" if self.margin is None else f"±{self.margin:.4f}"
+        metric = f"{self.metric} as served" if self.is_replayed else self.metric
+        return (
+            f"{metric} is {self.value:.4f}, {relation} {self.baseline} ({self.baseline_value:.4f}): "
+            f"{self.gain:+.4f} {uncertainty}"
+        )
+
+
+def _compare_with_baseline(quality: types.ModelQuality, metrics: Mapping[str, float]) -> BaselineComparison | None:
+    """Compares with the baseline that decides on activation. A job reports a standard error only for that one."""
+    is_replayed = f"replay.{quality['metric']}" in metrics
+    prefix = "replay." if is_replayed else "popularity."
+    baselines = [baseline for baseline in quality["baselines"] if baseline["metric"].startswith(prefix)]
+    if not baselines:
+        return None
+    # Where nobody repeats an item, the other baselines can fall back to the popular items. A tie is named after those.
+    popular_metric = f"replay.popular.{quality['metric']}"
+    best = max(baselines, key=lambda baseline: (baseline["value"], baseline["metric"] == popular_metric))
+    users = quality.get("users") or 0
+    standard_error = metrics.get(f"{prefix}standard_error")
+    return BaselineComparison(
+        metric=quality["metric"],
+        value=quality["value"],
+        baseline=best["description"],
+        baseline_value=best["value"],
+        users=users,
+        margin=None if standard_error is None or users < _MIN_USERS_FOR_INTERVAL else _Z_95 * standard_error,
+        is_replayed=is_replayed,
+    )
+
+
+class Evaluation(TabularResult):
+    """The quality of a model on events that were held out from its training.
+
+    Its table and its frame measure a ranking of all items that are new to a user, which every algorithm reports. The
+    frame has the columns `version`, `algorithm`, `metric`, `k`, `group`, `users` and `value`, and the ends `low` and
+    `high` of the 95 % interval if there is one. A group is `all`, or the users or the held-out items with some number
+    of likes, such as `users.5-19`.
+
+    Attributes:
+        version, algorithm: The model.
+        headline: Its comparison with a simple baseline, or `None` if its job measured no baseline.
+        metrics: Every figure by its name. See "What is measured" in Docent's reference.
+        warnings: What a reader of the figures should know.
+    """
+
+    def __init__(self, model: types.Model, quality: types.ModelQuality) -> None:
+        self.version = model["version"]
+        self.algorithm = str(model["settings"].get("algorithm"))
+        self.metrics = model["metrics"]
+        self.headline = _compare_with_baseline(quality, self.metrics)
+        self.warnings: list[str] = []
+        if "holdout.start_ms" not in self.metrics or self.metrics.get("replay.common_cut") == 0:
+            self.warnings.append("users were split separately and not at one point in time, which flatters a model")
+
+    def _ranking_metrics(self) -> list[re.Match[str]]:
+        return [match for name in self.metrics if (match := _RANKING_METRIC.fullmatch(name))]
+
+    def _user_count(self, name: re.Match[str]) -> int | None:
+        count = self.metrics.get(f"users@{name['k']}.{name['group']}" if name["group"] else "popularity.users")
+        return None if count is None else int(count)
+
+    def _frame_columns(self) -> dict[str, list[Any]]:
+        names = self._ranking_metrics()
+        return {
+            "version": [self.version] * len(names),
+            "algorithm": [self.algorithm] * len(names),
+            "metric": [name["metric"] for name in names],
+            "k": [int(name["k"]) for name in names],
+            "group": [name["group"] or "all" for name in names],
+            "users": [self._user_count(name) for name in names],
+            "value": [self.metrics[name.string] for name in names],
+            "low": [self.metrics.get(f"{name.string}.low") for name in names],
+            "high": [self.metrics.get(f"{name.string}.high") for name in names],
+        }
+
+    def _format_metric(self, name: str) -> str:
+        if name not in self.metrics:
+            return ""
+        if f"{name}.low" not in self.metrics:
+            return f"{self.metrics[name]:.4f}"
+        return f"{self.metrics[name]:.4f} ({self.metrics[f'{name}.low']:.4f} to {self.metrics[f'{name}.high']:.4f})"
+
+    def _table_rows(self) -> list[tuple[str, ...]]:
+        names = self._ranking_metrics()
+        cutoffs = sorted({int(name["k"]) for name in names})
+        rows: list[tuple[str, ...]] = [("on items new to the user", *(f"@{k} (95 % interval)" for k in cutoffs))]
+        for metric in sorted({name["metric"] for name in names}):
+            rows.append((metric, *(self._format_metric(f"{metric}@{k}") for k in cutoffs)))
+        return rows
+
+    def _footer_lines(self) -> list[str]:
+        lines = [f"version {self.version} ({self.algorithm}): {self.headline or 'no baseline was measured'}"]
+        if self.headline and self.headline.is_replayed:
+            lines.append("That figure comes from replayed requests. To compare with other algorithms, use the table.")
+        return lines + [f"warning: {warning}" for warning in self.warnings]
+
+
+class Model(_ResponseFields):
+    """A model version, as it was when it was read.
+
+    Attributes:
+        version, state, algorithm, settings, created_at: Its number, its state, and how and when it was trained.
+        job_id: The job that produced it.
+        evaluation: Its quality, or `None` if no events were held out.
+        held_back: Why it was not activated automatically.
+        error: Why it failed.
+        response: The whole response of the HTTP API.
+    """
+
+    response: types.Model
+
+    def __init__(self, response: types.Model) -> None:
+        self.response = response
+        self.version = response["version"]
+        self.state: types.ModelState = response["state"]
+        self.settings = response["settings"]
+        self.algorithm = str(self.settings.get("algorithm"))
+        self.created_at = datetime.fromtimestamp(response["created_ms"] / 1000, UTC)
+        self.job_id = response["job"]
+        self.held_back = response.get("held_back")
+        self.error = response.get("error")
+        quality = response.get("quality")
+        self.evaluation = Evaluation(response, quality) if quality else None
+
+    def __repr__(self) -> str:
+        lines = [f"version {self.version} ({self.algorithm}): {self.state}"]
+        if self.evaluation and self.evaluation.headline:
+            lines.append(str(self.evaluation.headline))
+            lines += [f"warning: {warning}" for warning in self.evaluation.warnings]
+        if self.held_back and self.state == "staged":
+            lines.append(f"held back: {self.held_back}")
+        if self.error:
+            lines.append(f"error: {self.error}")
+        return "\n".join(lines)

@@ -6,14 +6,14 @@ use docent_chaos::test_cluster::docent_binary;
 use std::process::{Command, Stdio};
 
 /// A temporary installation of the client, beside the packages that its tests need.
-struct InstalledClient {
-    python_path: String,
+pub(crate) struct InstalledClient {
+    pub(crate) python_path: String,
     dir: tempfile::TempDir,
 }
 
 impl InstalledClient {
     /// Builds and installs the wheel. `requirements` is `test` or `slow`, as in the names of the files that list them.
-    fn install(requirements: &str) -> InstalledClient {
+    pub(crate) fn install(requirements: &str) -> InstalledClient {
         let dir = tempfile::tempdir().unwrap();
         let mut install = Command::new(workspace_root().join(".ci/python-client"));
         let output = install.arg(requirements).arg(dir.path()).stderr(Stdio::inherit()).output().unwrap();
@@ -46,6 +46,11 @@ impl InstalledClient {
 #[test]
 fn the_client_passes_its_own_tests() {
     InstalledClient::install("test").assert_tests_pass("not slow");
+}
+
+#[test]
+fn the_evaluation_notebook_leads_from_a_data_frame_to_a_chart() {
+    InstalledClient::install("slow").assert_tests_pass("long");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests the recommendation store, and the guide to experiments.
 
+use crate::python_client::InstalledClient;
 use crate::support::{must, start_cluster};
 use docent_chaos::client::NodeClient;
 use docent_chaos::docs;
@@ -177,6 +178,7 @@ const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
 fn the_experiments_guide_works_as_written() {
     let blocks = docs::code_blocks("docs/experiments.md").unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(GUIDE_STEPS.iter().map(|(name, ..)| name)));
+    let python_client = InstalledClient::install("test");
     let cluster = start_cluster();
     let path = format!(
         "{}:{}",
@@ -191,6 +193,7 @@ fn the_experiments_guide_works_as_written() {
             let output = docent_chaos::credentials::isolate_cli(&mut shell)
                 .current_dir(cluster.dir())
                 .env("PATH", &path)
+                .env("PYTHONPATH", &python_client.python_path)
                 .env("DOCENT_NODES", node)
                 .output()
                 .unwrap();

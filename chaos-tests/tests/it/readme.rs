@@ -6,6 +6,7 @@
 //! loopback address per machine.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
+use crate::python_client::InstalledClient;
 use anyhow::{Context, Result, bail, ensure};
 use docent_chaos::credentials;
 use docent_chaos::docs::{self, CodeBlock, workspace_root};
@@ -61,7 +62,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
             "events.jsonl ┆ events ┆ 0 ┆ 17",
         ],
     ),
-    ("python", &["['accepted', 'accepted']", "foundation 0.", "Because of "]),
+    ("python", &["2 accepted", "foundation 0.", "Because of "]),
     (
         "protect",
         &[
@@ -233,6 +234,9 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
 
 #[test]
 fn the_tutorial_leads_from_a_csv_file_to_recommendations() {
+    let python_client = InstalledClient::install("test");
+    let python_path = format!("PYTHONPATH={}", python_client.python_path);
+    let python = ["env", python_path.as_str(), "python3", "-c"];
     let _machine_lock = test_cluster::lock_machine().unwrap();
     // Use the README's ports only if they are free, so that a developer's own cluster does not fail this test.
     let base =
@@ -243,7 +247,7 @@ fn the_tutorial_leads_from_a_csv_file_to_recommendations() {
     let up = if base == 7_500 { up } else { format!("{up} --base-port {base}") };
     let mut cluster = shell.start(&up, "up.log").unwrap();
     for (name, expected) in TUTORIAL_STEPS {
-        let program: &[&str] = if *name == "python" { &["python3", "-c"] } else { &["bash", "-euo", "pipefail", "-c"] };
+        let program: &[&str] = if *name == "python" { &python } else { &["bash", "-euo", "pipefail", "-c"] };
         let printed = shell.run(program, &with_test_ports(&block(name).unwrap())).unwrap_or_else(|error| {
             let log = std::fs::read_to_string(shell.dir.path().join("up.log")).unwrap_or_default();
             panic!("block {name}: {error}\ndocent up:\n{log}");

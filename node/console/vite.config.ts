@@ -20,6 +20,8 @@ export default defineConfig({
     rolldownOptions: {
       // Libraries mark their modules with "use client", which matters only for rendering on a server.
       checks: { moduleLevelDirective: false },
+      // This call in hyparquet-compressors is unused, and loads WebAssembly, which the content security policy forbids.
+      treeshake: { manualPureFunctions: ["snappyUncompressor"] },
       // Libraries change rarely. In files of their own, they stay in browsers' caches and out of most commits.
       output: {
         codeSplitting: {

@@ -25,11 +25,11 @@ const COMPRESSED_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, contents)) = choose_parser(input) else { return };
-    if let Ok(options) = docent_transport::parse_json_body(name.as_bytes()) {
-        return upload(contents, options);
-    }
     if COMPRESSED_MAGICS.iter().any(|magic| contents.starts_with(magic)) {
         return;
+    }
+    if let Ok(options) = docent_transport::parse_json_body(name.as_bytes()) {
+        return upload(contents, options);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file can be created");
     file.write_all(contents).expect("a temporary file can be written");
@@ -77,6 +77,12 @@ fn upload(contents: &[u8], options: UploadOptions) {
     let file = UploadedFile { name: "upload".to_owned(), size_bytes: contents.len() as u64, modified_ms: 1 };
     let Ok(inspected) = inspect_upload(file, options, contents.to_vec().into(), &schema, NOW_MS) else { return };
     let Some(mut reader) = inspected.reader else { return };
+    if reader.needs_whole_file() {
+        // Such a file may turn out to be malformed after the rows of its preview.
+        let warnings = ImportWarnings::default();
+        while reader.next_chunk().is_some() && reader.read_chunk(contents, &schema, NOW_MS, &warnings).is_ok() {}
+        return;
+    }
     let mut is_first_chunk = true;
     while let Some(wanted) = reader.next_chunk() {
         let rest = &contents[wanted.start as usize..];

@@ -24,7 +24,7 @@ fn chunk_request(content: &str, progress: &Value) -> Value {
 }
 
 /// Uploads a file, and returns the response to every request.
-fn upload(client: &NodeClient, name: &str, content: &str) -> Vec<Value> {
+pub(crate) fn upload(client: &NodeClient, name: &str, content: &str) -> Vec<Value> {
     let mut responses = vec![must(client.post("/v1/imports:start", &upload_request(name, content)))];
     while let Some(progress) = responses.last().filter(|progress| progress.get("next").is_some()) {
         let request = chunk_request(content, progress);
@@ -160,6 +160,32 @@ fn orders_find_the_catalog_and_are_stored_alike_by_the_command_and_by_an_upload(
     let finished = &upload(&ingest_client, "orders.csv", orders)[1];
     assert_eq!(finished["counts"]["duplicate"], 4);
     assert!(finished["warnings"].to_string().contains("needs the role catalog"), "{finished}");
+
+    // An operator, who may not see the ids of users, undoes the first upload and nothing else.
+    client.ingest(&[json!({ "user_id": "kim", "item_id": "cap", "type": "view" })]).unwrap();
+    let operator_key = must(client.post("/v1/keys", &json!({ "roles": ["operate"] })));
+    let operator = client.with_key(operator_key["secret"].as_str());
+    let mut progress = must(operator.post("/v1/imports:undo", &json!({ "number": 3 })));
+    let other_import = json!({ "number": 2, "cursor": progress["next_cursor"] });
+    assert_eq!(operator.post("/v1/imports:undo", &other_import).unwrap().0, 400);
+    assert_eq!(operator.post("/v1/imports:undo", &json!({ "number": 0 })).unwrap().0, 404);
+    while let Some(cursor) = progress.get("next_cursor") {
+        progress = must(operator.post("/v1/imports:undo", &json!({ "number": 3, "cursor": cursor })));
+    }
+    assert_eq!(progress["counts"]["deleted_events"], 4);
+    assert_eq!(texts(&must(client.get("/v1/users/kim/events"))["events"], "type"), ["view"]);
+    assert_eq!(client.get("/v1/items/GW").unwrap().0, 404);
+    assert!(must(client.get("/v1/imports"))["imports"][2]["undone_ms"].is_number());
+}
+
+#[test]
+fn a_chunk_of_orders_is_stored_in_several_batches() {
+    let lines: String = (0..10_001).map(|order| format!("{order},c{},cap,1,2026-05-11\n", order % 500)).collect();
+    let cluster = start_single_node();
+    let responses =
+        upload(&cluster.client(0), "orders.csv", &format!("order_id,customer_id,sku,quantity,date\n{lines}"));
+    assert_eq!(responses[1]["counts"]["accepted"], 10_001);
+    assert_eq!(responses[1]["percent_done"], 100);
 }
 
 /// Checks that the pages of a listing by prefix are sorted, complete, and bound to their prefix.

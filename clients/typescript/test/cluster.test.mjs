@@ -6,6 +6,7 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
+import { gzipSync } from "node:zlib";
 import { DocentClient, TlsError } from "../dist/node.js";
 import { createUserToken } from "../dist/tokens.js";
 import { logIn } from "../examples/dist/login.cjs";
@@ -129,6 +130,12 @@ describe("with a real node", () => {
     assert.deepEqual(await client.items.changeMany([{ item_id: "absent", title: "A" }]), { missing: ["absent"] });
   });
 
+  it("items are found by title", async () => {
+    await client.items.putMany([{ item_id: "grinder", title: "Salt & Pepper Grinder" }]);
+    const { items } = await client.items.list({ title: "salt & peper gr" });
+    assert.equal(items.map((item) => item.item_id).join(), "grinder");
+  });
+
   it("a malformed or rejected event is reported, and the rest of its batch is stored", async () => {
     const errors = [];
     const tracking = connect({ apiKey: cluster.adminKey, onError: (error) => errors.push(error) });
@@ -196,5 +203,17 @@ describe("with a real node", () => {
   it("a rejected request throws an error with its status, kind and field", async () => {
     const call = client.recommend({ user_id: "ada", filter: "price <" });
     await assert.rejects(call, { name: "ApiError", status: 400, kind: "invalid", field: "filter", message: /column/ });
+  });
+
+  it("a compressed export whose text fills more than one request is uploaded whole", async () => {
+    const variants = `shawl,,9,${"x".repeat(100_000)}\n`.repeat(45);
+    const packed = gzipSync(`Handle,Title,Variant Price,Unused\nshawl,Shawl,9,\n${variants}shawl,,7,\n`);
+    const percentages = [];
+    for await (const progress of client.imports.upload(new File([packed], "products.csv.gz"))) {
+      percentages.push(progress.percent_done);
+    }
+    assert.deepEqual(percentages, [0, 100]);
+    assert.equal(Number((await client.items.get("shawl")).attributes.price), 7);
+    await assert.rejects(client.imports.preview(new File([packed.subarray(0, 99)], "cut.gz")), /cannot be unpacked/);
   });
 });

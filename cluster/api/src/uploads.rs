@@ -80,6 +80,18 @@ pub enum ImportKind {
     Users,
 }
 
+/// What a file holds. `orders` have a row for each product of an order, and are stored as events. `stock` updates items
+/// that another file describes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FileContent {
+    Events,
+    Orders,
+    Items,
+    Stock,
+    Users,
+}
+
 /// The format of a file: `csv` with any delimiter, or `jsonl` with one JSON object on each line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -114,6 +126,9 @@ pub struct ImportPreview {
     /// Absent if the options do not give the kind and the columns do not reveal it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<ImportKind>,
+    /// The kind in more detail. Absent if the kind is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content: Option<FileContent>,
     pub format: UploadFormat,
     /// Field delimiter of a CSV file.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -248,6 +263,8 @@ pub struct UploadProgress {
     /// The chunk to send next. Absent once the whole file is imported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<NextChunk>,
+    /// How much of the file has been dealt with, from 0 to 100.
+    pub percent_done: u32,
     pub counts: ImportCounts,
     /// The rows of the latest chunk that were rejected.
     pub rejected: Vec<RejectedLine>,
@@ -262,19 +279,48 @@ pub struct UploadProgress {
 pub struct NextChunk {
     /// Opaque state of the upload, which any node accepts.
     pub cursor: String,
-    /// Position of the chunk's first byte in the file. All rows before it have been dealt with.
+    /// Position of the chunk's first byte in the file. A file that is read whole is asked for again for each batch.
     pub offset: u64,
     /// Number of bytes to send.
     pub length: u64,
 }
 
 impl ImportKind {
+    /// Returns the content of a file of this kind that has neither orders nor stock.
+    pub fn plain_content(self) -> FileContent {
+        match self {
+            ImportKind::Events => FileContent::Events,
+            ImportKind::Items => FileContent::Items,
+            ImportKind::Users => FileContent::Users,
+        }
+    }
+
     /// Returns the name in JSON and in messages.
     pub fn name(self) -> &'static str {
         match self {
             ImportKind::Events => "events",
             ImportKind::Items => "items",
             ImportKind::Users => "users",
+        }
+    }
+}
+
+impl FileContent {
+    /// Returns what the rows are stored as.
+    pub fn kind(self) -> ImportKind {
+        match self {
+            FileContent::Events | FileContent::Orders => ImportKind::Events,
+            FileContent::Items | FileContent::Stock => ImportKind::Items,
+            FileContent::Users => ImportKind::Users,
+        }
+    }
+
+    /// Returns the name in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            FileContent::Orders => "orders",
+            FileContent::Stock => "stock levels of items",
+            other => other.kind().name(),
         }
     }
 }

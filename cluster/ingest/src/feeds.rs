@@ -11,7 +11,7 @@
 //! | `terms` | prices and stock |
 //! | `variants` | combining the rows of a product with those of its variants |
 //! | `magento` | store views, listed variants, and the syntax of Magento's cells |
-//! | `store_stock` | adding up the stock of several stores |
+//! | `store_stock` | the rows of stores in stock files |
 //! | `html` | turning a description into plain text |
 //! | `xml` | the items of an RSS or Atom document |
 
@@ -29,6 +29,7 @@ mod xml;
 
 pub use formats::{FEED_FORMATS, FeedFormat};
 pub(crate) use header::attribute_name;
+pub(crate) use terms::derive_stock;
 
 use crate::csv::CsvDialect;
 use crate::entities::{self, EntityReadOptions, EntityRow, EntityRowReader, EntitySource};
@@ -37,14 +38,15 @@ use crate::file::InputFile;
 use crate::messages::pluralize;
 use crate::records::{self, DelimitedReader, DelimitedRecord};
 use crate::row::{RejectReason, SourceRow, check_item};
+use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
+use docent_api::uploads::PreviewField;
 use docent_proto::v1::Item;
-use formats::{FeedField, MERCHANT, VariantLayout};
+use formats::{FeedField, MERCHANT, SHOPIFY_INVENTORY, VariantLayout};
 use header::FeedColumns;
 use magento::SkuIndex;
 use offer::{NOT_ON_SALE_EXPIRY_MS, RowReader};
 use std::collections::VecDeque;
-use store_stock::StockTotals;
 use variants::{ParentIndex, ProductRows};
 use xml::XmlItems;
 
@@ -117,6 +119,27 @@ pub fn open(input: InputFile, format: &'static FeedFormat, options: &FeedOptions
     Ok(entities::open_item_rows(input, reader, validate_item, warnings))
 }
 
+/// Returns the fields that can be mapped in a table with this header, and the indexes of its unused columns.
+///
+/// # Errors
+/// No column holds the id, or the options name a field or a column that does not exist.
+pub(crate) fn describe_columns(
+    name: &str,
+    header: &[String],
+    format: &'static FeedFormat,
+    options: FeedOptions,
+) -> Result<(Vec<PreviewField>, Vec<usize>)> {
+    let context = FeedContext { name: name.to_owned(), format, options, warnings: ImportWarnings::default() };
+    let columns = FeedColumns::resolve(&context, header.to_vec())?;
+    let mut fields = Vec::new();
+    for (name, field) in formats::MAPPABLE_FIELDS {
+        let field = if field == FeedField::ChosenId && !columns.has(field) { FeedField::Id } else { field };
+        let column = columns.has(field).then(|| columns.name(field).to_owned());
+        fields.push(PreviewField { name: name.to_owned(), is_required: false, column });
+    }
+    Ok((fields, columns.unused_indexes()))
+}
+
 fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectReason> {
     // A product that is not on sale has a warning of its own, which names its status.
     if item.expires_ms == Some(NOT_ON_SALE_EXPIRY_MS) {
@@ -152,7 +175,7 @@ impl FeedContext {
             notes.push("the file does not say what is in stock, so it does not set in_stock".to_owned());
         }
         if let Some(unused) = columns.and_then(FeedColumns::describe_unused) {
-            let hint = if format.variants == VariantLayout::StoreRows { "" } else { "; --attributes keeps columns" };
+            let hint = if format.name == SHOPIFY_INVENTORY.name { "" } else { "; --attributes keeps columns" };
             notes.push(format!("not used: {unused}{hint}"));
         }
         notes.into_iter().map(|note| format!("{}: {note}", self.name)).collect()
@@ -169,6 +192,7 @@ struct TableRows {
     column_count: usize,
     /// Partition columns are appended to each row, and would be in the wrong place in a short one.
     has_partition: bool,
+    max_index_bytes: usize,
 }
 
 impl TableRows {
@@ -177,7 +201,19 @@ impl TableRows {
         let mut records = dialect.open_records(input)?.with_max_record_lines(MAX_ROW_LINES);
         let header = records::read_header(&mut records, input.name())?;
         let has_partition = !input.partition().is_empty();
-        Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len(), has_partition }, header))
+        let max_index_bytes = if input.is_uploaded() { MAX_UPLOAD_INDEX_BYTES } else { MAX_INDEX_BYTES };
+        let name = input.name().to_owned();
+        Ok((TableRows { name, records, column_count: header.len(), has_partition, max_index_bytes }, header))
+    }
+
+    /// Fails if an index of the rows takes too much memory.
+    fn check_index_size(&self, bytes: usize) -> Result<()> {
+        if bytes <= self.max_index_bytes {
+            return Ok(());
+        }
+        let message =
+            format!("the products of {} take more than {} MiB of memory", self.name, self.max_index_bytes >> 20);
+        Err(IngestError::unreadable(message).with_hint("export some categories at a time"))
     }
 
     /// Returns the next row. One that ends early is filled with empty cells, because WooCommerce adds columns while it
@@ -209,7 +245,6 @@ enum LayoutState {
     AdjacentRows(ProductRows),
     ParentRows(ParentIndex),
     ListedVariants(SkuIndex),
-    StoreRows(StockTotals),
 }
 
 /// Reads the items of a delimited feed.
@@ -231,6 +266,11 @@ impl TableFeed {
         }
         let (mut rows, header) = TableRows::open(input, dialect)?;
         let columns = FeedColumns::resolve(&context, header)?;
+        let has_content = dialect.map.iter().any(|(field, _)| field != "item_id") || !columns.attributes.is_empty();
+        if has_content && context.format.name == SHOPIFY_INVENTORY.name {
+            let message = format!("a {} sets only stock", context.format.title);
+            return Err(IngestError::invalid_options(message).with_hint("map only item_id, and leave out --attributes"));
+        }
         let layout = match context.format.variants {
             VariantLayout::GroupColumn => LayoutState::GroupColumn,
             VariantLayout::AdjacentRows => LayoutState::AdjacentRows(ProductRows::default()),
@@ -243,16 +283,6 @@ impl TableFeed {
                 let index = SkuIndex::read(&mut rows, &context, &columns)?;
                 rows = TableRows::open(input, dialect)?.0;
                 LayoutState::ListedVariants(index)
-            }
-            VariantLayout::StoreRows => {
-                let has_mapped_content = dialect.map.iter().any(|(field, _)| field != "item_id");
-                if has_mapped_content || !context.options.kept_columns.is_empty() {
-                    let message = format!("a {} sets only stock and prices", context.format.title);
-                    return Err(
-                        IngestError::invalid_options(message).with_hint("map only item_id, and leave out --attributes")
-                    );
-                }
-                LayoutState::StoreRows(StockTotals::default())
             }
         };
         Ok(TableFeed { context, rows, columns, layout, ready: VecDeque::new() })
@@ -268,10 +298,8 @@ impl EntityRowReader<Item> for TableFeed {
         let reader = RowReader { context: &self.context, columns: &self.columns };
         while self.ready.is_empty() {
             let Some(SourceRow { line, record }) = self.rows.next_row(reader)? else {
-                match &mut self.layout {
-                    LayoutState::AdjacentRows(product) => self.ready.extend(std::mem::take(product).into_items(reader)),
-                    LayoutState::StoreRows(totals) => self.ready.extend(totals.pop_item(reader)),
-                    LayoutState::GroupColumn | LayoutState::ParentRows(_) | LayoutState::ListedVariants(_) => {}
+                if let LayoutState::AdjacentRows(product) = &mut self.layout {
+                    self.ready.extend(std::mem::take(product).into_items(reader));
                 }
                 break;
             };
@@ -283,12 +311,11 @@ impl EntityRowReader<Item> for TableFeed {
                 LayoutState::GroupColumn => self.ready.extend(variants::read_grouped_row(reader, line, &cells)),
                 LayoutState::ParentRows(parents) => self.ready.extend(parents.read_row(reader, line, &cells)),
                 LayoutState::ListedVariants(index) => self.ready.extend(index.read_row(reader, line, &cells)),
-                LayoutState::StoreRows(totals) => self.ready.extend(totals.add_row(reader, line, &cells)?),
                 LayoutState::AdjacentRows(product) => {
                     if !product.is_continued_by(reader, &cells) {
                         self.ready.extend(std::mem::take(product).into_items(reader));
                     }
-                    product.push(line, cells);
+                    product.push(reader, line, cells);
                 }
             }
         }

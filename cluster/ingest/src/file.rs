@@ -59,7 +59,7 @@ impl Read for UploadedChunk {
 
 /// The compression or container format, detected from the first bytes and not from the file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FileFormat {
+pub(crate) enum FileFormat {
     Plain,
     Gzip,
     Zstd,
@@ -68,14 +68,18 @@ enum FileFormat {
 }
 
 impl FileFormat {
-    fn from_magic_bytes(magic: &[u8]) -> FileFormat {
-        match magic {
+    pub(crate) fn from_magic_bytes(head: &[u8]) -> FileFormat {
+        match &head[..head.len().min(MAGIC_BYTES)] {
             [0x1f, 0x8b, ..] => FileFormat::Gzip,
             // The second pattern is a skippable frame, with which the files of pzstd begin.
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileFormat::Zstd,
             b"PAR1" => FileFormat::Parquet,
             _ => FileFormat::Plain,
         }
+    }
+
+    pub(crate) fn is_compressed(self) -> bool {
+        matches!(self, FileFormat::Gzip | FileFormat::Zstd)
     }
 }
 
@@ -138,21 +142,20 @@ impl InputFile {
     /// Creates an input of bytes in memory. Unless `is_last` is set, more of the file follows them.
     ///
     /// # Errors
-    /// The bytes are not plain text. Other formats cannot be read from the middle of a file.
+    /// The bytes are not plain text.
     pub(crate) fn from_chunk(name: &str, modified_ms: i64, bytes: Bytes, is_last: bool) -> Result<InputFile> {
-        let magic = &bytes[..bytes.len().min(MAGIC_BYTES)];
-        reject_unsupported_format(name, magic)?;
-        match FileFormat::from_magic_bytes(magic) {
+        reject_unsupported_format(name, &bytes)?;
+        match FileFormat::from_magic_bytes(&bytes) {
             FileFormat::Plain => {}
             FileFormat::Gzip | FileFormat::Zstd => {
-                return Err(IngestError::unreadable(format!("{name} is compressed, so it cannot be uploaded"))
-                    .with_hint(
-                        "unpack it, or import it as it is with `docent import csv`, `jsonl`, `items` or `users`",
-                    ));
+                return Err(IngestError::unreadable(format!("{name} is compressed twice")).with_hint("unpack it"));
             }
+            // A crafted file can make the Parquet library overflow its stack, which would end the node.
             FileFormat::Parquet => {
-                return Err(IngestError::unreadable(format!("{name} is a Parquet file, so it cannot be uploaded"))
-                    .with_hint("import it with `docent import jsonl`, `items` or `users`"));
+                return Err(IngestError::unreadable(format!("{name} is a Parquet file, which a node does not decode"))
+                    .with_hint(
+                        "send its rows as JSON Lines, or use the console, the Python client or `docent import`",
+                    ));
             }
         }
         Ok(InputFile {
@@ -236,9 +239,14 @@ impl InputFile {
         Ok(decompressed)
     }
 
+    /// Returns true if a node reads this input, which can spare less memory than the command.
+    pub(crate) fn is_uploaded(&self) -> bool {
+        self.chunk.is_some()
+    }
+
     /// Returns true for a file that is compressed as a whole, with gzip or zstd.
     pub(crate) fn is_compressed(&self) -> bool {
-        matches!(self.format, FileFormat::Gzip | FileFormat::Zstd)
+        self.format.is_compressed()
     }
 
     /// Returns true for a Parquet file, which has rows and no lines.

@@ -10,6 +10,7 @@ use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::records::{self, DelimitedReader, DelimitedRecord};
 use crate::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
+use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
 use std::collections::btree_map::Entry;
@@ -330,6 +331,11 @@ impl ImportSource for PropertyTableSource {
                 }
                 Err(reason) if is_first_pass => rejected_row = Some(SourceRow { line, record: Err(reason) }),
                 Err(_) => {}
+            }
+            // Several passes yield the items in a random order, in which an upload could not be continued.
+            if pass.buffered_bytes > MAX_UPLOAD_INDEX_BYTES && self.tables[pass.file_index].0.is_uploaded() {
+                let message = format!("the items take more than {} MiB of memory", MAX_UPLOAD_INDEX_BYTES >> 20);
+                return Err(IngestError::unreadable(message).with_hint("import the file with `docent import`"));
             }
             self.pass = Some(pass);
             if rejected_row.is_some() {

@@ -10,6 +10,7 @@
 //! | `chunk` | reading the whole rows of a chunk, and finding the byte at which the next row starts |
 //! | `reader` | the state between two chunks |
 //! | `preview` | sampling the first rows |
+//! | `whole_file` | decompression, and the limits on files that cannot be divided |
 
 mod chunk;
 mod layout;
@@ -17,10 +18,12 @@ mod preview;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod whole_file;
 
 pub use layout::MovieLensFile;
 pub use preview::{InspectedUpload, inspect_upload};
 pub use reader::{UploadReader, UploadRows};
+pub use whole_file::{MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, is_compressed};
 
 use crate::error::IngestError;
 use crate::row::RejectReason;

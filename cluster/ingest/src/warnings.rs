@@ -48,6 +48,11 @@ impl ImportWarnings {
         }
     }
 
+    /// Forgets all warnings so far.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     /// Returns the number of lines for each warning.
     pub fn counts(&self) -> BTreeMap<String, u64> {
         self.0.lock().clone()

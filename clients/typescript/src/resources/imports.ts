@@ -1,11 +1,16 @@
 // The calls that import files. A node keeps no state during an upload, so the client carries a cursor between chunks.
 
+import { ApiError } from "../errors.js";
 import type * as api from "../generated/openapi.js";
+import { compress, unpack } from "../gzip.js";
 import { Resource } from "../routes.js";
 import type { CallOptions } from "../transport/budget.js";
 
 /** The most that a preview accepts. Sending this much makes its sample that of `docent import`. */
 const PREVIEW_BYTES = 4 << 20;
+
+/** The most text that a node takes out of a compressed file. */
+const MAX_WHOLE_FILE_BYTES = 32 << 20;
 
 /** A chunk can have megabytes, which take long on a slow uplink. */
 const UPLOAD_POLICY = { attemptTimeoutMs: 120_000 };
@@ -14,17 +19,33 @@ const DEFAULT_UPLOAD_TIMEOUT_MS = 300_000;
 /** With the pauses between them, these attempts outlast the restart of a node. */
 const DEFAULT_CHUNK_ATTEMPTS = 25;
 
-/** Imports of CSV and JSON Lines files. */
+/** Imports of CSV, JSON Lines and the exports of shops, which may be compressed. */
 export class ImportsResource extends Resource {
   /** Returns the recorded imports. */
   list(options?: CallOptions): Promise<api.ListImportsResponse> {
     return this.routes.json("get", "/v1/imports", {}, options);
   }
 
+  /**
+   * Deletes the events that an import added and reverts its changes to items, and yields the counts so far after each
+   * step. If it ends early, call it again for the rest.
+   */
+  async *undo(number: number, options?: CallOptions): AsyncGenerator<api.UndoCounts> {
+    const stepOptions = { ...withUploadTimeout(options), maxAttempts: options?.maxAttempts ?? DEFAULT_CHUNK_ATTEMPTS };
+    const body: api.UndoImportRequest = { number };
+    do {
+      const progress = await this.routes.json("post", "/v1/imports:undo", { body }, stepOptions, UPLOAD_POLICY);
+      body.cursor = progress.next_cursor ?? null;
+      yield progress.counts;
+    } while (body.cursor);
+  }
+
   /** Returns how a file would be read, judging by its beginning. Nothing is stored. */
   async preview(file: File, reading: api.UploadOptions = {}, options?: CallOptions): Promise<api.ImportPreview> {
-    const body = await describeFile(file, reading);
-    return this.routes.json("post", "/v1/imports:preview", { body }, withUploadTimeout(options), UPLOAD_POLICY);
+    const { response } = await sendHead(file, reading, (body) =>
+      this.routes.json("post", "/v1/imports:preview", { body }, withUploadTimeout(options), UPLOAD_POLICY),
+    );
+    return response;
   }
 
   /**
@@ -43,12 +64,14 @@ export class ImportsResource extends Resource {
   ): AsyncGenerator<api.UploadProgress> {
     const callOptions = withUploadTimeout(options);
     const chunkOptions = { ...callOptions, maxAttempts: callOptions.maxAttempts ?? DEFAULT_CHUNK_ATTEMPTS };
-    const start = await describeFile(file, reading);
-    let progress = await this.routes.json("post", "/v1/imports:start", { body: start }, callOptions);
+    const { content, response } = await sendHead(file, reading, (body) =>
+      this.routes.json("post", "/v1/imports:start", { body }, callOptions),
+    );
+    let progress = response;
     yield progress;
     while (progress.next) {
       const { cursor, offset, length } = progress.next;
-      const body = { cursor, data: await toBase64(file.slice(offset, offset + length)) };
+      const body = { cursor, data: await toBase64(content.slice(offset, offset + length)) };
       progress = await this.routes.json("post", "/v1/imports:upload", { body }, chunkOptions, UPLOAD_POLICY);
       yield progress;
     }
@@ -59,10 +82,26 @@ function withUploadTimeout(options: CallOptions = {}): CallOptions {
   return { ...options, timeoutMs: options.timeoutMs ?? DEFAULT_UPLOAD_TIMEOUT_MS };
 }
 
-async function describeFile(file: File, options: api.UploadOptions) {
+/** Sends the start of a file. Returns the response, and the content from which the node will ask for chunks. */
+async function sendHead<T>(file: File, options: api.UploadOptions, send: (body: api.UploadRequest) => Promise<T>) {
+  const text = await unpack(file);
+  try {
+    return { content: text, response: await send(await describeFile(file, text, options)) };
+  } catch (error) {
+    // The node needs this file in one request, into which it may fit once it is compressed.
+    const isNeededWhole = error instanceof ApiError && error.field === "file.size_bytes";
+    const content = isNeededWhole && text.size <= MAX_WHOLE_FILE_BYTES ? await compress(text) : undefined;
+    if (content === undefined || content.size > PREVIEW_BYTES) {
+      throw error;
+    }
+    return { content, response: await send(await describeFile(file, content, options)) };
+  }
+}
+
+async function describeFile(file: File, content: Blob, options: api.UploadOptions) {
   return {
-    file: { name: file.name, size_bytes: file.size, modified_ms: file.lastModified },
-    data: await toBase64(file.slice(0, PREVIEW_BYTES)),
+    file: { name: file.name, size_bytes: content.size, modified_ms: file.lastModified },
+    data: await toBase64(content.slice(0, PREVIEW_BYTES)),
     options,
   };
 }

@@ -19,7 +19,7 @@ use crate::empty::Empty;
 use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
 use crate::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use crate::external_schemas::TrainSettings;
-use crate::imports::ListImportsResponse;
+use crate::imports::{ListImportsResponse, UndoImportProgress, UndoImportRequest};
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
 use crate::join_tokens::ListJoinTokensResponse;
@@ -381,7 +381,7 @@ operations! {
         ListItems {
             name: "list_items",
             permission: read(&[Catalog]),
-            rpcs: ["ListItems"],
+            rpcs: ["ListItems", "ListItemsByTitle"],
             ListItems: get("/v1/items", "list_items")
                 .summary("List the items")
                 .description(
@@ -390,6 +390,12 @@ operations! {
                 )
                 .with_page_parameters::<DEFAULT_PAGE_LIMIT>()
                 .query::<String>("prefix", "List only the items whose ids start with this text, sorted by id")
+                .query::<String>(
+                    "title",
+                    "List only the items whose titles have all of these words, best match first. The last word may be \
+                     unfinished, and a word of four or more letters may have one typing error. 1 to 256 bytes; not \
+                     together with `prefix`",
+                )
                 .returns::<ListItemsResponse>("A page of items"),
         }
         /// Deletes an item.
@@ -973,10 +979,12 @@ operations! {
             permission: read(&[Ingest, Catalog]),
             rpcs: [],
             PreviewImport: post("/v1/imports:preview", "preview_import")
-                .summary("Preview the import of a CSV or JSON Lines file")
+                .summary("Preview the import of a file")
                 .description(
-                    "Reads the first rows as `docent import` does, and stores nothing. Compressed files and Parquet \
-                     are rejected; `docent import` reads them.",
+                    "Reads the first rows as `docent import` does, and stores nothing. A compressed file, XML and a \
+                     table whose items span several rows must fit into one request, and may have 32 MiB once \
+                     decompressed. If the error's field is `file.size_bytes`, send the file compressed with gzip. \
+                     Send the rows of a Parquet file as JSON Lines.",
                 )
                 .body::<UploadRequest>()
                 .returns::<ImportPreview>("How the file is read, and whether it can be imported"),
@@ -987,7 +995,7 @@ operations! {
             permission: write(&[Ingest, Catalog]),
             rpcs: [],
             StartUpload: post("/v1/imports:start", "start_upload")
-                .summary("Start to import a CSV or JSON Lines file")
+                .summary("Start to import a file")
                 .description(
                     "Adds the import to the list, and declares an inferred rating scale if the caller may change the \
                      schema. It stores no rows: pass the chunks that `next` asks for to `POST /v1/imports:upload`.",
@@ -1009,6 +1017,21 @@ operations! {
                 .body::<UploadChunkRequest>()
                 .returns::<UploadProgress>("The rows are stored or rejected")
                 .error(Conflict, "The cursor is not that of an upload to this cluster; start again"),
+        }
+        /// Deletes the events that an import added, and reverts its changes to items.
+        UndoImport {
+            name: "undo_import",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: [],
+            UndoImport: post("/v1/imports:undo", "undo_import")
+                .summary("Run the next step of undoing an import")
+                .description(
+                    "Repeat the request with each `next_cursor` until there is none. A step scans at most one shard, \
+                     and can be sent again after a failure.",
+                )
+                .body::<UndoImportRequest>()
+                .returns::<UndoImportProgress>("The step is done")
+                .error(NotFound, "The list of imports has no such number"),
         }
         /// Looks for problems in a sample of the stored events and items.
         GetDataQuality {

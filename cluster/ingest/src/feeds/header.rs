@@ -267,7 +267,7 @@ impl FeedColumns {
         self.cell(cells, field).filter(|text| !text.is_empty())
     }
 
-    fn unused_indexes(&self) -> Vec<usize> {
+    pub(super) fn unused_indexes(&self) -> Vec<usize> {
         let mut used: BTreeSet<usize> = self.fields.values().flatten().copied().collect();
         used.extend(self.attributes.iter().map(|(_, index)| *index));
         used.extend(self.store_quantities.clone());

@@ -7,9 +7,9 @@ use super::formats::FeedField;
 use super::offer::{MAX_LIST_VALUES, Offer, RowReader};
 use super::terms::{Stock, VariantPrice};
 use super::variants::{read_item_id, to_entity_row};
-use super::{FeedColumns, FeedContext, MAX_INDEX_BYTES, TableRows};
+use super::{FeedColumns, FeedContext, TableRows};
 use crate::entities::EntityRow;
-use crate::error::{IngestError, Result};
+use crate::error::Result;
 use crate::row::{RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
@@ -50,10 +50,7 @@ impl SkuIndex {
         while let Some(SourceRow { line, record }) = rows.next_row(reader)? {
             let Ok(cells) = record else { continue };
             index.add_row(reader, line, &cells);
-            if index.bytes > MAX_INDEX_BYTES {
-                let message = format!("the products of {} take more than 1 GiB of memory", context.name);
-                return Err(IngestError::unreadable(message).with_hint("export some categories at a time"));
-            }
+            rows.check_index_size(index.bytes)?;
         }
         Ok(index)
     }

@@ -5,10 +5,11 @@
 use super::formats::FeedField;
 use super::header::{FeedColumns, cell_text};
 use super::offer::{Offer, RowReader};
+use super::store_stock;
 use super::terms::{Stock, VariantPrice};
-use super::{Cells, FeedContext, MAX_INDEX_BYTES, TableRows};
+use super::{Cells, FeedContext, TableRows};
 use crate::entities::EntityRow;
-use crate::error::{IngestError, Result};
+use crate::error::Result;
 use crate::row::{RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
@@ -68,7 +69,8 @@ pub(super) fn read_grouped_row(reader: RowReader<'_>, line: u64, cells: &[String
         }
         offer
     });
-    Some(to_entity_row(reader, line, id, offer))
+    let row = to_entity_row(reader, line, id, offer);
+    Some(store_stock::assign_to_store(row, store_stock::read_store_code(reader, cells)))
 }
 
 /// The adjacent rows that have one product's id.
@@ -87,8 +89,10 @@ impl ProductRows {
         id.is_some() && self.rows.first().is_some_and(|(_, first)| reader.columns.cell(first, FeedField::Id) == id)
     }
 
-    pub(super) fn push(&mut self, line: u64, cells: Cells) {
-        if self.rows.len() == MAX_PRODUCT_ROWS || self.bytes > MAX_PRODUCT_BYTES {
+    pub(super) fn push(&mut self, reader: RowReader<'_>, line: u64, cells: Cells) {
+        let max_rows =
+            if reader.context.format.is_stock_file { store_stock::MAX_PRODUCT_QUANTITIES } else { MAX_PRODUCT_ROWS };
+        if self.rows.len() == max_rows || self.bytes > MAX_PRODUCT_BYTES {
             self.is_too_large = true;
             return;
         }
@@ -98,6 +102,9 @@ impl ProductRows {
 
     /// Returns one item for the product or, if the id is that of a variant, one for each variant.
     pub(super) fn into_items(self, reader: RowReader<'_>) -> Vec<EntityRow<Item>> {
+        if reader.context.format.is_stock_file {
+            return store_stock::sum_variants(reader, &self.rows, self.is_too_large);
+        }
         let has_title = |cells: &Cells| reader.columns.filled_cell(cells, FeedField::Title).is_some();
         // A spreadsheet may have sorted the rows of a product.
         let titled_row = self.rows.iter().find(|(_, cells)| has_title(cells));
@@ -245,10 +252,7 @@ impl ParentIndex {
                 ParentRole::Variation(parent) => index.add_price(parent, reader.read_price(&cells)),
                 ParentRole::Standalone => {}
             }
-            if index.bytes > MAX_INDEX_BYTES {
-                let message = format!("the variable products of {} take more than 1 GiB of memory", context.name);
-                return Err(IngestError::unreadable(message).with_hint("export some categories at a time"));
-            }
+            rows.check_index_size(index.bytes)?;
         }
         Ok(index)
     }

@@ -3,6 +3,7 @@
 //! A chunk may end anywhere, even inside a character or a quoted field. Reading past its end is an error instead of the
 //! end of the file, so a source yields no row that later bytes could change.
 
+use crate::error::IngestError;
 use crate::file::InputFile;
 use crate::row::{ImportRecord, ImportSource, SourceRow};
 use docent_api::uploads::UploadFormat;
@@ -24,6 +25,20 @@ pub(super) struct ChunkRows<T> {
     pub(super) rows: Vec<SourceRow<T>>,
     /// The number of the input's lines that have been dealt with.
     pub(super) lines_read: u64,
+    /// Whether the source has no further row.
+    pub(super) is_finished: bool,
+    /// Why the next row could not be read. Unless the file is read whole, the only reason is the end of the chunk.
+    pub(super) error: Option<IngestError>,
+}
+
+impl<T> ChunkRows<T> {
+    /// Estimates how many bytes of a whole file's `text` precede the next row. Its source may have read far ahead.
+    pub(super) fn position_in_whole_file(&self, text: &[u8], encoding: &'static Encoding) -> usize {
+        match self.rows.last() {
+            Some(row) if !self.is_finished => length_of_lines(text, row.line, encoding).min(text.len() - 1),
+            _ => text.len(),
+        }
+    }
 }
 
 /// Reads rows from a source of `input` until a limit is reached or no whole row is left. A line with several rows is
@@ -43,23 +58,25 @@ pub(super) fn read_rows<S: ImportSource>(
         if is_full && !source.has_more_rows_in_line() {
             break;
         }
-        // Text in memory can fail to be read only because the chunk has ended.
-        let Ok(row) = source.next_row() else {
-            // The JSON lines since the last row were whole and had no event. In a delimited file they start a row.
-            if format == UploadFormat::Jsonl {
-                lines_read = input.lines_read();
+        let row = match source.next_row() {
+            Ok(Some(row)) => row,
+            Ok(None) => return ChunkRows { rows, lines_read: input.lines_read(), is_finished: true, error: None },
+            Err(error) => {
+                // The JSON lines since the last row were whole and had no event. In a delimited file they start a row.
+                if format == UploadFormat::Jsonl {
+                    lines_read = input.lines_read();
+                }
+                return ChunkRows { rows, lines_read, is_finished: false, error: Some(error) };
             }
-            break;
         };
         lines_read = input.lines_read();
-        let Some(row) = row else { break };
         match &row.record {
             Ok(record) => bytes += record.size_bytes(),
             Err(_) => rejected_count += 1,
         }
         rows.push(row);
     }
-    ChunkRows { rows, lines_read }
+    ChunkRows { rows, lines_read, is_finished: false, error: None }
 }
 
 /// Returns a line feed in `encoding`. No supported encoding has these bytes inside another character.

@@ -6,6 +6,7 @@ use crate::csv::CsvDialect;
 use crate::detection::ReadingPlan;
 use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
+use crate::feeds::FeedOptions;
 use crate::file::{self, InputFile};
 use crate::json::JsonObject;
 use crate::messages::shorten_quote;
@@ -21,7 +22,7 @@ use docent_api::uploads::{
     ColumnUsage, ImportKind, MAX_FILE_NAME_BYTES, PreviewColumn, PreviewField, UploadFormat, UploadOptions,
     UploadQuoteStyle, UploadTimestampUnit, UploadedFile,
 };
-use docent_types::schema::RATING;
+use docent_types::schema::{RATING, Schema};
 use docent_types::{Error, Result, codec, event};
 use encoding_rs::{Encoding, UTF_8};
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,12 @@ impl MovieLensFile {
 /// A file with its validated options, and what was detected about its text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct UploadLayout {
+    /// The size is that of the text, also if the file is compressed.
     pub(super) file: UploadedFile,
+    /// The size of a compressed file as it is sent.
+    pub(super) compressed_bytes: Option<u64>,
+    /// Whether an item may need rows from anywhere in the file, so that each batch is read from its start.
+    pub(super) is_read_whole: bool,
     pub(super) options: UploadOptions,
     pub(super) format: UploadFormat,
     /// Unused for JSON Lines.
@@ -89,9 +95,8 @@ impl UploadLayout {
     /// Detects the format, the delimiter and the encoding from `head`, the start of the file.
     ///
     /// # Errors
-    /// `Invalid` for a bad option, and for a file that is empty or not plain text.
+    /// `Invalid` for a bad option, and for a file that is not plain text.
     pub(super) fn detect(file: UploadedFile, options: UploadOptions, head: &Bytes) -> Result<UploadLayout> {
-        validate(&file, &options)?;
         let given_encoding = options.encoding.as_deref().map(file::parse_encoding).transpose();
         let given_encoding = given_encoding.map_err(|reason| Error::invalid("options.encoding", reason))?;
         let marked_encoding = Encoding::for_bom(head).map(|(encoding, _)| encoding);
@@ -100,6 +105,8 @@ impl UploadLayout {
             .map_err(|reason| Error::invalid("options.delimiter", format!("the delimiter {reason}")))?;
         let mut layout = UploadLayout {
             file,
+            compressed_bytes: None,
+            is_read_whole: false,
             format: UploadFormat::Csv,
             delimiter: delimiter.to_owned(),
             encoding_name: encoding.name().to_owned(),
@@ -136,7 +143,9 @@ impl UploadLayout {
     /// Returns `text` as an input. `is_last` says whether the file ends with it.
     pub(super) fn input(&self, text: Bytes, is_last: bool) -> Result<InputFile, IngestError> {
         let input = InputFile::from_chunk(&self.file.name, self.file.modified_ms, text, is_last)?;
-        Ok(self.plan.input(input.with_encoding(Some(self.encoding()))))
+        // An XML document may declare another encoding than the default.
+        let is_default = self.options.encoding.is_none() && self.encoding() == UTF_8;
+        Ok(self.plan.input(input.with_encoding((!is_default).then(|| self.encoding()))))
     }
 
     fn quote_style(&self) -> QuoteStyle {
@@ -173,6 +182,11 @@ impl UploadLayout {
         EntityReadOptions { dialect: self.dialect(), timestamp_parser: self.timestamp_parser() }
     }
 
+    pub(super) fn feed_options(&self, schema: &Schema, now_ms: i64) -> FeedOptions {
+        let product_attribute = schema.product_attribute.clone();
+        FeedOptions { entity: self.entity_options(), kept_columns: Vec::new(), product_attribute, now_ms }
+    }
+
     pub(super) fn event_defaults(&self, now_ms: i64) -> EventDefaults {
         let dataset_type = (self.movielens_file == Some(MovieLensFile::Ratings)).then_some(RATING);
         self.plan.event_defaults(EventDefaults {
@@ -200,7 +214,7 @@ impl UploadLayout {
     }
 }
 
-fn validate(file: &UploadedFile, options: &UploadOptions) -> Result<()> {
+pub(super) fn validate(file: &UploadedFile, options: &UploadOptions) -> Result<()> {
     if !(1..=MAX_FILE_NAME_BYTES).contains(&file.name.len()) || file.name.contains(char::is_control) {
         let message = format!("the name must have 1 to {MAX_FILE_NAME_BYTES} bytes and no control characters");
         return Err(Error::invalid("file.name", message));
@@ -234,7 +248,7 @@ fn fields_of_kind(kind: ImportKind, plan: &ReadingPlan) -> (&'static [FieldSynon
 #[derive(Default)]
 pub(super) struct FileColumns {
     /// Without a header, these are the columns' numbers.
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     /// The first values of the columns that a preview lists.
     examples: Vec<Vec<String>>,
 }
@@ -379,10 +393,6 @@ pub(super) fn list_fields(
     for (name, _) in fields {
         let column = column_by_field.remove(*name);
         listed.push(PreviewField { name: (*name).to_owned(), is_required: required.contains(name), column });
-    }
-    // Choosing a column for this field has the file read as orders.
-    if kind == ImportKind::Events && !plan.has_orders() {
-        listed.push(PreviewField { name: "order_id".to_owned(), is_required: false, column: None });
     }
     listed
 }

@@ -1,32 +1,32 @@
 //! Samples the first rows of an upload, to show how it would be imported and to fix the formats of its attributes.
 
-use super::chunk::{self, ChunkRows, RowLimits};
+use super::chunk::{self, RowLimits};
 use super::layout::{self, FileColumns, MovieLensFile, UploadLayout};
 use super::reader::{UploadReader, UploadSource, check_chunk_length};
-use super::to_api_error;
+use super::{to_api_error, whole_file};
 use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types, describe_missing_content};
+use crate::columns::PROPERTY_FIELDS;
 use crate::convert::{AttributeConverter, AttributeFormats};
-use crate::csv::CsvDialect;
 use crate::detection::{FileContent, TableSample};
-use crate::entities::EntitySource;
 use crate::error::IngestError;
 use crate::feeds;
 use crate::file::InputFile;
-use crate::messages::{format_count, pluralize};
+use crate::messages::pluralize;
 use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
-use crate::row::{ImportEntity, ImportSource, SourceRow};
+use crate::row::{EntityUpdate, ImportEntity, ImportSource, SourceRow};
 use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{
-    ImportKind, ImportPreview, ImportWarning, PreviewEventType, UploadFormat, UploadOptions, UploadedFile,
+    ColumnUsage, ImportKind, ImportPreview, ImportWarning, MAX_CHUNK_BYTES, PreviewEventType, PreviewField,
+    UploadFormat, UploadOptions, UploadedFile,
 };
 use docent_api::{items, users};
 use docent_proto::v1::Event;
 use docent_types::item::ItemState;
-use docent_types::schema::{EventType, Schema};
+use docent_types::schema::{EventType, HidePolicy, Schema};
 use docent_types::user::User;
 use docent_types::{Result, event};
 use std::collections::BTreeMap;
@@ -68,20 +68,28 @@ fn show_events(preview: &mut ImportPreview, events: Vec<Event>) {
 /// Previews the import of a file that starts with `head`. `now_ms` bounds future timestamps.
 ///
 /// # Errors
-/// `Invalid` for a bad option, for a `head` that is empty or too long, for a file that is not plain text, and for a
-/// shop's feed that cannot be read in chunks. Whatever other options could solve is reported as the preview's problem
-/// instead.
+/// `Invalid` for a bad option, for a `head` that is empty or too long, for a file that is not text, and for one that is
+/// needed whole and is too large for that. Whatever other options could solve is reported as the preview's problem.
 pub fn inspect_upload(
-    file: UploadedFile,
+    mut file: UploadedFile,
     options: UploadOptions,
     head: Bytes,
     schema: &Schema,
     now_ms: i64,
 ) -> Result<InspectedUpload> {
-    let layout = UploadLayout::detect(file, options, &head)?;
-    check_chunk_length(&head, layout.file.size_bytes)?;
+    layout::validate(&file, &options)?;
+    check_chunk_length(&head, file.size_bytes)?;
+    let hash = blake3::hash(&head);
+    let compressed_bytes = whole_file::is_compressed(&head).then_some(file.size_bytes);
+    let mut text = head;
+    if compressed_bytes.is_some() {
+        text = whole_file::decompress(&file.name, &text, file.size_bytes)?;
+        file.size_bytes = text.len() as u64;
+    }
+    let head = text.slice(..text.len().min(MAX_CHUNK_BYTES));
+    let mut layout = UploadLayout::detect(file, options, &head)?;
+    layout.compressed_bytes = compressed_bytes;
     let input = layout.head_input(&head).map_err(to_api_error)?;
-    refuse_feed_that_needs_whole_file(&layout, &input).map_err(to_api_error)?;
     let preview = empty_preview(&layout);
     let mut builder = PreviewBuilder {
         layout,
@@ -92,9 +100,22 @@ pub fn inspect_upload(
         preview,
         inferred_types: BTreeMap::new(),
         order_rows: Vec::new(),
+        column_count: 0,
+        read_error: None,
     };
-    let reader = match builder.inspect() {
-        Ok(reader) => Some(reader),
+    let kind = builder.map_columns();
+    if builder.layout.is_read_whole {
+        if text.len() as u64 != builder.layout.file.size_bytes {
+            return Err(whole_file::too_large_error(&builder.layout.file));
+        }
+        builder.input = builder.layout.head_input(&text).map_err(to_api_error)?;
+        builder.head = text;
+    }
+    let reader = match kind.and_then(|kind| builder.inspect(kind)) {
+        Ok(mut reader) => {
+            reader.file_hash = reader.needs_whole_file().then_some(*hash.as_bytes());
+            Some(reader)
+        }
         Err(error) => {
             builder.preview.problem = Some(to_api_error(error).message);
             None
@@ -111,23 +132,10 @@ pub fn inspect_upload(
     })
 }
 
-/// Refuses XML, and the exports in which one product takes several rows, which a chunk could separate. They are looked
-/// for whatever the options say, because reading them as ordinary tables would store wrong items.
-fn refuse_feed_that_needs_whole_file(layout: &UploadLayout, input: &InputFile) -> Result<(), IngestError> {
-    let dialect = CsvDialect { has_header: true, ..layout.dialect() };
-    let is_table = layout.format == UploadFormat::Csv;
-    let detected = feeds::detect(input, &dialect)?;
-    let Some(feed) = detected.filter(|feed| feed.is_xml || (is_table && !feed.has_independent_rows())) else {
-        return Ok(());
-    };
-    let kind = if feed.is_xml { "XML".to_owned() } else { format!("a {}", feed.format.title) };
-    Err(IngestError::unreadable(format!("{} is {kind}, which must be read whole and cannot be uploaded", input.name()))
-        .with_hint("import it with `docent import items FILE`"))
-}
-
 fn empty_preview(layout: &UploadLayout) -> ImportPreview {
     ImportPreview {
         kind: layout.options.kind,
+        content: layout.options.kind.map(ImportKind::plain_content),
         format: layout.format,
         delimiter: (layout.format == UploadFormat::Csv).then(|| layout.delimiter.clone()),
         encoding: layout.encoding().name().to_owned(),
@@ -160,23 +168,28 @@ struct PreviewBuilder<'a> {
     preview: ImportPreview,
     inferred_types: BTreeMap<String, EventType>,
     order_rows: Vec<OrderRow>,
+    /// The number of all columns, of which the preview may list only some.
+    column_count: usize,
+    /// What ended the sample of a file that is read whole.
+    read_error: Option<IngestError>,
 }
 
 impl PreviewBuilder<'_> {
-    fn inspect(&mut self) -> Result<UploadReader, IngestError> {
-        let kind = self.map_columns()?;
-        let is_item_table = kind == ImportKind::Items && self.layout.format == UploadFormat::Csv;
-        if is_item_table && PropertyTableSource::detect_columns(&self.input, &self.layout.entity_options())?.is_some() {
-            let message = "the file has one line for each property of an item, so it must be read in several passes";
-            return Err(IngestError::unreadable(message).with_hint("import it with `docent import items`"));
+    fn inspect(&mut self, kind: ImportKind) -> Result<UploadReader, IngestError> {
+        if self.layout.is_read_whole {
+            whole_file::check_line_count(&self.head, self.column_count)?;
         }
         for name in self.layout.ignored_options(kind) {
             self.preview.notes.push(format!("the option {name} does not apply to this file, and is ignored"));
         }
 
         let source = UploadSource::open(&self.layout, kind, self.input.clone(), self.schema, self.now_ms)?;
-        let mut reader = UploadReader::new(self.layout.clone(), kind, &self.head, self.input.lines_read())?;
+        let header_line_count = if self.layout.is_read_whole { 0 } else { self.input.lines_read() };
+        let mut reader = UploadReader::new(self.layout.clone(), kind, &self.head, header_line_count)?;
         reader.attribute_formats = self.sample(source);
+        if let Some(error) = self.read_error.take() {
+            return Err(error);
+        }
         if self.preview.sampled_rows == 0 {
             return Err(self.no_rows_error());
         }
@@ -189,7 +202,11 @@ impl PreviewBuilder<'_> {
 
     /// Adds the columns and their mapping to the preview, and returns the kind of the rows.
     fn map_columns(&mut self) -> Result<ImportKind, IngestError> {
+        if feeds::detect(&self.input, &self.layout.dialect())?.is_some_and(|feed| feed.is_xml) {
+            return self.plan_xml();
+        }
         let columns = FileColumns::read(&self.layout, &self.input)?;
+        self.column_count = columns.names.len();
         self.layout.movielens_file = columns.movielens_file(&self.layout);
         self.preview.skip_reason = self.layout.movielens_file.and_then(MovieLensFile::skip_reason).map(str::to_owned);
         if self.layout.movielens_file.is_some() && self.preview.skip_reason.is_none() {
@@ -203,6 +220,10 @@ impl PreviewBuilder<'_> {
 
         // A client needs the list of fields to correct a mapping that fails.
         self.preview.fields = layout::list_fields(kind, &self.layout.plan, BTreeMap::new());
+        let is_item_table = kind == ImportKind::Items && self.layout.format == UploadFormat::Csv;
+        if is_item_table && self.map_feed_or_properties(&columns)? {
+            return Ok(kind);
+        }
         self.preview.fields = columns.map_fields(&self.layout, kind)?;
         self.preview.columns = columns.describe(&self.layout, Some(kind), &self.preview.fields);
         match self.preview.fields.iter().find(|field| field.is_required && field.column.is_none()) {
@@ -212,19 +233,56 @@ impl PreviewBuilder<'_> {
         }
     }
 
+    fn plan_xml(&mut self) -> Result<ImportKind, IngestError> {
+        let is_other_kind = self.layout.options.kind.is_some_and(|kind| kind != ImportKind::Items);
+        if is_other_kind || self.layout.format == UploadFormat::Jsonl {
+            return Err(IngestError::invalid_options("the file is XML, which is read only as a feed of items"));
+        }
+        self.layout.is_read_whole = true;
+        self.preview.kind = Some(ImportKind::Items);
+        self.preview.content = Some(FileContent::Items);
+        self.preview.delimiter = None;
+        self.preview.has_header = false;
+        Ok(ImportKind::Items)
+    }
+
+    /// Adds the mapping of a shop's export or of a table of properties. Returns false for any other table of items.
+    fn map_feed_or_properties(&mut self, columns: &FileColumns) -> Result<bool, IngestError> {
+        let options = self.layout.feed_options(self.schema, self.now_ms);
+        let unused_indexes: Vec<usize>;
+        if let Some(feed) = feeds::detect(&self.input, &options.entity.dialect)? {
+            (self.preview.fields, unused_indexes) =
+                feeds::describe_columns(self.input.name(), &columns.names, feed.format, options)?;
+            self.layout.is_read_whole = !feed.has_independent_rows();
+        } else if let Some(mapping) = PropertyTableSource::detect_columns(&self.input, &options.entity)? {
+            self.preview.fields.clear();
+            for (name, _) in PROPERTY_FIELDS {
+                let column = mapping.column_name(name).map(str::to_owned);
+                self.preview.fields.push(PreviewField { name: name.to_owned(), is_required: false, column });
+            }
+            unused_indexes = mapping.unmapped_columns().into_iter().map(|(_, index)| index).collect();
+            self.layout.is_read_whole = true;
+        } else {
+            return Ok(false);
+        }
+        self.preview.columns = columns.describe(&self.layout, Some(ImportKind::Items), &self.preview.fields);
+        for index in unused_indexes {
+            if let Some(column) = self.preview.columns.get_mut(index) {
+                column.usage = ColumnUsage::Ignored;
+            }
+        }
+        Ok(true)
+    }
+
     /// Detects the kind of the rows, unless the options give it, and the columns that they leave open.
     fn plan_reading(&mut self) -> Result<ImportKind, IngestError> {
         let sample = TableSample::read(&self.input, &self.layout.dialect(), self.layout.format)?;
-        let kind = match self.layout.options.kind {
-            Some(kind) => kind,
-            None => {
-                let content = sample.detect_content()?;
-                if content == FileContent::Stock {
-                    self.preview.notes.push(format!("the file holds {}", content.name()));
-                }
-                content.kind()
-            }
+        let content = match self.layout.options.kind {
+            Some(kind) => kind.plain_content(),
+            None => sample.detect_content()?,
         };
+        let kind = content.kind();
+        self.preview.content = Some(content);
         self.preview.kind = Some(kind);
         self.layout.plan = match kind {
             ImportKind::Events => sample.plan_events(&self.layout.event_defaults(self.now_ms)),
@@ -232,6 +290,11 @@ impl PreviewBuilder<'_> {
             ImportKind::Items => sample.plan_items(),
             ImportKind::Users => sample.plan_users(),
         };
+        // The options can turn the recognition of orders on or off.
+        if kind == ImportKind::Events {
+            let has_orders = self.layout.plan.has_orders();
+            self.preview.content = Some(if has_orders { FileContent::Orders } else { FileContent::Events });
+        }
         self.preview.notes.append(&mut self.layout.plan.notes);
         Ok(kind)
     }
@@ -313,7 +376,10 @@ impl PreviewBuilder<'_> {
     }
 
     /// Returns the records to show, and the formats that the whole sample suggests for the attributes.
-    fn sample_entities<T: ImportEntity>(&mut self, mut source: EntitySource<T>) -> (Vec<T>, AttributeFormats) {
+    fn sample_entities<T: ImportEntity>(
+        &mut self,
+        mut source: impl ImportSource<Record = EntityUpdate<T>>,
+    ) -> (Vec<T>, AttributeFormats) {
         let rows = self.read_sample(&mut source, PREVIEW_RECORDS);
         let declared = T::attribute_types(self.schema.attributes.clone());
         let records = rows.iter().filter_map(|row| row.record.as_ref().ok()).map(|update| &update.record);
@@ -331,7 +397,9 @@ impl PreviewBuilder<'_> {
         if !descriptions.is_empty() {
             self.preview.notes.push(format!("attributes: {}", descriptions.join(", ")));
         }
-        self.preview.notes.extend(describe_missing_content(updates.iter().map(|update| &update.record)));
+        if self.preview.content != Some(FileContent::Stock) {
+            self.preview.notes.extend(describe_missing_content(updates.iter().map(|update| &update.record)));
+        }
         self.preview.notes.push("fields that the file lacks are kept; an empty cell or a null removes a value".into());
         (updates.into_iter().take(SHOWN_ROWS).map(|update| update.record).collect(), formats)
     }
@@ -339,8 +407,14 @@ impl PreviewBuilder<'_> {
     /// Reads up to `max_rows` rows, and extrapolates how many the file has.
     fn read_sample<S: ImportSource>(&mut self, source: &mut S, max_rows: usize) -> Vec<SourceRow<S::Record>> {
         let limits = RowLimits { max_rows, max_bytes: MAX_PREVIEW_BYTES };
-        let ChunkRows { rows, lines_read } = chunk::read_rows(source, &self.input, self.layout.format, limits);
-        let read_bytes = chunk::length_of_lines(&self.head, lines_read, self.layout.encoding());
+        let sample = chunk::read_rows(source, &self.input, self.layout.format, limits);
+        let read_bytes = if self.layout.is_read_whole {
+            sample.position_in_whole_file(&self.head, self.layout.encoding())
+        } else {
+            chunk::length_of_lines(&self.head, sample.lines_read, self.layout.encoding())
+        };
+        self.read_error = sample.error.filter(|_| self.layout.is_read_whole);
+        let rows = sample.rows;
         self.preview.sampled_rows = rows.len() as u64;
         self.preview.estimated_rows =
             self.preview.sampled_rows.saturating_mul(self.layout.file.size_bytes) / read_bytes.max(1) as u64;
@@ -370,23 +444,41 @@ impl PreviewBuilder<'_> {
     }
 }
 
+/// Says in plain words what events with these values count as, and whether they hide their items.
+fn describe_effect(declared: &EventType, values: &[Option<f32>]) -> String {
+    let like_count = values.iter().filter(|value| declared.signal(**value) > 0.0).count() as u64;
+    let dislike_count = values.iter().filter(|value| declared.signal(**value) < 0.0).count() as u64;
+    let neutral_count = values.len() as u64 - like_count - dislike_count;
+    let mut counts = Vec::new();
+    for (count, noun) in [(like_count, "like"), (dislike_count, "dislike"), (neutral_count, "neutral event")] {
+        if count > 0 {
+            counts.push(pluralize(count, noun));
+        }
+    }
+    let mut text = counts.join(", ");
+    if let Some(scale) = declared.scale {
+        text += &format!(" on the scale {scale}");
+    }
+    if let Some(threshold) = declared.likes_from {
+        text += &format!("; a value of {threshold} or more is a like");
+    }
+    if let Some(threshold) = declared.dislikes_below {
+        text += &format!("; a value below {threshold} is a dislike");
+    }
+    match declared.hides {
+        HidePolicy::Never => text,
+        HidePolicy::Always => format!("{text}; the item is not recommended to that user again"),
+        HidePolicy::Days(_) => format!("{text}; the item is not recommended to that user for {}", declared.hides),
+    }
+}
+
 /// Describes what becomes of events with these values, given the declaration of their type.
 fn describe_event_type(name: &str, values: &[Option<f32>], declared: Option<&EventType>) -> PreviewEventType {
     let meaning = match declared {
         None => "the schema does not declare this type, so its events are stored but have no effect; declare it with \
                  `docent schema apply`"
             .to_owned(),
-        Some(declared) => {
-            let like_count = values.iter().filter(|value| declared.signal(**value) > 0.0).count() as u64;
-            let dislike_count = values.iter().filter(|value| declared.signal(**value) < 0.0).count() as u64;
-            let neutral_count = values.len() as u64 - like_count - dislike_count;
-            format!(
-                "{}, {} and {} neutral, because the type is {declared}",
-                pluralize(like_count, "like"),
-                pluralize(dislike_count, "dislike"),
-                format_count(neutral_count)
-            )
-        }
+        Some(declared) => describe_effect(declared, values),
     };
     PreviewEventType { name: name.to_owned(), count: values.len() as u64, is_declared: declared.is_some(), meaning }
 }

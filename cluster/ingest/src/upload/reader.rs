@@ -2,18 +2,21 @@
 
 use super::chunk::{self, ChunkRows, RowLimits};
 use super::layout::{MovieLensFile, UploadLayout};
-use super::to_api_error;
+use super::{to_api_error, whole_file};
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::csv::CsvEventSource;
 use crate::entities::{self, EntitySource};
 use crate::error::IngestError;
 use crate::events::JsonlEventSource;
-use crate::feeds::{self, FeedOptions};
+use crate::feeds;
 use crate::file::InputFile;
+use crate::item_files::ItemSource;
 use crate::nested::MAX_LIST_ELEMENTS;
 use crate::orders::{CurrentOrder, OrderLineSource, OrderRow};
+use crate::properties::PropertyTableSource;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
 use crate::warnings::ImportWarnings;
+use bytes::Bytes;
 use docent_api::uploads::{ImportKind, MAX_CHUNK_BYTES, UploadFormat};
 use docent_proto::v1::{Event, Item, User};
 use docent_types::limits::MAX_BATCH_SIZE;
@@ -27,6 +30,8 @@ use std::ops::Range;
 const MAX_HEADER_BYTES: usize = 256 << 10;
 /// No shorter chunk is asked for, except at the end of the file.
 const MIN_CHUNK_BYTES: usize = 256 << 10;
+/// A chunk of orders may have several batches, because the catalog is read once for each chunk.
+const ORDER_BATCHES_PER_CHUNK: usize = 4;
 
 /// Reads the rows of an uploaded file, one chunk after the other.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,6 +46,10 @@ pub struct UploadReader {
     /// The number of the file's lines before `offset`.
     line_count: u64,
     next_chunk_bytes: usize,
+    /// The number of rows that have been dealt with in a file that is read whole. Its `offset` only shows the progress.
+    row_count: usize,
+    /// The hash of a file that every request carries.
+    pub(super) file_hash: Option<[u8; 32]>,
     pub(super) attribute_formats: AttributeFormats,
     /// The order that the next chunk may continue.
     order: CurrentOrder,
@@ -61,7 +70,7 @@ pub(super) enum UploadSource {
     CsvEvents(CsvEventSource),
     JsonlEvents(JsonlEventSource),
     Orders(Box<OrderLineSource>),
-    Items(EntitySource<Item>),
+    Items(ItemSource),
     Users(EntitySource<User>),
 }
 
@@ -88,18 +97,22 @@ impl UploadSource {
                 UploadSource::JsonlEvents(JsonlEventSource::open(input, &options.dialect.map, defaults)?)
             }
             (ImportKind::Items, _) if layout.movielens_file == Some(MovieLensFile::Movies) => {
-                UploadSource::Items(entities::open_movielens_movies(input)?)
+                UploadSource::Items(Box::new(entities::open_movielens_movies(input)?))
             }
-            (ImportKind::Items, UploadFormat::Csv) => match feeds::detect(&input, &options.dialect)? {
-                Some(feed) => {
-                    let product_attribute = schema.product_attribute.clone();
-                    let options = FeedOptions { entity: options, kept_columns: Vec::new(), product_attribute, now_ms };
-                    UploadSource::Items(feeds::open(input, feed.format, &options)?)
+            (ImportKind::Items, UploadFormat::Csv) => {
+                if let Some(feed) = feeds::detect(&input, &options.dialect)? {
+                    let options = layout.feed_options(schema, now_ms);
+                    UploadSource::Items(Box::new(feeds::open(input, feed.format, &options)?))
+                } else if layout.is_read_whole
+                    && let Some(columns) = PropertyTableSource::detect_columns(&input, &options)?
+                {
+                    UploadSource::Items(Box::new(PropertyTableSource::new(vec![(input, columns)], options)))
+                } else {
+                    UploadSource::Items(Box::new(entities::open_items_csv(input, &options)?))
                 }
-                None => UploadSource::Items(entities::open_items_csv(input, &options)?),
-            },
+            }
             (ImportKind::Items, UploadFormat::Jsonl) => {
-                UploadSource::Items(entities::open_items_jsonl(input, &options)?)
+                UploadSource::Items(Box::new(entities::open_items_jsonl(input, &options)?))
             }
             (ImportKind::Users, UploadFormat::Csv) => UploadSource::Users(entities::open_users_csv(input, &options)?),
             (ImportKind::Users, UploadFormat::Jsonl) => {
@@ -113,7 +126,7 @@ impl UploadSource {
 /// One chunk, as the text that a source reads.
 struct ChunkText<'a> {
     /// The file's header, a blank line and `data`. The blank line keeps the start of `data` from being taken for a byte
-    /// order mark or a magic number.
+    /// order mark or a magic number. A file that is read whole is only `data`.
     input: InputFile,
     data: &'a [u8],
     warnings: &'a ImportWarnings,
@@ -134,6 +147,7 @@ impl UploadReader {
             return Err(IngestError::unreadable(format!("the header is longer than {MAX_HEADER_BYTES} bytes"))
                 .with_hint("import the file with `docent import`"));
         }
+        let next_chunk_bytes = if layout.plan.has_orders() { MAX_CHUNK_BYTES } else { MIN_CHUNK_BYTES };
         Ok(UploadReader {
             layout,
             kind,
@@ -141,7 +155,9 @@ impl UploadReader {
             header_line_count,
             offset: header_bytes as u64,
             line_count: header_line_count,
-            next_chunk_bytes: MIN_CHUNK_BYTES,
+            next_chunk_bytes,
+            row_count: 0,
+            file_hash: None,
             attribute_formats: AttributeFormats::default(),
             order: CurrentOrder::default(),
         })
@@ -151,17 +167,38 @@ impl UploadReader {
         self.kind
     }
 
-    /// Returns the bytes of the file to pass to [`UploadReader::read_chunk`], or `None` if the file has been read.
-    pub fn next_chunk(&self) -> Option<Range<u64>> {
-        let end = self.layout.file.size_bytes.min(self.offset.saturating_add(self.next_chunk_bytes as u64));
-        (self.offset < end).then_some(self.offset..end)
+    /// Returns true if every chunk is the whole file.
+    pub fn needs_whole_file(&self) -> bool {
+        self.layout.is_read_whole || self.layout.compressed_bytes.is_some()
     }
 
-    /// Reads up to one batch of rows from `data`, which starts where [`UploadReader::next_chunk`] says and may have any
-    /// length. Bytes that were not read are asked for again. `now_ms` bounds future timestamps.
+    /// Returns how much of the file has been read, from 0 to 100.
+    pub fn percent_done(&self) -> u32 {
+        (self.offset.saturating_mul(100) / self.layout.file.size_bytes.max(1)) as u32
+    }
+
+    /// Returns the bytes of the file to pass to [`UploadReader::read_chunk`], or `None` if the file has been read.
+    pub fn next_chunk(&self) -> Option<Range<u64>> {
+        let text = self.next_text();
+        if text.is_empty() {
+            return None;
+        }
+        let sent_bytes = self.layout.compressed_bytes.unwrap_or(self.layout.file.size_bytes);
+        Some(if self.needs_whole_file() { 0..sent_bytes } else { text })
+    }
+
+    /// Returns the part of the file's text that should hold the next batch.
+    fn next_text(&self) -> Range<u64> {
+        self.offset..self.layout.file.size_bytes.min(self.offset.saturating_add(self.next_chunk_bytes as u64))
+    }
+
+    /// Reads up to one batch of rows, or a few batches of orders, from `data`. It starts where
+    /// [`UploadReader::next_chunk`] says, and may have any length unless the whole file is needed. Bytes that were not
+    /// read are asked for again. `now_ms` bounds future timestamps.
     ///
     /// # Errors
-    /// `Invalid` if `data` is empty, too long for a chunk or for the file, or holds no whole row at the largest size.
+    /// `Invalid` if `data` is empty, too long for a chunk or for the file, or holds no whole row at the largest size;
+    /// and if a file that is needed whole has changed or is malformed.
     pub fn read_chunk(
         &mut self,
         data: &[u8],
@@ -169,13 +206,11 @@ impl UploadReader {
         now_ms: i64,
         warnings: &ImportWarnings,
     ) -> Result<UploadRows> {
-        let remaining_bytes = self.layout.file.size_bytes - self.offset;
-        check_chunk_length(data, remaining_bytes)?;
-        let text = [&self.header, chunk::line_feed(self.layout.encoding()), data].concat();
-        let input = self.layout.input(text.into(), data.len() as u64 == remaining_bytes).map_err(to_api_error)?;
+        let data = self.unpack(data)?;
+        let input = self.open_input(&data)?;
         let source =
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
-        let text = ChunkText { input, data, warnings };
+        let text = ChunkText { input, data: &data, warnings };
         Ok(match source {
             UploadSource::CsvEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
             UploadSource::JsonlEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
@@ -190,8 +225,33 @@ impl UploadReader {
         })
     }
 
-    /// Returns the limits that make the rows of one chunk fit into one batch.
+    /// Returns the text to read from the data of a request.
+    fn unpack(&self, data: &[u8]) -> Result<Bytes> {
+        if self.file_hash.is_some_and(|hash| blake3::hash(data) != hash) {
+            return Err(Error::invalid("data", "data must be the whole file, as it was at the start of the upload"));
+        }
+        let Some(size_bytes) = self.layout.compressed_bytes else { return Ok(Bytes::copy_from_slice(data)) };
+        let text = whole_file::decompress(&self.layout.file.name, data, size_bytes)?;
+        let Range { start, end } = self.next_text();
+        Ok(if self.layout.is_read_whole { text } else { text.slice(start as usize..end as usize) })
+    }
+
+    fn open_input(&self, data: &Bytes) -> Result<InputFile> {
+        if self.layout.is_read_whole {
+            return self.layout.input(data.clone(), true).map_err(to_api_error);
+        }
+        let remaining_bytes = self.layout.file.size_bytes - self.offset;
+        check_chunk_length(data, remaining_bytes)?;
+        let text = [&self.header[..], chunk::line_feed(self.layout.encoding()), &data[..]].concat();
+        self.layout.input(text.into(), data.len() as u64 == remaining_bytes).map_err(to_api_error)
+    }
+
+    /// Returns the limits on the rows of one chunk.
     fn batch_limits(&self) -> RowLimits {
+        if self.layout.plan.has_orders() {
+            let max_rows = ORDER_BATCHES_PER_CHUNK * MAX_BATCH_SIZE;
+            return RowLimits { max_rows, max_bytes: ORDER_BATCHES_PER_CHUNK * MAX_BATCH_BYTES };
+        }
         let may_have_lists = self.kind == ImportKind::Events && self.layout.format == UploadFormat::Jsonl;
         let room_for_last_line = if may_have_lists { MAX_LIST_ELEMENTS } else { 0 };
         RowLimits { max_rows: MAX_BATCH_SIZE - room_for_last_line, max_bytes: MAX_BATCH_BYTES }
@@ -202,20 +262,33 @@ impl UploadReader {
         source: &mut S,
         text: &ChunkText<'_>,
     ) -> Result<Vec<SourceRow<S::Record>>> {
-        let rows = chunk::read_rows(source, &text.input, self.layout.format, self.batch_limits());
+        // Earlier requests have stored these rows, and have counted their warnings.
+        if self.row_count > 0 {
+            for _ in 0..self.row_count {
+                source.next_row().map_err(to_api_error)?;
+            }
+            source.warnings().clear();
+        }
+        let batch = chunk::read_rows(source, &text.input, self.layout.format, self.batch_limits());
         text.warnings.record_all(source.warnings().counts());
-        self.advance(rows, text.data)
+        if !self.layout.is_read_whole {
+            return self.advance(batch, text.data);
+        }
+        if let Some(error) = batch.error {
+            return Err(to_api_error(error));
+        }
+        self.row_count += batch.rows.len();
+        self.offset = batch.position_in_whole_file(text.data, self.layout.encoding()) as u64;
+        Ok(batch.rows)
     }
 
     fn read_entities<T: ImportEntity>(
         &mut self,
-        mut source: EntitySource<T>,
+        mut source: impl ImportSource<Record = EntityUpdate<T>>,
         text: &ChunkText<'_>,
         schema: &Schema,
     ) -> Result<Vec<SourceRow<EntityUpdate<T>>>> {
-        let rows = chunk::read_rows(&mut source, &text.input, self.layout.format, self.batch_limits());
-        text.warnings.record_all(source.warnings().counts());
-        let rows = self.advance(rows, text.data)?;
+        let rows = self.read_rows(&mut source, text)?;
         let mut converter = AttributeConverter::with_formats(
             T::attribute_types(schema.attributes.clone()),
             self.attribute_formats.clone(),
@@ -229,7 +302,7 @@ impl UploadReader {
 
     /// Moves past the lines of `data` that were read, and gives the rows their line numbers in the file.
     fn advance<T>(&mut self, chunk_rows: ChunkRows<T>, data: &[u8]) -> Result<Vec<SourceRow<T>>> {
-        let ChunkRows { mut rows, lines_read } = chunk_rows;
+        let ChunkRows { mut rows, lines_read, .. } = chunk_rows;
         let lines_before_data = self.header_line_count + 1;
         let data_line_count = lines_read.saturating_sub(lines_before_data);
         let read_bytes = chunk::length_of_lines(data, data_line_count, self.layout.encoding());

@@ -3,6 +3,8 @@
 use super::*;
 use crate::csv::{CsvDialect, CsvEventSource};
 use crate::events::{EventDefaults, JsonlEventSource};
+use crate::feeds::FeedOptions;
+use crate::item_files::{ItemFormat, classify};
 use crate::row::SourceRow;
 use crate::test_support::{event_defaults, owned_pairs, read_rows, temp_input};
 use crate::warnings::ImportWarnings;
@@ -122,16 +124,83 @@ fn a_ga4_export_gives_the_same_rows_and_counts_however_it_is_divided() {
 }
 
 #[test]
-fn a_merchant_table_is_read_as_a_feed_and_other_feeds_name_the_command() {
+fn a_merchant_table_is_read_as_a_feed() {
     let table = b"id\tprice\tavailability\na\t1 EUR\tin stock\nb\t2 EUR\tout of stock\n";
     let chunks = upload(table, json!({}), 25, &ImportWarnings::default()).unwrap();
     let Some(UploadRows::Items(rows)) = chunks.last() else { panic!("{chunks:?} has no items") };
     assert_eq!(rows[0].record.as_ref().unwrap().record.attributes["in_stock"], "false");
+}
 
-    for content in ["Handle,Title,Variant Price\na,A,1\n", "ID,Visibility in catalog\n1,hidden\n", "<rss></rss>"] {
-        let error = inspect("feed", content.as_bytes(), json!({"kind": "items"})).unwrap_err();
-        assert!(error.message.contains("`docent import items FILE`"), "{error}");
+/// Uploads `content` in the chunks that the reader asks for.
+fn upload_as_asked(content: &[u8], warnings: &ImportWarnings) -> Result<Vec<UploadRows>> {
+    let inspected = inspect("file", content, json!({}))?;
+    assert_eq!(inspected.preview.problem, None);
+    let mut reader = inspected.reader.unwrap();
+    let mut chunks = Vec::new();
+    while let Some(wanted) = reader.next_chunk() {
+        assert!(reader.percent_done() < 100);
+        let data = &content[wanted.start as usize..wanted.end as usize];
+        chunks.push(reader.read_chunk(data, &Schema::default(), event_defaults().now_ms, warnings)?);
     }
+    assert_eq!(reader.percent_done(), 100);
+    Ok(chunks)
+}
+
+fn compress(text: impl AsRef<[u8]>) -> Vec<u8> {
+    zstd::encode_all(text.as_ref(), 1).unwrap()
+}
+
+#[test]
+fn files_whose_items_span_several_lines_give_the_rows_and_warnings_of_the_command() {
+    // Each of these ends the first batch.
+    let bad_rows = ",,,,,,,,,,,,\n".repeat(1_001);
+    let many_items: String = (0..MAX_BATCH_SIZE).map(|number| format!("i{number},size,M\n")).collect();
+    let files = [
+        format!("Handle,Title,Variant Price\na,A,2\na,,1\nb,B,x\nc,C,1\n{bad_rows}d,D,x\n").into_bytes(),
+        format!(
+            "sku,store_view_code,attribute_set_code,product_type,name,price,configurable_variations\n\
+             coat,,Default,configurable,Coat,,sku=s\ncoat,de,Default,configurable,Mantel,,\n\
+             {bad_rows}s,,Default,simple,Coat S,5,\n"
+        )
+        .into_bytes(),
+        format!("itemid,property,value\n1,colour,red\n,,\n{many_items}1,size,L\n").into_bytes(),
+        b"<?xml version='1.0' encoding='latin1'?><feed><entry><id>a</id><title>\xe4</title></entry></feed>".to_vec(),
+    ];
+    for content in files {
+        let (_dir, input) = temp_input(&content);
+        let options = FeedOptions::default();
+        let mut whole = classify(vec![input], ItemFormat::Auto, &options).unwrap()[0].open(&options).unwrap();
+        let expected = read_rows(&mut whole);
+        assert!(expected.last().unwrap().record.is_ok());
+        for sent in [compress(&content), content] {
+            let warnings = ImportWarnings::default();
+            let mut uploaded = Vec::new();
+            for chunk in upload_as_asked(&sent, &warnings).unwrap() {
+                let UploadRows::Items(rows) = chunk else { panic!("{chunk:?} has no items") };
+                uploaded.extend(rows);
+            }
+            assert_eq!(uploaded, expected);
+            assert_eq!(warnings.counts(), whole.warnings().counts());
+        }
+    }
+}
+
+#[test]
+fn a_compressed_file_gives_the_chunks_of_its_text() {
+    let content = format!("user,item\nann,lamp\n{}bob,desk\n", "x\n".repeat(1_001));
+    let chunks = upload_as_asked(&compress(&content), &ImportWarnings::default()).unwrap();
+    assert_eq!(chunks.len(), 2);
+    assert_eq!(chunks, upload_as_asked(content.as_bytes(), &ImportWarnings::default()).unwrap());
+}
+
+#[test]
+fn a_whole_file_that_is_truncated_or_replaced_is_an_error() {
+    let truncated = |item_count| format!("<rss><channel>{}<item>", "<item><id>a</id></item>".repeat(item_count));
+    assert!(preview("a.xml", &truncated(1), json!({})).problem.is_some());
+    assert!(upload_as_asked(truncated(1_001).as_bytes(), &ImportWarnings::default()).is_err());
+
+    let mut reader = inspect("a", &compress("id\n1\n"), json!({})).unwrap().reader.unwrap();
+    assert!(reader.read_chunk(&compress("id\n2\n"), &Schema::default(), 0, &ImportWarnings::default()).is_err());
 }
 
 #[test]
@@ -182,11 +251,11 @@ fn a_missing_column_is_a_problem_that_a_mapping_solves() {
 }
 
 #[test]
-fn files_that_cannot_be_read_in_chunks_are_referred_to_the_command() {
-    for content in [&b"\x1f\x8b\x08\x00"[..], b"\x28\xb5\x2f\xfd", b"PAR1"] {
+fn files_that_a_node_cannot_afford_to_read_are_referred_to_the_command() {
+    let bomb = compress(vec![b'a'; 1 << 20]).repeat(1_000);
+    let large_feed = format!("<rss>{}", " ".repeat(MAX_CHUNK_BYTES));
+    for (content, field) in [(&bomb[..], "file"), (&b"PAR1"[..], "file"), (large_feed.as_bytes(), "file.size_bytes")] {
         let error = inspect("a", content, json!({})).unwrap_err();
-        assert!(error.message.contains("`docent import"), "{error}");
+        assert!(error.message.contains("`docent import`") && error.field.as_deref() == Some(field), "{error}");
     }
-    let properties = preview("a.csv", "itemid,property,value\n1,colour,red\n", json!({}));
-    assert!(properties.problem.unwrap().contains("`docent import items`"));
 }

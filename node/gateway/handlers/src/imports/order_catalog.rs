@@ -4,21 +4,24 @@
 //! catalog once, as an export by the caller would, and keeps only what its own products match.
 
 use super::ImportHandlers;
-use crate::exports::ExportHandlers;
 use docent_api::operations::Operation;
 use docent_api::text::format_count;
+use docent_gateway::data::export::{ExportReadPoint, ShardExporter, unexpected_page_error};
 use docent_ingest::orders::{CatalogMatcher, OrderRow};
-use docent_types::{Error, Result};
+use docent_proto::internal::shard::{ExportKind, ExportPage};
+use docent_runtime::Deadline;
+use docent_types::{Error, Keyspace, Result};
 use futures::TryStreamExt;
+use std::time::Duration;
 
-/// The most items that one request reads.
-const MAX_CATALOG_ITEMS: u64 = 250_000;
+/// How long one request may read the catalog. Clients wait twice as long for a chunk.
+const CATALOG_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl ImportHandlers<'_> {
     /// Matches the products of `rows` with the catalog. Returns `None` if the caller may not read it.
     ///
     /// # Errors
-    /// `Invalid` if the catalog is too large; the errors of an export of items.
+    /// `Invalid` if reading the catalog takes too long; the errors of an export of items.
     pub(super) async fn match_with_catalog(self, rows: &[OrderRow]) -> Result<Option<CatalogMatcher>> {
         if self.gateway.principal().check_roles(Operation::ExportItems).is_err() {
             return Ok(None);
@@ -30,19 +33,23 @@ impl ImportHandlers<'_> {
         let deadline = self.gateway.write_deadline();
         self.gateway.memory_budget().reserve(matcher.size_bytes(), deadline).await?.hold_until_response_is_sent();
 
-        let mut pages = ExportHandlers::new(self.gateway).export_items().await?;
+        let mut pages = ShardExporter::new(self.gateway)
+            .export_keyspace(Operation::ExportItems, Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest)
+            .await?;
+        let read_deadline = Deadline::after(CATALOG_READ_TIMEOUT);
         let mut item_count = 0;
         while let Some(page) = pages.try_next().await? {
-            item_count += page.len() as u64;
-            if item_count > MAX_CATALOG_ITEMS {
+            let ExportPage::Items(items) = page else { return Err(unexpected_page_error()) };
+            item_count += items.len() as u64;
+            if read_deadline.has_passed() {
                 let message = format!(
-                    "orders cannot be uploaded to a catalog of more than {} items; import the file with `docent \
-                     import`, which adds nothing twice",
-                    format_count(MAX_CATALOG_ITEMS)
+                    "looking up the products of the orders timed out after {} items of the catalog; import the file \
+                     with `docent import`, which adds nothing twice",
+                    format_count(item_count)
                 );
                 return Err(Error::invalid("file", message));
             }
-            for state in page {
+            for state in items {
                 matcher.add_item(&state.item);
             }
         }

@@ -1,6 +1,6 @@
 //! Imports a file that a client sends in chunks.
 //!
-//! [`docent_ingest::upload`] turns each chunk into one batch, which is stored by the operation that `docent import`
+//! [`docent_ingest::upload`] turns each chunk into rows, which are stored by the operation that `docent import`
 //! calls, with its permission, pseudonyms and consent checks. The state between chunks is in the client's cursor, so
 //! a node keeps nothing, and the file's bytes exist only in the memory of one request.
 
@@ -18,12 +18,16 @@ use docent_gateway::data::events::{EventIngester, EventInput, IngestOutcome};
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
 use docent_ingest::rating_scale::ScaleDeclaration;
-use docent_ingest::row::{EntityUpdate, RejectReason, SourceRow};
-use docent_ingest::upload::{InspectedUpload, UploadReader, UploadRows, inspect_upload};
+use docent_ingest::row::{EntityUpdate, ImportRecord, MAX_BATCH_BYTES, RejectReason, SourceRow};
+use docent_ingest::upload::{
+    InspectedUpload, MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, UploadReader, UploadRows, inspect_upload,
+    is_compressed,
+};
 use docent_ingest::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
+use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::EventType;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
@@ -36,6 +40,8 @@ const MAX_CURSOR_BYTES: usize = 2 << 20;
 const ROW_BYTES_PER_TEXT_BYTE: usize = 128;
 /// The most memory that the rows of a sample or a batch take, with the line that is being parsed.
 const MAX_ROW_BYTES: usize = 32 << 20;
+/// This much Base64 holds the bytes that tell a file's format.
+const MAGIC_BASE64_BYTES: usize = 8;
 
 /// The state of an upload between two requests.
 #[derive(Serialize, Deserialize)]
@@ -105,7 +111,7 @@ impl<'a> ImportHandlers<'a> {
     /// Shows how a file would be imported.
     ///
     /// # Errors
-    /// `Invalid` for a bad option, and for a file that is empty or not plain text.
+    /// `Invalid` for a bad option, and for a file that is empty, is not text, or is too large for its format.
     pub fn preview_import(self, request: UploadRequest) -> BoxFuture<'a, Result<ImportPreview>> {
         Box::pin(async move { Ok(self.inspect(Operation::PreviewImport, request).await?.preview) })
     }
@@ -199,7 +205,8 @@ impl<'a> ImportHandlers<'a> {
 
     async fn inspect_head(self, request: UploadRequest) -> Result<InspectedUpload> {
         let UploadRequest { file, data, options } = request;
-        self.reserve_for_rows(&data).await?;
+        let may_be_whole_file = file.size_bytes <= data.len() as u64;
+        self.reserve_for_rows(&data, may_be_whole_file).await?;
         let schema = self.gateway.current_schema();
         let now_ms = self.gateway.clock().now_ms();
         block_in_place_if(true, || inspect_upload(file, options, decode_data(&data)?.into(), &schema, now_ms))
@@ -217,7 +224,7 @@ impl<'a> ImportHandlers<'a> {
             return Err(Error::new(ErrorKind::Conflict, message));
         };
         self.gateway.principal().authorize(storing_operation(cursor.reader.kind()))?;
-        self.reserve_for_rows(&request.data).await?;
+        self.reserve_for_rows(&request.data, cursor.reader.needs_whole_file()).await?;
         warnings.record_all(std::mem::take(&mut cursor.warnings));
         let schema = self.gateway.current_schema();
         let now_ms = self.gateway.clock().now_ms();
@@ -228,8 +235,11 @@ impl<'a> ImportHandlers<'a> {
     }
 
     /// Reserves the memory for the decoded form of `data`, for its text and for its rows, until the request ends.
-    async fn reserve_for_rows(self, data: &str) -> Result<()> {
-        let bytes = 2 * data.len() + (ROW_BYTES_PER_TEXT_BYTE * data.len()).min(MAX_ROW_BYTES);
+    async fn reserve_for_rows(self, data: &str, is_whole_file: bool) -> Result<()> {
+        let magic = data.get(..MAGIC_BASE64_BYTES).and_then(|start| STANDARD.decode(start).ok()).unwrap_or_default();
+        let text_bytes = if is_compressed(&magic) { MAX_DECOMPRESSED_BYTES } else { data.len() };
+        let max_row_bytes = MAX_ROW_BYTES + if is_whole_file { MAX_UPLOAD_INDEX_BYTES } else { 0 };
+        let bytes = 2 * data.len() + text_bytes + ROW_BYTES_PER_TEXT_BYTE.saturating_mul(text_bytes).min(max_row_bytes);
         self.gateway.memory_budget().reserve(bytes, self.gateway.write_deadline()).await?.hold_until_response_is_sent();
         Ok(())
     }
@@ -285,7 +295,10 @@ impl<'a> ImportHandlers<'a> {
         }
         let matcher = matcher.unwrap_or_default();
         let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)).collect();
-        self.store_events(events, import, outcome).await
+        for batch in split_into_batches(events) {
+            self.store_events(batch, import, outcome).await?;
+        }
+        Ok(())
     }
 
     /// The outcome is reported in the warnings, because the counts are those of the lines' events.
@@ -300,7 +313,9 @@ impl<'a> ImportHandlers<'a> {
             return Ok(());
         }
         let mut titles = ChunkOutcome::default();
-        self.store_items(rows, import, &mut titles).await?;
+        for batch in split_into_batches(rows) {
+            self.store_items(batch, import, &mut titles).await?;
+        }
         if titles.counts.accepted > 0 {
             warnings.record_many("the line gave its title to an item that had none", titles.counts.accepted);
         }
@@ -367,12 +382,30 @@ impl<'a> ImportHandlers<'a> {
             import: cursor.import.map(|import| import.number),
             kind: cursor.reader.kind(),
             next,
+            percent_done: cursor.reader.percent_done(),
             counts: cursor.counts,
             rejected,
             warnings: ImportWarning::from_counts(cursor.warnings),
             notes,
         }
     }
+}
+
+/// Divides rows into batches that one write can store.
+fn split_into_batches<T: ImportRecord>(rows: Vec<SourceRow<T>>) -> Vec<Vec<SourceRow<T>>> {
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for row in rows {
+        if batch.len() == MAX_BATCH_SIZE || bytes >= MAX_BATCH_BYTES {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        bytes += row.record.as_ref().map_or(0, T::size_bytes);
+        batch.push(row);
+    }
+    batches.push(batch);
+    batches
 }
 
 fn missing_role_note() -> String {

@@ -25,7 +25,7 @@ from ._event_queue import BatchingOptions
 from ._experiments import Experiment, ExperimentOptions
 from ._frames import to_pandas, to_polars
 from ._lists import ArmAssignment, ListOptions, OnboardingOptions, Recommendation, Recommendations
-from ._reports import RejectedRow, SendReport
+from ._reports import ImportReport, RejectedRow, SendReport
 from ._tokens import create_user_token
 from ._training import BaselineComparison, Evaluation, Job, Model
 from ._transport import ApiResponse
@@ -46,6 +46,7 @@ __all__ = [
     "Experiment",
     "ExperimentOptions",
     "FailedEvent",
+    "ImportReport",
     "Job",
     "ListOptions",
     "Model",

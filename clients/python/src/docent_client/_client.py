@@ -130,6 +130,9 @@ class Client:
     delete_event = _blocking(Operations.delete_event)
     delete_events = _blocking(Operations.delete_events)
 
+    import_file = _blocking(Operations.import_file)
+    import_frame = _blocking(Operations.import_frame)
+
     put_item = _blocking(Operations.put_item)
     put_items = _blocking(Operations.put_items)
     update_item = _blocking(Operations.update_item)

@@ -3,6 +3,7 @@
 Many events are converted column by column, because Python spends far less time on each cell that way.
 """
 
+import re
 import secrets
 import struct
 import time
@@ -31,6 +32,7 @@ _COLUMN_SYNONYMS = {
     "type": ("event_type", "event", "action"),
     "timestamp": ("timestamp_ms", "event_time", "event_timestamp", "time", "ts", "datetime", "created_at", "date"),
 }
+_QUANTITY_NAME = re.compile("quantit|qty|units|menge|anzahl|cantidad", re.IGNORECASE)
 # Responses give this field, and requests may repeat it without any effect.
 _READ_ONLY_FIELD = "import"
 
@@ -66,6 +68,13 @@ _CONVERTERS: dict[str, Callable[[object], Any]] = {
     "position": to_position,
     "context": _to_context,
 }
+
+
+def _is_negative(cell: object) -> bool:
+    try:
+        return (to_event_value(cell) or 0.0) < 0
+    except ValueError:
+        return False
 
 
 def _now_ms() -> int:
@@ -176,11 +185,13 @@ class EventBatcher:
                 raise ValueError(f"the frame has no column {name!r} for the context; it has {frame.names}")
         context_names = [name for name in frame.names if name in context_columns or name.startswith(_CONTEXT_PREFIX)]
         self._check_column_names(frame, context_names)
+        quantity_names = [name for name in frame.names if name == "value" or _QUANTITY_NAME.search(name)]
 
         for first_row in range(0, frame.row_count, MAX_BATCH_SIZE):
             rows = slice(first_row, min(first_row + MAX_BATCH_SIZE, frame.row_count))
             columns = _read_frame(frame, rows, context_names)
             self._fill_types(columns, has_ratings)
+            self._mark_returns(columns, [frame.cells(name, rows) for name in quantity_names])
             if untimed_count := len(columns.missing_offsets("timestamp")):
                 self.warnings["the row has no timestamp, so the event gets the current time"] += untimed_count
             yield self._complete_batch(columns, first_row, has_ratings)
@@ -199,7 +210,8 @@ class EventBatcher:
         for field in ("item_id",) if "session_id" in frame.names else ("user_id", "item_id"):
             if field not in frame.names:
                 raise ValueError(
-                    f"no column is named {field}; choose one of {frame.names} with columns={{{field!r}: ...}}"
+                    f"no column is named {field}; choose one of {frame.names} with columns={{{field!r}: ...}}, "
+                    "or call `import_frame`, which detects the columns"
                 )
         for name in frame.names:
             if name not in _CONVERTERS and name not in context_names and name != _READ_ONLY_FIELD:
@@ -222,6 +234,17 @@ class EventBatcher:
             self.warnings[f"the row has no type, so the event is a {DEFAULT_TYPE}; set one with `type`"] += (
                 assumed_count
             )
+
+    def _mark_returns(self, columns: _EventColumns, quantity_columns: list[list[Any]]) -> None:
+        """Turns the purchases that are negative in any of these columns into returns."""
+        types = columns.fields["type"]
+        values = columns.fields["value"]
+        for quantities in quantity_columns:
+            for offset, event_type in enumerate(types):
+                if event_type == "purchase" and _is_negative(quantities[offset]):
+                    types[offset] = "return"
+                    values[offset] = None if values[offset] is None else abs(values[offset])
+                    self.warnings["a return, because the quantity or the value of the purchase is negative"] += 1
 
     def _complete_batch(self, columns: _EventColumns, first_row: int, has_ratings: bool) -> Batch:
         fields = columns.fields

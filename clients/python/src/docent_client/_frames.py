@@ -125,6 +125,8 @@ class _PolarsReader(FrameReader):
         for name, column in self._columns.items():
             if column.dtype == polars.Float32:
                 self._columns[name] = column.cast(polars.String).cast(polars.Float64)
+            elif column.dtype == polars.List(polars.Float32):
+                self._columns[name] = column.cast(polars.List(polars.String)).cast(polars.List(polars.Float64))
 
 
 def _is_frame_of(library: str, data: object) -> bool:

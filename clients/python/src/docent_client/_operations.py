@@ -7,6 +7,8 @@ import ssl
 import string
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any, Unpack
 from urllib.parse import quote, urlencode
 
@@ -19,12 +21,13 @@ from ._errors import ApiError, DocentError, NotFoundError, QueueFullError, Train
 from ._event_queue import BatchingOptions, EventQueue
 from ._events import DEFAULT_TYPE, EventBatcher, encode_tracked_event
 from ._experiments import Experiment, ExperimentOptions
-from ._frames import FrameReader, Rows, open_rows
+from ._frames import DataFrame, FrameReader, Rows, open_rows
+from ._imports import Uploader, UploadSource
 from ._io import BlockingIo, Io, PerProcess
 from ._list_requests import ListRequester, to_query
 from ._lists import ListOptions, OnboardingOptions, Recommendations
 from ._nodes import NodePool
-from ._reports import SendReport
+from ._reports import ImportReport, SendReport
 from ._settings import resolve_settings
 from ._training import Evaluation, Job, Model
 from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
@@ -36,6 +39,7 @@ logger = logging.getLogger("docent_client")
 _CONCURRENT_EVENT_BATCHES = 4
 _DEFAULT_BATCH_TIMEOUT_S = 60.0
 _DEFAULT_EXPORT_TIMEOUT_S = 600.0
+_DEFAULT_CHUNK_TIMEOUT_S = 300.0
 _FULL_QUEUE_POLL_INTERVAL_S = 0.005
 _STATUS_POLL_INTERVAL_S = 0.25
 _PAGE_SIZE = 1_000
@@ -260,6 +264,9 @@ class Operations(ABC):
         nothing, also after this call has failed halfway. The exception is a dictionary that has no `timestamp` either:
         it is a new event each time, as in `track`.
 
+        In a frame, a `purchase` with a negative quantity or value becomes a `return`, with a warning. For a shop's
+        orders use `import_frame`, which also reads cancellations, guests, prices and titles.
+
         Args:
             events: A pandas or polars frame, or dictionaries with the fields of `types.Event`.
             columns: For a frame, the column of each field that has another name, such as `{"user_id": "customer"}`. A
@@ -306,6 +313,43 @@ class Operations(ABC):
         """Deletes all of a user's events for one item."""
         await self._send_tracked_events_first()
         await self._call("DELETE", f"/v1/users/{quote_id(user_id)}/events", params={"item_id": to_id(item_id)})
+
+    # Imports
+
+    async def import_file(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        timeout: float = _DEFAULT_CHUNK_TIMEOUT_S,
+        **options: Unpack[types.UploadOptions],
+    ) -> ImportReport:
+        """Imports events, orders, items, stock or users as `docent import` does. Repeating it adds nothing twice.
+
+        Args:
+            path: CSV, JSON Lines or a shop's export, which may be compressed; or Parquet, which needs polars.
+            timeout: The seconds for which each chunk is retried.
+            options: What should not be detected, such as `kind="events"` or `map={"user_id": "buyer"}`.
+
+        Raises:
+            ApiError: It is unclear what the file holds, or more than 100,000 of its rows are invalid.
+        """
+        self._check_open()
+        with open(path, "rb") as file, TemporaryFile() as scratch:
+            source = await self._io.call_blocking(lambda: UploadSource.from_file(Path(path), file, scratch))
+            report = await Uploader(self._transport, timeout).upload(source, options)
+        _finish_report(report, "rows")
+        return report
+
+    async def import_frame(
+        self, frame: DataFrame, *, timeout: float = _DEFAULT_CHUNK_TIMEOUT_S, **options: Unpack[types.UploadOptions]
+    ) -> ImportReport:
+        """Imports a pandas or polars frame, as `import_file` imports a file with the same columns."""
+        self._check_open()
+        with TemporaryFile() as scratch:
+            source = await self._io.call_blocking(lambda: UploadSource.from_frame(frame, scratch))
+            report = await Uploader(self._transport, timeout).upload(source, options)
+        _finish_report(report, "rows")
+        return report
 
     # Items
 
@@ -364,9 +408,14 @@ class Operations(ABC):
         item: types.Item = await self._call("GET", f"/v1/items/{quote_id(item_id)}")
         return item
 
-    async def list_items(self) -> AsyncIterator[types.Item]:
-        """Iterates over all items, in an arbitrary order."""
-        async for page in self._read_pages("/v1/items", {"limit": _PAGE_SIZE}):
+    async def list_items(self, *, title: str | None = None) -> AsyncIterator[types.Item]:
+        """Iterates over all items, in an arbitrary order.
+
+        With `title`, it yields only the items whose titles have those words, best match first. The last word may be
+        unfinished, and a word of four or more letters may have one typing error.
+        """
+        params: dict[str, Any] = {"limit": _PAGE_SIZE} if title is None else {"title": title}
+        async for page in self._read_pages("/v1/items", params):
             for item in page["items"]:
                 yield item
 

@@ -13,7 +13,7 @@ class RejectedRow:
     """A row that was not stored.
 
     Attributes:
-        row: Its position in the frame or the iterable, counted from 0 as in `frame.iloc`.
+        row: Its position in the frame or the iterable, counted from 0 as in `frame.iloc`, or its line in a file.
         error: The reason. Its `field` names the field at fault, if one is known.
     """
 
@@ -72,3 +72,21 @@ class SendReport:
             count = "1 warning" if len(self.warnings) == 1 else f"{len(self.warnings)} warnings"
             lines.append(f"{count} in the log and in `warnings`")
         return "\n".join(lines)
+
+
+@dataclass(repr=False)
+class ImportReport(SendReport):
+    """What happened to the rows of an import. `erased` also counts the rows of deleted items.
+
+    Attributes:
+        content: What the rows were read as: `events`, `orders`, `items`, `stock` or `users`.
+        number: The number for `docent imports undo`. An import of users has none.
+        notes: Which column became which field, and what else was inferred.
+    """
+
+    content: str | None = None
+    number: int | None = None
+    notes: list[str] = field(default_factory=list)
+
+    def __repr__(self) -> str:
+        return "\n".join([f"{self.content}: {super().__repr__()}", *self.notes])

@@ -22,7 +22,7 @@ Time: TypeAlias = datetime | date | str | float
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 # From here on, several integers share one float.
-_MAX_EXACT_FLOAT = 2**53
+MAX_EXACT_FLOAT = 2**53
 # An event's value is stored in 32 bits.
 _MAX_EVENT_VALUE = 3.4e38
 _MAX_POSITION = 2**32 - 1
@@ -59,7 +59,7 @@ def to_text(value: object) -> str | None:
         return str(value)
     if isinstance(value, float):
         # pandas turns a column of integers into floats as soon as one is missing.
-        if value.is_integer() and abs(value) < _MAX_EXACT_FLOAT:
+        if value.is_integer() and abs(value) < MAX_EXACT_FLOAT:
             return str(int(value))
         raise ValueError("a float with a fraction or more than 15 digits is not exact; use a string or an integer")
     raise ValueError(f"must be a string or an integer, not {type(value).__name__}")

@@ -408,6 +408,7 @@ impl<'a> WorkloadRunner<'a> {
             }
             ClientCall::Popular { .. }
             | ClientCall::Trending { .. }
+            | ClientCall::FindItems { .. }
             | ClientCall::ReadMetadata {}
             | ClientCall::SetSchema { .. }
             | ClientCall::ReadSchema {}

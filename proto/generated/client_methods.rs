@@ -75,6 +75,10 @@ pub fn get_item(&mut self, request: impl IntoRequest<crate::v1::GetItemRequest>)
 pub fn list_items(&mut self, request: impl IntoRequest<crate::v1::ListItemsRequest>) -> GrpcCall<crate::v1::ListItemsResponse> {
     self.unary("/docent.v1.Docent/ListItems", request.into_request())
 }
+#[doc = " Like ListItems, but returns only the items whose titles have some words, best match first.\n"]
+pub fn list_items_by_title(&mut self, request: impl IntoRequest<crate::v1::ListItemsByTitleRequest>) -> GrpcCall<crate::v1::ListItemsResponse> {
+    self.unary("/docent.v1.Docent/ListItemsByTitle", request.into_request())
+}
 #[doc = " Deletes an item from the catalog.\n"]
 pub fn delete_item(&mut self, request: impl IntoRequest<crate::v1::DeleteItemRequest>) -> GrpcCall<crate::v1::DeleteItemResponse> {
     self.unary("/docent.v1.Docent/DeleteItem", request.into_request())

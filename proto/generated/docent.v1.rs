@@ -568,6 +568,18 @@ pub struct ListItemsRequest {
     #[prost(string, tag = "3")]
     pub prefix: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListItemsByTitleRequest {
+    /// The maximum number of items, 1 to 1,000. 0 means 100.
+    #[prost(uint32, tag = "1")]
+    pub limit: u32,
+    /// The `next_cursor` of the previous page. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// The words, in 1 to 256 bytes. The last may be unfinished, and one of four or more letters may have a typing error.
+    #[prost(string, tag = "3")]
+    pub title: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListItemsResponse {
     #[prost(message, repeated, tag = "1")]
@@ -942,6 +954,9 @@ pub struct RankingOptions {
     /// false with `candidates`.
     #[prost(bool, optional, tag = "7")]
     pub shown: ::core::option::Option<bool>,
+    /// The code of a store or market. Only the items that it lists are returned, with its attributes.
+    #[prost(string, tag = "41")]
+    pub store: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Boost {
@@ -2438,6 +2453,9 @@ pub struct ExportRequest {
     /// If true, ids are pseudonyms even if the caller may read personal data.
     #[prost(bool, tag = "2")]
     pub pseudonymous: bool,
+    /// For ExportItems: if true, the pages have `store_rows` in place of `items`.
+    #[prost(bool, tag = "3")]
+    pub store_rows: bool,
 }
 /// The tombstone of an erased user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2488,6 +2506,8 @@ pub struct EventPage {
 pub struct ItemPage {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<Item>,
+    #[prost(message, repeated, tag = "2")]
+    pub store_rows: ::prost::alloc::vec::Vec<StoreRow>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserPage {
@@ -2533,6 +2553,22 @@ pub struct ItemUpdate {
     /// The names of the attributes to remove, at most 1,000.
     #[prost(string, repeated, tag = "3")]
     pub removed_attributes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In place of `item`: the attributes to set in one store. Removing the attribute `store_code` removes the row.
+    #[prost(message, optional, tag = "4")]
+    pub store_row: ::core::option::Option<StoreRow>,
+}
+/// The attributes that replace the catalog's for one item in one store or market.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoreRow {
+    #[prost(string, tag = "1")]
+    pub item_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub store_code: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub attributes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserUpdate {

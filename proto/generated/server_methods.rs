@@ -20,6 +20,7 @@ async fn merge_user(&self, request: crate::v1::MergeUserRequest) -> GrpcResult<c
 async fn put_items(&self, request: crate::v1::PutItemsRequest) -> GrpcResult<crate::v1::PutItemsResponse>;
 async fn get_item(&self, request: crate::v1::GetItemRequest) -> GrpcResult<crate::v1::Item>;
 async fn list_items(&self, request: crate::v1::ListItemsRequest) -> GrpcResult<crate::v1::ListItemsResponse>;
+async fn list_items_by_title(&self, request: crate::v1::ListItemsByTitleRequest) -> GrpcResult<crate::v1::ListItemsResponse>;
 async fn delete_item(&self, request: crate::v1::DeleteItemRequest) -> GrpcResult<crate::v1::DeleteItemResponse>;
 async fn take_down_item(&self, request: crate::v1::TakeDownItemRequest) -> GrpcResult<crate::v1::TakeDownItemResponse>;
 async fn recommend(&self, request: crate::v1::RecommendRequest) -> GrpcResult<crate::v1::RecommendResponse>;
@@ -122,6 +123,7 @@ Some(match path {
 "/docent.v1.Docent/PutItems" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_items(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetItem" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_item(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListItems" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_items(decode_request(bytes)?)))),
+"/docent.v1.Docent/ListItemsByTitle" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_items_by_title(decode_request(bytes)?)))),
 "/docent.v1.Docent/DeleteItem" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.delete_item(decode_request(bytes)?)))),
 "/docent.v1.Docent/TakeDownItem" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.take_down_item(decode_request(bytes)?)))),
 "/docent.v1.Docent/Recommend" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.recommend(decode_request(bytes)?)))),

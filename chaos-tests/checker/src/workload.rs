@@ -65,6 +65,9 @@ pub struct Workload {
     pub greedy_readers: u32,
 }
 
+/// A word in the title of every item that the workload puts.
+const TITLE_WORD: &str = "workload";
+
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
@@ -220,7 +223,7 @@ impl Workload {
             }
             Some(4) => ClientCall::EraseUser { user },
             Some(5) if rng.below(2) == 0 => ClientCall::DeleteItem { item },
-            Some(5) => ClientCall::PutItem { item, title: format!("{name}-{number}") },
+            Some(5) => ClientCall::PutItem { item, title: format!("{TITLE_WORD} {name}-{number}") },
             Some(6) => ClientCall::SetSchema { weight: 1 + rng.below(9) },
             _ => ClientCall::Event {
                 event_id: format!("{name}-{number}"),
@@ -241,6 +244,10 @@ impl Workload {
                 0 => ClientCall::ReadConsent { user },
                 1 => ClientCall::ReadBlocks { user },
                 2 => ClientCall::ReadUser { user },
+                // Only a workload that deletes items also puts them, with titles.
+                3 if self.delete_item_percent > 0 && rng.below(2) == 0 => {
+                    ClientCall::FindItems { title: TITLE_WORD.to_owned() }
+                }
                 3 => ClientCall::ReadItem { item },
                 4 => ClientCall::ReadMetadata {},
                 _ => ClientCall::ReadSchema {},
@@ -348,6 +355,7 @@ mod tests {
             "read_blocks",
             "read_user",
             "read_item",
+            "find_items",
             "read_metadata",
             "recommend",
             "similar",

@@ -351,6 +351,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         ClientCall::ReadUser { user } => ("GET", format!("/v1/users/{user}"), None),
         ClientCall::EraseUser { user } => ("DELETE", format!("/v1/users/{user}"), None),
         ClientCall::PutItem { item, title } => ("PUT", format!("/v1/items/{item}"), Some(json!({ "title": title }))),
+        ClientCall::FindItems { title } => ("GET", format!("/v1/items?title={title}"), None),
         ClientCall::ReadItem { item } => ("GET", format!("/v1/items/{item}"), None),
         ClientCall::DeleteItem { item } => ("DELETE", format!("/v1/items/{item}"), None),
         ClientCall::TakeDown { item } => ("POST", format!("/v1/items/{item}:take-down"), None),

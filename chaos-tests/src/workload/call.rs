@@ -135,6 +135,7 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         ClientCall::EraseUser { user } => client.delete(&format!("/v1/users/{user}")),
         ClientCall::PutItem { item, title } => client.put(&format!("/v1/items/{item}"), &json!({ "title": title })),
         ClientCall::ReadItem { item } => client.get(&format!("/v1/items/{item}")),
+        ClientCall::FindItems { title } => client.get(&format!("/v1/items?title={title}")),
         ClientCall::DeleteItem { item } => client.delete(&format!("/v1/items/{item}")),
         ClientCall::TakeDown { item } => client.post(&format!("/v1/items/{item}:take-down"), &empty_body),
         ClientCall::Restore { item } => client.post(&format!("/v1/items/{item}:restore"), &empty_body),
@@ -187,8 +188,12 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
             let UserBody { attributes, consent, blocks, events } = deserialize(body)?;
             CallResponse::User { consent, blocks, attributes, events }
         }
+        ClientCall::FindItems { .. } => {
+            let items: Vec<ItemBody> = deserialize(&body["items"])?;
+            CallResponse::FoundItems(items.into_iter().map(|item| (item.item_id, item.is_taken_down)).collect())
+        }
         ClientCall::ReadItem { .. } => {
-            let ItemBody { title, is_taken_down, events } = deserialize(body)?;
+            let ItemBody { title, is_taken_down, events, .. } = deserialize(body)?;
             CallResponse::Item { title, is_taken_down, events }
         }
         ClientCall::Recommend { .. }
@@ -237,6 +242,7 @@ struct UserBody {
 
 #[derive(Deserialize)]
 struct ItemBody {
+    item_id: String,
     #[serde(default)]
     title: String,
     is_taken_down: bool,

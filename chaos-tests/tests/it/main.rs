@@ -98,6 +98,7 @@ mod stale_data_dirs;
 mod storage;
 mod stored_recommendation_export;
 mod support;
+mod titles;
 mod traces;
 mod training;
 mod transitions;

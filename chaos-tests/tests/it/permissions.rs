@@ -85,6 +85,7 @@ const MATRIX: &str = "
     POST /v1/items/{id}:restore                    | catalog
     PutItems                                       | catalog
     GetItem                                        | catalog
+    ListItemsByTitle                               | catalog
     ListItems                                      | catalog
     DeleteItem                                     | catalog
     TakeDownItem                                   | catalog
@@ -180,6 +181,7 @@ const MATRIX: &str = "
     POST /v1/imports:preview                       | ingest catalog
     POST /v1/imports:start                         | ingest catalog
     POST /v1/imports:upload                        | ingest catalog
+    POST /v1/imports:undo                          | operate
     GET /v1/data-quality                           | train operate
     GetDataQuality                                 | train operate
     ListImports                                    | ingest catalog operate

@@ -312,6 +312,12 @@ fn assert_old_format_is_written(cluster: &TestCluster, stage: &str) {
     for index in 0..cluster.nodes.len() {
         let item = take_down_new_item(cluster, index, &format!("{stage}-{index}"));
         assert_eq!(item.get("taken_down_at"), None, "{item}");
+        // An old node does not know the parameter, and a new one says what to do.
+        let (status, body) = cluster.client(index).get("/v1/items?title=recalled").unwrap();
+        assert!(status == 400 || body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
+        let row = json!({ "store_code": "north", "attributes": { "price": 1 } });
+        let (status, body) = cluster.client(index).patch("/v1/items/before", &row).unwrap();
+        assert!(status == 400 || body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
     }
     let shard_count = digests(cluster).unwrap().len();
     println!("{stage}: the replicas of all {shard_count} shards have equal digests");
@@ -380,6 +386,7 @@ fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, ne
         assert_eq!(basket_lists(cluster), lists, "finalized");
         let item = take_down_new_item(cluster, 0, "finalized");
         assert!(item["taken_down_at"].is_string(), "{item}");
+        assert_eq!(must(cluster.client(0).get("/v1/items?title=recalled"))["items"][0]["title"], "Recalled");
         wait_for_more_acks(traffic);
     });
     digests(cluster).unwrap();

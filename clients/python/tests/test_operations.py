@@ -136,6 +136,11 @@ def test_listings_read_every_page(docent, user, monkeypatch):
     assert ids <= {each["user_id"] for each in docent.list_users()}
 
 
+def test_items_are_found_by_title(docent, user):
+    docent.put_items([{"item_id": user, "title": "Salt & Pepper Grinder"}])
+    assert [item["item_id"] for item in docent.list_items(title="salt & peper gr")] == [user]
+
+
 def test_a_conditional_write_uses_the_headers_of_request(docent, user):
     docent.put_item(user)
     headers = {"If-Match": docent.request("GET", f"/v1/items/{user}").headers["etag"]}

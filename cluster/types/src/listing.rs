@@ -5,6 +5,7 @@
 
 use crate::codec;
 use crate::error::{Error, Result};
+use crate::id::ItemId;
 use crate::item::ItemState;
 use crate::shard::Slot;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ pub const DEFAULT_JOBS_PAGE_LIMIT: u32 = MAX_PAGE_LIMIT;
 /// A page ends with the entry that brings its encoded size to this many bytes. Even with the largest possible entry, it
 /// then stays below the 4 MiB that gRPC clients accept by default.
 pub const PAGE_BYTES: usize = 1 << 20;
+/// The longest text by which titles are looked up.
+pub const MAX_TITLE_QUERY_BYTES: usize = 256;
 
 /// A client's request for one page of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -108,28 +111,64 @@ pub struct PrefixPage {
 
 impl PrefixPage {
     /// Joins the pages of two shards, and keeps as many of their first items as `budget` allows.
-    ///
-    /// The result ends before either page's next item, because it must not skip an item that a shard has left out.
     #[must_use]
-    pub fn merge(self, other: PrefixPage, mut budget: PageBudget) -> PrefixPage {
-        let mut merged = PrefixPage { items: Vec::new(), next_id: self.next_id.into_iter().chain(other.next_id).min() };
-        let mut candidates = self.items;
-        candidates.extend(other.items);
-        candidates.sort_by(|left, right| left.item.item_id.cmp(&right.item.item_id));
-        for state in candidates {
-            let id = state.item.item_id.as_str();
-            if merged.next_id.as_deref().is_some_and(|next_id| next_id <= id) {
-                break;
-            }
-            if budget.is_exhausted() {
-                merged.next_id = Some(id.to_owned());
-                break;
-            }
-            budget.charge(&state);
-            merged.items.push(state);
-        }
-        merged
+    pub fn merge(mut self, other: PrefixPage, budget: PageBudget) -> PrefixPage {
+        self.items.extend(other.items);
+        let left_out = self.next_id.into_iter().chain(other.next_id).min();
+        self.next_id = cut_page(&mut self.items, |state| state.item.item_id.as_str().to_owned(), left_out, budget);
+        self
     }
+}
+
+/// The place of an item among the matches of a look-up by title, where less is better. It depends on no other item, and
+/// therefore not on the shards.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TitleRank {
+    /// Zero if the title has all words as they were typed. An unfinished word and typing errors add to it.
+    pub penalty: u8,
+    pub title_chars: u16,
+    pub item_id: ItemId,
+}
+
+/// The best matches of a look-up by title.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TitlePage {
+    /// Sorted by rank.
+    pub matches: Vec<(TitleRank, ItemState)>,
+    /// The rank of the first match that the page does not have, or `None` if it has all.
+    pub next: Option<TitleRank>,
+}
+
+impl TitlePage {
+    /// Joins the pages of two shards, and keeps as many of their best matches as `budget` allows.
+    #[must_use]
+    pub fn merge(mut self, other: TitlePage, budget: PageBudget) -> TitlePage {
+        self.matches.extend(other.matches);
+        let left_out = self.next.into_iter().chain(other.next).min();
+        self.next = cut_page(&mut self.matches, |(rank, _)| rank.clone(), left_out, budget);
+        self
+    }
+}
+
+/// Sorts the entries of several shards, keeps one page of them, and returns the key at which the next page starts.
+///
+/// The page ends before `left_out`, the first key that any shard did not send, because it must not skip that entry.
+fn cut_page<T: Serialize, K: Ord>(
+    entries: &mut Vec<T>,
+    key_of: fn(&T) -> K,
+    left_out: Option<K>,
+    mut budget: PageBudget,
+) -> Option<K> {
+    entries.retain(|entry| left_out.as_ref().is_none_or(|left_out| key_of(entry) < *left_out));
+    entries.sort_by_cached_key(key_of);
+    let mut count = 0;
+    while count < entries.len() && !budget.is_exhausted() {
+        budget.charge(&entries[count]);
+        count += 1;
+    }
+    let next = entries.get(count).map(key_of).or(left_out);
+    entries.truncate(count);
+    next
 }
 
 /// The most events that a [`UserEventSample`] has, so that a few very active users cannot fill a sample.
@@ -156,7 +195,6 @@ pub struct SampledEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::ItemId;
     use crate::item::Item;
 
     fn page(ids: &[&str], next_id: Option<&str>) -> PrefixPage {

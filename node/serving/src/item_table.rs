@@ -16,6 +16,7 @@ use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
 use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
 use crate::search_cache::{CachingSearcher, SearchCache};
+use crate::titles::TitleIndex;
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
 use docent_placement::hash::fingerprint;
@@ -26,6 +27,7 @@ use docent_runtime::Deadline;
 use docent_shard::ApplyEffects;
 use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::{scan_deleted_items, scan_items};
+use docent_shard::item_import::store_rows::scan_store_rows;
 use docent_shard::view::StateView;
 use docent_types::burst::SuspectedBurst;
 use docent_types::item::ItemState;
@@ -48,6 +50,7 @@ pub struct ItemTable {
     popularity: Arc<RwLock<PopularityIndex>>,
     filter_evaluator: FilterEvaluator,
     search_cache: SearchCache,
+    titles: TitleIndex,
     /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
     unliked: RwLock<UnlikedItems>,
     /// The items' products, for each product attribute in use.
@@ -110,6 +113,7 @@ impl ItemTable {
             popularity: Arc::default(),
             filter_evaluator: FilterEvaluator::default(),
             search_cache: SearchCache::new(slots),
+            titles: TitleIndex::default(),
             unliked: RwLock::default(),
             products: RwLock::default(),
             received_counts: Mutex::default(),
@@ -128,6 +132,7 @@ impl ItemTable {
     pub fn reload(&self, view: &dyn StateView) -> Result<()> {
         let mut availability = self.pause_effects();
         availability.clear();
+        self.titles.clear();
         let mut popularity = self.popularity.write();
         popularity.clear_items_keeping_counts();
         let mut facets = self.filter_evaluator.facets_mut();
@@ -138,6 +143,7 @@ impl ItemTable {
             facets.upsert_item(&state.item);
             Ok(ControlFlow::Continue(()))
         })?;
+        scan_store_rows(view, &TenantId::default(), self.slots, &mut |row| facets.set_store_row(&row))?;
         scan_deleted_items(view, &TenantId::default(), self.slots, &mut |id| {
             popularity.set_status(&id, ItemStatus::Deleted)
         })?;
@@ -161,6 +167,7 @@ impl ItemTable {
         let adjusted_effects: Vec<Cow<'_, ApplyEffects>> =
             effects.iter().map(|effect| availability.adjust_effects(effect)).collect();
         self.apply_adjusted_effects(&adjusted_effects);
+        self.titles.apply_effects(effects);
     }
 
     /// Advances the clock: shows and hides items according to their availability, moves windows and decays older likes.
@@ -172,6 +179,12 @@ impl ItemTable {
         drop(availability);
         self.update_unliked();
         self.search_cache.remove_expired();
+        self.titles.clear_if_idle(now_ms);
+    }
+
+    /// Returns the index of the items' titles.
+    pub fn titles(&self) -> &TitleIndex {
+        &self.titles
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as
@@ -190,6 +203,9 @@ impl ItemTable {
         for state in effects.iter().flat_map(|effect| &effect.items_upserted) {
             self.filter_evaluator.facets_mut().upsert_item(&state.item);
             self.update_products(&state.item);
+        }
+        for row in effects.iter().flat_map(|effect| &effect.store_rows) {
+            self.filter_evaluator.facets_mut().set_store_row(row);
         }
         let mut popularity = self.popularity.write();
         for effect in effects {

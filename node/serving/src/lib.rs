@@ -14,6 +14,7 @@
 //! | [`click_rates`] | the click model, which corrects personal lists by what was shown and clicked |
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
+//! | [`titles`], [`text_folding`] | the look-up of items by the words of their titles |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
@@ -40,6 +41,9 @@ pub mod scan_pool;
 pub mod search_batcher;
 mod search_cache;
 pub mod shard_popularity;
+mod store_index;
 mod tag_index;
+pub mod text_folding;
+pub mod titles;
 mod unliked;
 mod window_score;

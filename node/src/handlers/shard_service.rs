@@ -46,6 +46,7 @@ use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::event_view::{AppendView, UserCommandView};
+use docent_shard::item_import::store_rows::StoreRowId;
 use docent_shard::purge::read_receipt;
 use docent_shard::record::try_decode;
 use docent_shard::split::SplitPhase;
@@ -261,6 +262,9 @@ impl ShardService {
             ShardRequest::ListItems(list) => listing::list_items(&self.replicas, list, self.threads, deadline).await,
             ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
             ShardRequest::FindItems(find) => listing::find_items(&self.replicas, find, self.threads, deadline).await,
+            ShardRequest::SearchTitles(search) => {
+                listing::search_titles(&self.replicas, search, self.threads, deadline).await
+            }
             ShardRequest::SampleEvents(list) => {
                 listing::sample_events(&self.replicas, list, self.threads, deadline).await
             }
@@ -728,6 +732,9 @@ impl ShardService {
             ReadKind::Metadata => {
                 ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(&tenant, shard, ids)))
             }
+            ReadKind::StoreMetadata { store_code } => ShardResponse::Items(map_shards(shards, |shard, ids| {
+                self.read_items_in_store(&tenant, shard, ids, &store_code)
+            })),
             ReadKind::Payload { version, payload_kind } => {
                 let payload_kind: ItemPayloadKind = payload_kind.decode()?;
                 ShardResponse::Payloads(map_shards(shards, |shard, ids| {
@@ -878,6 +885,23 @@ impl ShardService {
         Ok((result, template))
     }
 
+    fn read_items_in_store(
+        &self,
+        tenant: &TenantId,
+        shard: ShardId,
+        ids: &[ItemId],
+        store_code: &str,
+    ) -> Result<Vec<Option<ItemState>>> {
+        let mut states = self.read_item_states(tenant, shard, ids)?;
+        let (replica, items) = self.readable_item_replica(shard)?;
+        let view = replica.view()?;
+        for ItemState { item, .. } in states.iter_mut().flatten() {
+            let id = StoreRowId { item_id: item.item_id.clone(), store_code: store_code.to_owned() };
+            item.attributes.extend(items.machine.store_row(&*view, tenant, id)?.attributes);
+        }
+        Ok(states)
+    }
+
     fn read_item_states(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
@@ -961,7 +985,7 @@ impl StalenessLimits {
 fn is_long_read(read: &ItemReadRequest) -> bool {
     let item_count: usize = read.shards.iter().map(|(_, ids)| ids.len()).sum();
     match &read.kind {
-        ReadKind::Metadata => item_count > MAX_INLINE_READ_ITEMS,
+        ReadKind::Metadata | ReadKind::StoreMetadata { .. } => item_count > MAX_INLINE_READ_ITEMS,
         ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
         ReadKind::Features { .. } => true,
         ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,

@@ -1,11 +1,21 @@
 //! Reads a shard's part of a page of items or users. The leader serves it, so that no acknowledged write is missing.
 
-use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::internal_error;
+use crate::replicas::backup::ensure_not_restoring;
+use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
-use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardResponse};
+use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardResponse, TitleSearchRequest};
 use docent_runtime::{BlockingExecutor, Deadline};
+use docent_serving::titles::TitleSearchPermit;
+use docent_shard::item::scan_items;
 use docent_shard::listing::{self, ListScope, PrefixScope};
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::listing::TitlePage;
+use docent_types::{Error, ErrorKind, ItemId, Result, TenantId};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The time after which a client should repeat a look-up whose index was not ready.
+const TITLE_INDEX_RETRY_MS: u32 = 1_000;
 
 /// Reads a page of items with their current event counts.
 pub(crate) async fn list_items(
@@ -62,6 +72,71 @@ pub(crate) async fn find_items(
         Ok(ShardResponse::FoundItems(page))
     })
     .await
+}
+
+/// Reads the items whose titles match best, with their current event counts.
+pub(crate) async fn search_titles(
+    replicas: &LocalReplicas,
+    request: TitleSearchRequest,
+    threads: BlockingExecutor,
+    deadline: Deadline,
+) -> Result<ShardResponse> {
+    let shard = request.shard;
+    let (replica, items) = replicas.item_replica(shard)?;
+    ensure_not_restoring(&replica)?;
+    // Behind the barrier, the index has been told of every acknowledged write.
+    replica.read_at_leader(deadline, |_| Ok(())).await?;
+    let search = async move {
+        let permit = items.serving.titles().acquire_permit().await;
+        threads.run_blocking(move || read_title_page(&replica, &items, permit, &request)).await
+    };
+    // The response must precede the deadline, or the gateway would suspect this node. A build continues on its thread.
+    let Ok(result) = tokio::time::timeout(deadline.remaining() * 3 / 4, search).await else {
+        let message = format!("the title index of shard {shard} is being built or is busy; try again shortly");
+        return Err(Error::unavailable_for(message, TITLE_INDEX_RETRY_MS));
+    };
+    result.map_err(internal_error)?.map(ShardResponse::TitleMatches)
+}
+
+fn read_title_page(
+    replica: &LocalReplica,
+    items: &ItemReplicaState,
+    permit: TitleSearchPermit,
+    request: &TitleSearchRequest,
+) -> Result<TitlePage> {
+    let TitleSearchRequest { tenant, text, from, .. } = request;
+    let mut budget = request.budget;
+    let index = items.serving.titles();
+    let mut ranks = index.search(permit, text, from.as_ref(), budget.entries + 1, || read_titles(replica, tenant))?;
+
+    let view = replica.view()?;
+    // The match after those of the page tells where the next page starts.
+    let next = if ranks.len() > budget.entries { ranks.pop() } else { None };
+    let mut page = TitlePage { matches: Vec::new(), next };
+    for rank in ranks {
+        if budget.is_exhausted() {
+            page.next = Some(rank);
+            break;
+        }
+        // The item may have been deleted since the search.
+        if let Some(mut state) = items.machine.item(&*view, tenant, &rank.item_id)? {
+            state.events = items.serving.event_count(&rank.item_id);
+            budget.charge(&state);
+            page.matches.push((rank, state));
+        }
+    }
+    Ok(page)
+}
+
+fn read_titles(replica: &LocalReplica, tenant: &TenantId) -> Result<Vec<(ItemId, Arc<str>)>> {
+    let mut titles = Vec::new();
+    scan_items(&*replica.view()?, tenant, replica.slots, &mut |state| {
+        if let Some(title) = state.item.title {
+            titles.push((state.item.item_id, title.into()));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(titles)
 }
 
 /// Reads some events of each user of a page.

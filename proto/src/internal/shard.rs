@@ -19,7 +19,7 @@ use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::{CountRequest, EnrollmentStatus, ExperimentId};
 use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::ItemState;
-use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, UserEventSample};
+use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::product::VariantRank;
@@ -27,6 +27,7 @@ use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{FeatureContribution, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
+use docent_types::store_row::StoreRow;
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
 use docent_types::{
@@ -206,6 +207,8 @@ pub enum ShardRequest {
     MeasureReasons(MeasureReasonsRequest),
     /// Encoded `WriteUsers` requests that each append events; leader only. Requires [`APPEND_BATCH_FORMAT`].
     AppendBatch(Vec<Vec<u8>>),
+    /// Reads the items of a shard whose titles match best; leader only. Requires format 34.
+    SearchTitles(TitleSearchRequest),
 }
 
 impl ShardRequest {
@@ -248,6 +251,18 @@ pub struct FindItemsRequest {
     pub prefix: String,
     /// The smallest id to return, which starts with `prefix`. It need not exist.
     pub first_id: String,
+    pub budget: PageBudget,
+}
+
+/// A request for those of one shard's items that could be on a page of a look-up by title.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TitleSearchRequest {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    /// The text as it was typed.
+    pub text: String,
+    /// The best rank to return, or `None` for the first page.
+    pub from: Option<TitleRank>,
     pub budget: PageBudget,
 }
 
@@ -366,6 +381,10 @@ pub enum ReadKind {
     },
     /// Each item's click rate and categories. The reply is `Payloads`. Since format 34.
     ClickPayload,
+    /// Like `Metadata`, with the attributes of this store in place of the catalog's. Since format 34.
+    StoreMetadata {
+        store_code: String,
+    },
 }
 
 /// The data by which items are compared with each other.
@@ -497,6 +516,8 @@ pub enum ShardResponse {
     MeasuredReasons(PerShard<MeasuredReasons>),
     /// Reply to `AppendBatch`, with one result for each of its requests.
     Appended(Vec<Result<(LogPosition, UserOutcome), Error>>),
+    /// Reply to `SearchTitles`.
+    TitleMatches(TitlePage),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.
@@ -698,6 +719,8 @@ pub enum ExportKind {
     ErasureList,
     /// The recommendations that a user shard has stored since this time, in milliseconds since the Unix epoch.
     StoredRecommendations { since_ms: i64 },
+    /// The attributes of an item shard's items in each store. Since format 34.
+    StoreRows,
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -726,6 +749,7 @@ pub enum ExportPage {
     },
     /// Stored recommendations of one user, newest first. There may be none.
     StoredRecommendations(UserId, Vec<RecommendationWithEvents>),
+    StoreRows(Vec<StoreRow>),
 }
 
 /// A basket or an anonymous session, to be folded into a query for a model version.

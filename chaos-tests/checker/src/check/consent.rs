@@ -102,6 +102,11 @@ pub(super) fn check(history: &History) -> CheckVerdict {
                     checker.check_removed_item(operation, &item.id, true, &mut violations);
                 }
             }
+            Some(CallResponse::FoundItems(items)) => {
+                for (item, is_taken_down) in items {
+                    checker.check_removed_item(operation, item, !is_taken_down, &mut violations);
+                }
+            }
             Some(CallResponse::Item { is_taken_down, .. }) => {
                 if let ClientCall::ReadItem { item } = &operation.call {
                     checker.check_removed_item(operation, item, !is_taken_down, &mut violations);
@@ -334,6 +339,12 @@ mod tests {
             builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(response));
         });
         assert_eq!(violation_kinds(&read), ["taken-down item shown"]);
+        let found = check_history(|builder| {
+            take_down(builder);
+            let response = CallResponse::FoundItems([("i1".to_owned(), false)].into());
+            builder.call((6, 9), ClientCall::FindItems { title: "w".to_owned() }, CallOutcome::Ok(response));
+        });
+        assert_eq!(violation_kinds(&found), ["taken-down item shown"]);
         let verdict_after = |make_call: fn(String) -> ClientCall| {
             check_history(|builder| {
                 take_down(builder);

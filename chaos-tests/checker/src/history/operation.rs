@@ -109,6 +109,8 @@ pub enum ClientCall {
     PutItem { item: String, title: String },
     /// Reads an item.
     ReadItem { item: String },
+    /// Looks up items by title.
+    FindItems { title: String },
     /// Deletes an item. It stays deleted until it is put again.
     DeleteItem { item: String },
     /// Takes an item down.
@@ -176,6 +178,7 @@ impl ClientCall {
             ClientCall::EraseUser { .. } => "erase_user",
             ClientCall::PutItem { .. } => "put_item",
             ClientCall::ReadItem { .. } => "read_item",
+            ClientCall::FindItems { .. } => "find_items",
             ClientCall::DeleteItem { .. } => "delete_item",
             ClientCall::TakeDown { .. } => "take_down",
             ClientCall::Restore { .. } => "restore",
@@ -221,6 +224,7 @@ impl ClientCall {
                 | ClientCall::ReadBlocks { .. }
                 | ClientCall::ReadUser { .. }
                 | ClientCall::ReadItem { .. }
+                | ClientCall::FindItems { .. }
                 | ClientCall::ReadMetadata {}
                 | ClientCall::ReadSchema {}
         );
@@ -330,6 +334,8 @@ pub enum CallResponse {
         /// The number of stored events.
         events: u64,
     },
+    /// The response to [`ClientCall::FindItems`]: for each item, whether it is marked as taken down.
+    FoundItems(BTreeMap<String, bool>),
     /// The response to [`ClientCall::ReadItem`].
     Item {
         #[serde(default)]

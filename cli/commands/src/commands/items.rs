@@ -23,6 +23,9 @@ pub enum ItemsCommand {
         /// List only the items whose ids start with this text, sorted by id
         #[arg(long, allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
         prefix: Option<String>,
+        /// List only the items whose titles have these words, best match first; a typing error is forgiven
+        #[arg(long, value_name = "WORDS", allow_hyphen_values = true, conflicts_with = "prefix")]
+        title: Option<String>,
         #[command(flatten)]
         page_flags: PageFlags,
     },
@@ -57,8 +60,8 @@ pub enum ItemsCommand {
 pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
-        ItemsCommand::List { prefix, page_flags } => {
-            list_items(flags, &cluster, prefix.as_deref().unwrap_or_default(), page_flags).await?;
+        ItemsCommand::List { prefix, title, page_flags } => {
+            list_items(flags, &cluster, prefix.as_deref().unwrap_or_default(), title.as_deref(), page_flags).await?;
         }
         ItemsCommand::Get { item } => {
             let request = v1::GetItemRequest { item_id: item.clone() };
@@ -82,11 +85,22 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
     Ok(())
 }
 
-async fn list_items(flags: &GlobalFlags, cluster: &ClusterClient, prefix: &str, page_flags: &PageFlags) -> Result<()> {
+async fn list_items(
+    flags: &GlobalFlags,
+    cluster: &ClusterClient,
+    prefix: &str,
+    title: Option<&str>,
+    page_flags: &PageFlags,
+) -> Result<()> {
     let page = page_flags
         .fetch(async |limit, cursor| {
-            let request = v1::ListItemsRequest { limit, cursor, prefix: prefix.to_owned() };
-            let response = cluster.call_idempotent(GrpcClient::list_items, request).await?;
+            let response = if let Some(title) = title {
+                let request = v1::ListItemsByTitleRequest { limit, cursor, title: title.to_owned() };
+                cluster.call_idempotent(GrpcClient::list_items_by_title, request).await?
+            } else {
+                let request = v1::ListItemsRequest { limit, cursor, prefix: prefix.to_owned() };
+                cluster.call_idempotent(GrpcClient::list_items, request).await?
+            };
             Ok((response.items, response.next_cursor))
         })
         .await?;

@@ -110,7 +110,7 @@ export class UsersResource extends Resource {
 
 /** The catalog. */
 export class ItemsResource extends Resource {
-  /** Returns one page of items. Pass the cursor of a response to get the next page. */
+  /** Returns one page of items, or with `title` of the best matches. Pass a response's cursor to get the next page. */
   list(query: QueryOf<"get", "/v1/items"> = {}, options?: CallOptions): Promise<api.ListItemsResponse> {
     return this.routes.json("get", "/v1/items", { query }, options);
   }

@@ -4,7 +4,7 @@
 //! it is full. No node keeps any state between pages. An item or user that exists throughout a listing appears exactly
 //! once, because its place in the order never changes.
 //!
-//! A listing by prefix is sorted by id instead, so each of its pages is merged from all shards.
+//! A listing by prefix or by title has another order, so each of its pages is merged from all shards.
 
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;

@@ -237,9 +237,9 @@ impl Docent for GrpcService {
         let user_id = parse_user_id(user_id)?;
         let result = if undo {
             let item_ids = decode_list("undone_item_ids", undone_item_ids)?;
-            self.gateway.users().undo_events(user_id, selector, item_ids).await
+            self.gateway.event_deleter().undo_events(user_id, selector, item_ids).await
         } else if undone_item_ids.is_empty() {
-            self.gateway.users().delete_events(user_id, selector).await
+            self.gateway.event_deleter().delete_events(user_id, selector).await
         } else {
             Err(Error::invalid("undone_item_ids", "undone_item_ids needs undo"))
         };
@@ -276,6 +276,15 @@ impl Docent for GrpcService {
         } else {
             self.gateway.items().list_items_with_prefix(&prefix, page_request).await
         };
+        to_grpc_response(result, |page| v1::ListItemsResponse {
+            items: encode_list(page.entries),
+            next_cursor: page.next_cursor.unwrap_or_default(),
+        })
+    }
+
+    async fn list_items_by_title(&self, request: v1::ListItemsByTitleRequest) -> GrpcResult<v1::ListItemsResponse> {
+        let page_request = convert::decode_page_request(request.limit, request.cursor);
+        let result = self.gateway.items().list_items_by_title(&request.title, page_request).await;
         to_grpc_response(result, |page| v1::ListItemsResponse {
             items: encode_list(page.entries),
             next_cursor: page.next_cursor.unwrap_or_default(),
@@ -591,8 +600,13 @@ impl Docent for GrpcService {
     }
 
     async fn export_items(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ItemPage>> {
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).exports().export_items().await;
-        to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items) })
+        let gateway = self.gateway.with_pseudonyms(request.pseudonymous);
+        if request.store_rows {
+            let result = gateway.exports().export_store_rows().await;
+            return to_grpc_stream(result, |rows| v1::ItemPage { items: Vec::new(), store_rows: encode_list(rows) });
+        }
+        let result = gateway.exports().export_items().await;
+        to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items), store_rows: Vec::new() })
     }
 
     async fn export_vectors(&self, request: v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<v1::VectorPage>> {

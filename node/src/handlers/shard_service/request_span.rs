@@ -31,6 +31,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
         ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),
         ShardRequest::SampleEvents(list) => record("sample_events", &[list.shard]),
+        ShardRequest::SearchTitles(search) => record("search_titles", &[search.shard]),
         ShardRequest::FindItems(find) => record("find_items", &[find.shard]),
         ShardRequest::Search(search) => {
             let shards: Vec<ShardId> = search.shards.iter().map(|exclusions| exclusions.shard).collect();
@@ -68,7 +69,7 @@ fn model_version(request: &ShardRequest) -> Option<u64> {
             | ReadKind::Payload { version, .. }
             | ReadKind::SimilarItemsQuery { version, .. }
             | ReadKind::RerankFeatures { version } => Some(*version),
-            ReadKind::Metadata | ReadKind::ClickPayload => None,
+            ReadKind::Metadata | ReadKind::StoreMetadata { .. } | ReadKind::ClickPayload => None,
         },
         _ => None,
     }

@@ -1,12 +1,13 @@
 //! Converts an item's metadata into terms, according to the declared types of its attributes. It needs no dictionary
 //! and is independent of the language.
 
-use super::text::{TextAnalysis, fold, fragments};
+use super::text::{TextAnalysis, fragments};
 use crate::part::ItemContent;
 use crate::ranker::features::windows;
 use docent_model::content::FRAGMENT_BIT;
 use docent_model::embedding::quantize_embedding;
 use docent_placement::hash::fingerprint;
+use docent_serving::text_folding::fold;
 use docent_types::item::Item;
 use docent_types::schema::attribute::{AttributeType, parse_location, parse_numbers};
 use docent_types::schema::feature::WindowFeatures;

@@ -1,4 +1,4 @@
-//! Lists items in pages: all of them, or those whose ids have a prefix.
+//! Lists items in pages: all of them, those whose ids have a prefix, or those whose titles match a text.
 
 use super::ItemHandlers;
 use crate::listing::{ITEM_LISTING, PAGE_MEMORY_BYTES, PageReader};
@@ -6,10 +6,15 @@ use docent_api::operations::Operation;
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_gateway::routing::router::RetryPolicy;
 use docent_gateway::routing::splits::retry_after_splits;
-use docent_proto::internal::shard::{FindItemsRequest, ShardRequest, ShardResponse, unexpected_shard_response};
+use docent_proto::internal::shard::{
+    FindItemsRequest, ShardRequest, ShardResponse, TitleSearchRequest, unexpected_shard_response,
+};
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::item::ItemState;
 use docent_types::limits::MAX_ID_BYTES;
-use docent_types::listing::{DEFAULT_PAGE_LIMIT, Page, PageRequest, PrefixPage};
+use docent_types::listing::{
+    DEFAULT_PAGE_LIMIT, MAX_TITLE_QUERY_BYTES, Page, PageRequest, PrefixPage, TitlePage, TitleRank,
+};
 use docent_types::{Error, Keyspace, Result};
 use futures::future::BoxFuture;
 
@@ -39,6 +44,18 @@ impl<'a> ItemHandlers<'a> {
     ) -> BoxFuture<'a, Result<Page<ItemState>>> {
         Box::pin(async move {
             let work = retry_after_splits(|| self.read_prefix_page(prefix, &request));
+            let page = self.gateway.admit(Operation::ListItems, work).await?;
+            Ok(self.present_items(page))
+        })
+    }
+
+    /// Like [`ItemHandlers::list_items`], but returns only the items whose titles match `text`, best match first.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad text, limit or cursor; `Conflict` during an upgrade from 0.1.0; the error of any item shard.
+    pub fn list_items_by_title(self, text: &'a str, request: PageRequest) -> BoxFuture<'a, Result<Page<ItemState>>> {
+        Box::pin(async move {
+            let work = retry_after_splits(|| self.read_title_page(text, &request));
             let page = self.gateway.admit(Operation::ListItems, work).await?;
             Ok(self.present_items(page))
         })
@@ -82,5 +99,38 @@ impl<'a> ItemHandlers<'a> {
         }
         reservation.hold_until_response_is_sent();
         Ok(Page { entries: page.items, next_cursor: page.next_id.map(|id| cursors.encode(&id)) })
+    }
+
+    async fn read_title_page(self, text: &str, request: &PageRequest) -> Result<Page<ItemState>> {
+        if !(1..=MAX_TITLE_QUERY_BYTES).contains(&text.len()) {
+            let message = format!("title has {} bytes; it must have 1 to {MAX_TITLE_QUERY_BYTES}", text.len());
+            return Err(Error::invalid("title", message));
+        }
+        let budget = request.budget(DEFAULT_PAGE_LIMIT)?;
+        let view = self.gateway.metadata_view()?;
+        self.gateway.newest_metadata().require_format(NUMBERED_FIELDS_FORMAT, "a look-up by title")?;
+        let cursors = ListCursorCodec::new(self.gateway, Operation::ListItems).with_scope("title").with_scope(text);
+        let from: Option<TitleRank> = request.cursor.as_ref().map(|cursor| cursors.decode(cursor)).transpose()?;
+        let deadline = self.gateway.write_deadline();
+        let reservation = self.gateway.memory_budget().reserve(PAGE_MEMORY_BYTES, deadline).await?;
+
+        // Asking one shard at a time also keeps a node from building all of its indexes at once.
+        let mut page = TitlePage::default();
+        for shard in view.shards(Keyspace::Items) {
+            let request = ShardRequest::SearchTitles(TitleSearchRequest {
+                shard,
+                tenant: self.gateway.tenant(),
+                text: text.to_owned(),
+                from: from.clone(),
+                budget,
+            });
+            match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+                ShardResponse::TitleMatches(shard_page) => page = page.merge(shard_page, budget),
+                _ => return Err(unexpected_shard_response(shard)),
+            }
+        }
+        reservation.hold_until_response_is_sent();
+        let entries = page.matches.into_iter().map(|(_, state)| state).collect();
+        Ok(Page { entries, next_cursor: page.next.map(|rank| cursors.encode(&rank)) })
     }
 }

@@ -7,6 +7,7 @@ use axum::extract::State;
 use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
 use docent_api::users::{ListUsersResponse, User};
+use docent_types::Error;
 use docent_types::listing::PageRequest;
 use serde::Deserialize;
 
@@ -17,6 +18,7 @@ pub(super) struct ListItemsParams {
     limit: Option<u32>,
     cursor: Option<String>,
     prefix: Option<String>,
+    title: Option<String>,
 }
 
 pub(super) async fn items(
@@ -24,9 +26,11 @@ pub(super) async fn items(
     StrictQuery(params): StrictQuery<ListItemsParams>,
 ) -> JsonResult<ListItemsResponse> {
     let request = PageRequest { limit: params.limit, cursor: params.cursor };
-    let page = match &params.prefix {
-        Some(prefix) => app.gateway.items().list_items_with_prefix(prefix, request).await?,
-        None => app.gateway.items().list_items(request).await?,
+    let page = match (&params.prefix, &params.title) {
+        (Some(prefix), None) => app.gateway.items().list_items_with_prefix(prefix, request).await?,
+        (None, Some(title)) => app.gateway.items().list_items_by_title(title, request).await?,
+        (Some(_), Some(_)) => return Err(Error::invalid("title", "give either title or prefix, not both").into()),
+        (None, None) => app.gateway.items().list_items(request).await?,
     };
     let schema = app.gateway.current_schema();
     let items = page.entries.into_iter().map(|item| Item::from_state(item, &schema.attributes.items)).collect();

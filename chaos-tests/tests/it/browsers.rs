@@ -223,6 +223,7 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
         ("n", json!(101), 400),
         ("n", json!(100), 200),
         ("shown", json!(false), 200),
+        ("store", json!("north"), 200),
     ] {
         let mut request = json!({ "user_id": "v", "scenario": "home" });
         request[field] = value;
@@ -230,6 +231,11 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
         let batch = json!({ "queries": [request] });
         assert_eq!(browser.post("/v1/recommend:batch", &batch).unwrap().0, status, "{batch}");
     }
+
+    must(shop.admin.put("/v1/scenarios/retail", &json!({ "store": "retail" })));
+    let retail = shop.browser(&shop.create_key(&["--publishable", "--scenario", "retail"]));
+    must(retail.get("/v1/popular?scenario=retail"));
+    assert_eq!(retail.get("/v1/popular?scenario=retail&store=wholesale").unwrap().0, 403);
 
     // A token's scenarios narrow those of its key, and cannot add to them.
     let signing_key = shop.create_key(&["--signing", "--scenario", "home"]);

@@ -2,6 +2,8 @@
 //!
 //! The rows are invented, in the form of real exports.
 
+mod stores;
+
 use crate::importing::run;
 use crate::support::eventually;
 use docent_chaos::client::item_ids;
@@ -47,16 +49,19 @@ struct Shop {
 }
 
 impl Shop {
-    fn start() -> Shop {
-        let options = TestClusterOptions {
+    fn options() -> TestClusterOptions {
+        TestClusterOptions {
             nodes: 1,
             coordinators: 1,
             replication: 1,
             user_shards: 2,
             item_shards: 2,
             ..TestClusterOptions::default()
-        };
-        Shop { cluster: TestCluster::start(&options).unwrap(), dir: tempfile::tempdir().unwrap() }
+        }
+    }
+
+    fn start() -> Shop {
+        Shop { cluster: TestCluster::start(&Shop::options()).unwrap(), dir: tempfile::tempdir().unwrap() }
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -240,7 +245,7 @@ hose,fr,,Tuyau,,,,,
 "#;
 
 #[test]
-fn short_rows_store_views_and_stock_files_give_a_catalog_that_filters_by_department_and_store() {
+fn short_rows_and_store_views_give_a_catalog_that_filters_by_department() {
     let shop = Shop::start();
     shop.write("woocommerce.csv", WOOCOMMERCE_WITH_SHORT_ROW);
     shop.write("magento.csv", MAGENTO);
@@ -249,12 +254,6 @@ fn short_rows_store_views_and_stock_files_give_a_catalog_that_filters_by_departm
     assert_eq!(shop.get("items/hose")["categories"], json!(["Garden > Watering > Hoses", "Offers > Spring"]));
     shop.assert_shown_with("&filter=category%20under%20%22Garden%22", &["1", "hose"]);
     shop.assert_shown_with("&filter=category%3D%3D%22Garden%22", &["1"]);
-
-    shop.write("stock.csv", "store_code,id,quantity\neast,1,4\neast,2,0\neast,hose,1\nwest,1,0\nwest,hose,2\n");
-    shop.run(r#"docent schema show | sed '/^\[item_attributes\]/a stores = "tags"' > schema.toml"#, &[]);
-    shop.run("docent schema apply schema.toml; docent import items stock.csv", &["several stores"]);
-    shop.assert_shown_with("&filter=in_stock", &["1", "hose"]);
-    shop.assert_shown_with("&filter=stores%3D%3D%22west%22", &["hose"]);
 }
 
 const CHANGE_RECORDS: &str = r#"{"op":"r","before":null,"after":{"id":1,"name":"Vase","size":{"height":20}}}

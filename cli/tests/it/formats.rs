@@ -240,6 +240,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
+        layout::<docent_shard::item_import::store_rows::StoreRecord>(),
         layout::<docent_shard::late_writes::SlotWriteTimes>(),
         layout::<SplitRecord>(),
         layout::<(docent_shard::purge::PurgeRecord, docent_types::purge::ReceiptRecord)>(),

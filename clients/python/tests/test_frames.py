@@ -162,6 +162,10 @@ def test_the_columns_of_items_become_fields_and_attributes(docent, user, make_fr
     assert (report.accepted, rejections(report)) == (1, [(1, "item_id")])
     assert docent.get_item(ids[0]) == lamp | {"attributes": {"price": "5", "in_stock": "true"}}
 
+    report = docent.update_items(make_frame({"item_id": [ids[0]] * 2, "store_code": ["north", None], "price": [7, 8]}))
+    assert (report.accepted, rejections(report)) == (1, [(1, "store_code")])
+    assert docent.get_item(ids[0])["attributes"]["price"] == "5"
+
 
 def test_a_mistake_in_a_whole_column_stops_the_call(docent, user, monkeypatch):
     monkeypatch.setattr("docent_client._entities._BATCH_SIZE", 3)

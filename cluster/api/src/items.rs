@@ -185,6 +185,10 @@ pub struct ItemChange {
     #[serde(default, deserialize_with = "attributes::changes", skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, AttributeChange>)]
     pub attributes: BTreeMap<String, Option<String>>,
+    /// Code of a store or market. The change then lists the item there, and sets only that store's `attributes`, which
+    /// may have 1,024 bytes. Removing the attribute `store_code` removes the item from the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_code: Option<String>,
 }
 
 /// Parses a field that is present, so that `null` (`Some(None)`) can be distinguished from an omitted field (`None`).
@@ -213,7 +217,9 @@ impl ItemChange {
 
     fn into_change_of(self, item_id: ItemId) -> Result<(ItemId, docent_types::item::ItemChange)> {
         self.validate_each_field(&item_id)?;
-        Ok((item_id, self.into_domain()))
+        let change = self.into_domain();
+        change.validate_store()?;
+        Ok((item_id, change))
     }
 
     /// Checks the limits that do not depend on the stored item. The changed item is validated as a whole later, but
@@ -244,6 +250,7 @@ impl ItemChange {
             available_from_ms: time(self.available_from),
             expires_ms: time(self.expires_at),
             attributes: self.attributes,
+            store_code: self.store_code,
         }
     }
 }

@@ -148,6 +148,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Item", "description", Text(0, MAX_DESCRIPTION_BYTES)),
     ("Item", "attributes", All(&[ATTRIBUTE_NAMES, ITEM_ATTRIBUTE_VALUES])),
     ("ChangeItemsRequest", "items", ITEMS_WITH_IDS),
+    ("ItemChange", "store_code", LABEL),
     ("ItemChange", "title", Text(0, MAX_TEXT_BYTES)),
     ("ItemChange", "categories", CATEGORIES),
     ("ItemChange", "description", Text(0, MAX_DESCRIPTION_BYTES)),
@@ -315,6 +316,7 @@ fn for_request_option(option: &RequestOption) -> Option<Limit> {
         AllowedValues::Number { min, max } => Some(Number(min, max)),
         AllowedValues::TimeWindow => Some(BuiltPattern(patterns::window)),
         AllowedValues::AttributeName => Some(ITEM_FIELD),
+        AllowedValues::StoreCode => Some(LABEL),
         AllowedValues::FilterExpression => Some(Text(0, MAX_FILTER_BYTES)),
     }
 }

@@ -100,9 +100,10 @@ fn option_schema(name: &str, is_nullable: bool) -> RefOr<Schema> {
         AllowedValues::Number { .. } => {
             (Type::Number, schema.format(Some(SchemaFormat::KnownFormat(KnownFormat::Double))))
         }
-        AllowedValues::TimeWindow | AllowedValues::AttributeName | AllowedValues::FilterExpression => {
-            (Type::String, schema)
-        }
+        AllowedValues::TimeWindow
+        | AllowedValues::AttributeName
+        | AllowedValues::StoreCode
+        | AllowedValues::FilterExpression => (Type::String, schema),
     };
     let types = if is_nullable { nullable(own_type) } else { own_type.into() };
     schema.schema_type(types).into()

@@ -6,10 +6,11 @@ use crate::convert;
 use crate::csv::CsvDialect;
 use crate::detection::{ReadingPlan, TableSample};
 use crate::error::{IngestError, Result};
+use crate::feeds::derive_stock;
 use crate::file::InputFile;
 use crate::item_fields::{
-    NAMELESS_CATEGORIES_WARNING, PUBLISHED_STATUS_WARNING, fit_category_paths, is_published_status, parse_categories,
-    parse_taken_down,
+    CONTENT_FIELDS, NAMELESS_CATEGORIES_WARNING, PUBLISHED_STATUS_WARNING, fit_category_paths, is_published_status,
+    parse_categories, parse_taken_down,
 };
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
@@ -25,6 +26,7 @@ use docent_api::uploads::UploadFormat;
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
 use docent_types::limits::MAX_TEXT_BYTES;
+use docent_types::store_row::STORE_CODE;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
@@ -263,7 +265,7 @@ impl<T: ImportEntity> EntitySource<T> {
         update.check_removals()?;
 
         warn_if_float_id("the id", update.record.id(), &self.mapper.warnings);
-        self.warn_if_duplicate(self.hasher.hash_one(update.record.id()));
+        self.warn_if_duplicate(self.hasher.hash_one((update.record.id(), &update.store_code)));
         if let Some(warning) = warning {
             self.mapper.warnings.record(warning);
         }
@@ -360,6 +362,12 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
         "published" if is_published_a_status => false,
         _ => row.columns.has_cell(row.fields, field),
     });
+    let has_store_column = row.attribute_columns.iter().any(|(name, _)| name == STORE_CODE);
+    if has_store_column && !CONTENT_FIELDS.iter().any(|field| row.columns.has_field(field)) {
+        let store_code = update.record.attributes.remove(STORE_CODE).unwrap_or_default();
+        derive_stock(&mut update.record.attributes);
+        return update.for_store(store_code);
+    }
     Ok(update)
 }
 

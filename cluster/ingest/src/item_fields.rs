@@ -9,6 +9,9 @@ use std::collections::HashSet;
 /// A cell is split into at most this many categories, which is far more than an item may have.
 const MAX_PARSED_CATEGORIES: usize = 10_000;
 
+/// A record with one of these fields describes an item of the catalog, and its `store_code` is an ordinary attribute.
+pub(crate) const CONTENT_FIELDS: [&str; 3] = ["title", "categories", "description"];
+
 /// What MovieLens writes for a movie without genres.
 const NO_GENRES_MARKER: &str = "(no genres listed)";
 

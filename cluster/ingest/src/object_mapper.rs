@@ -9,8 +9,9 @@ use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, ga4, item_fields, messages, nested_attributes};
+use crate::{cells, feeds, ga4, item_fields, messages, nested_attributes};
 use docent_proto::v1::{Event, Item, User};
+use docent_types::store_row::STORE_CODE;
 use serde_json::{Value, json};
 
 /// The keys of exported items and users that are taken as fields under their own names.
@@ -205,20 +206,42 @@ impl ObjectMapper {
     }
 
     /// Converts an object to an item update. Unmapped keys become attributes. The change record of a deleted row hides
-    /// its item.
+    /// its item, or removes it from the store that the row names.
     pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
         if !is_change_record(&object) {
             return self.read_item_row(object);
         }
         let change = change_records::read_row(&object, self)?;
         if change.is_deleted {
-            return change_records::hide_item(change.mapper.read_id(&change.row, columns::ITEM_FIELDS[0]));
+            return change.mapper.read_deleted_item_row(change.row);
         }
         change.mapper.read_item_row(change.row)
     }
 
+    fn read_deleted_item_row(&self, row: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
+        let hiding = change_records::hide_item(self.read_id(&row, columns::ITEM_FIELDS[0]))?;
+        let mut mapped = self.map_fields(row, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
+        let Some(store_code) = self.take_store_code(&mut mapped) else { return Ok(hiding) };
+        let mut removal = EntityUpdate::new(Item { item_id: hiding.record.item_id, ..Item::default() });
+        removal.remove_attribute(STORE_CODE.to_owned());
+        removal.for_store(store_code)
+    }
+
+    /// Takes the code out of an object that is a store's row. If its mapped key is missing, the code is empty, so that
+    /// the row is rejected and does not change the catalog.
+    fn take_store_code(&self, mapped: &mut MappedObject) -> Option<String> {
+        if item_fields::CONTENT_FIELDS.iter().any(|field| mapped.fields.contains_key(*field)) {
+            return None;
+        }
+        match mapped.unmapped.remove(STORE_CODE) {
+            Some(code) => Some(json::attribute_text(&code).unwrap_or_default()),
+            None => self.is_mapped("attributes.store_code").then(String::new),
+        }
+    }
+
     fn read_item_row(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
+        let store_code = self.take_store_code(&mut mapped);
         let published = mapped.fields.get("published").and_then(json::attribute_text);
         if let (Some(key), Some(value)) = (mapped.source_key("published"), published)
             && item_fields::is_published_status(key, &value)
@@ -246,7 +269,11 @@ impl ObjectMapper {
         let mut update = mapped.into_update(json::item_from_object, &self.warnings)?;
         item_fields::fit_category_paths(&mut update.record.categories, &self.warnings);
         update.remove_empty_fields(|field| keys.iter().any(|key| key == field || key == exported_name(field)));
-        Ok(update)
+        let Some(store_code) = store_code else { return Ok(update) };
+        if !update.is_verbatim {
+            feeds::derive_stock(&mut update.record.attributes);
+        }
+        update.for_store(store_code)
     }
 
     /// Converts an object to a user update. Unmapped keys become attributes.

@@ -8,6 +8,7 @@ use docent_types::import::MAX_REMOVED_FIELDS;
 use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
 use docent_types::pseudonym::has_pseudonym_form;
 use docent_types::schema::{AttributeSchema, AttributeTypes};
+use docent_types::store_row::{STORE_CODE, validate_store_row};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
 
@@ -104,7 +105,8 @@ impl ImportRecord for v1::User {
 
 impl<T: ImportEntity> ImportRecord for EntityUpdate<T> {
     fn size_bytes(&self) -> usize {
-        self.record.size_bytes() + self.removed_fields.len() * ENTRY_BYTES + list_bytes(&self.removed_attributes)
+        let removal_bytes = self.removed_fields.len() * ENTRY_BYTES + list_bytes(&self.removed_attributes);
+        self.record.size_bytes() + removal_bytes + list_bytes(self.store_code.as_slice())
     }
 
     fn ordering_key(&self) -> Option<&str> {
@@ -184,12 +186,20 @@ pub struct EntityUpdate<T> {
     pub removed_attributes: Vec<String>,
     /// Set if the attributes are in the API's own form, as an export writes them. Their formats are then not guessed.
     pub is_verbatim: bool,
+    /// If set, the attributes are those that the item has in this store, and the update has no other fields.
+    pub store_code: Option<String>,
 }
 
 impl<T> EntityUpdate<T> {
     /// Creates an update that removes nothing.
     pub fn new(record: T) -> EntityUpdate<T> {
-        EntityUpdate { record, removed_fields: Vec::new(), removed_attributes: Vec::new(), is_verbatim: false }
+        EntityUpdate {
+            record,
+            removed_fields: Vec::new(),
+            removed_attributes: Vec::new(),
+            is_verbatim: false,
+            store_code: None,
+        }
     }
 
     /// Marks an attribute for removal. A name that no attribute can have is ignored, as there is nothing to remove.
@@ -209,6 +219,19 @@ impl<T> EntityUpdate<T> {
 }
 
 impl EntityUpdate<v1::Item> {
+    /// Makes this the update of the item's row in one store, and checks it as the cluster will.
+    pub(crate) fn for_store(self, store_code: String) -> Result<Self, RejectReason> {
+        let item = &self.record;
+        let has_text = !item.title.is_empty() || !item.description.is_empty() || !item.categories.is_empty();
+        let has_time = item.published_ms.or(item.available_from_ms).or(item.expires_ms).is_some();
+        if has_text || has_time || item.is_taken_down {
+            let message = "only attributes can differ by store; map a date or a text to attributes.NAME";
+            return Err(RejectReason::for_field(STORE_CODE, message));
+        }
+        validate_store_row(&store_code, &item.attributes)?;
+        Ok(EntityUpdate { store_code: Some(store_code), removed_fields: Vec::new(), ..self })
+    }
+
     /// Marks the built-in fields for removal that the line mentions and that came out empty.
     pub fn remove_empty_fields(&mut self, is_mentioned: impl Fn(&str) -> bool) {
         let item = &self.record;
@@ -227,8 +250,16 @@ impl EntityUpdate<v1::Item> {
 
 impl From<EntityUpdate<v1::Item>> for v1::ItemUpdate {
     fn from(update: EntityUpdate<v1::Item>) -> v1::ItemUpdate {
+        let record = update.record;
+        let (item, store_row) = match update.store_code {
+            Some(store_code) => {
+                (None, Some(v1::StoreRow { item_id: record.item_id, store_code, attributes: record.attributes }))
+            }
+            None => (Some(record), None),
+        };
         v1::ItemUpdate {
-            item: Some(update.record),
+            item,
+            store_row,
             removed_fields: update.removed_fields.into_iter().map(str::to_owned).collect(),
             removed_attributes: update.removed_attributes,
         }

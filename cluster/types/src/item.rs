@@ -114,6 +114,9 @@ pub struct ItemChange {
     pub expires_ms: Option<Option<i64>>,
     /// New values of attributes; `None` removes one.
     pub attributes: BTreeMap<String, Option<String>>,
+    /// If set, the attributes are those of the item's [row](crate::store_row) in this store, and not its own.
+    #[serde(with = "FieldSince34::<8>")]
+    pub store_code: Option<String>,
 }
 
 impl ItemChange {

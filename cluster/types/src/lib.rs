@@ -98,6 +98,7 @@ pub mod scratch;
 pub mod shard;
 pub mod split;
 pub mod statistics;
+pub mod store_row;
 pub mod study;
 pub mod traffic;
 pub mod training;

@@ -23,7 +23,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<16>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<17>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -67,6 +67,10 @@ macro_rules! with_request_options {
                 trials: f64 {
                     allowed: Number { min: 0.0, max: 1.0 }, scope: UserLists, stored: "crate::codec::FieldSince34::<15>"
                 }
+
+                /// Code of a store or market. Only the items that it lists are returned, and its attributes, such as
+                /// `price` and `in_stock`, replace the catalog's in rules and in the response.
+                store: String { allowed: StoreCode, scope: AllLists, stored: "crate::codec::FieldSince34::<16>" }
             ]
             $($($arguments)+)?
         }
@@ -153,6 +157,7 @@ pub enum AllowedValues {
     /// A whole number of hours, days or weeks; see [`parse_window_hours`].
     TimeWindow,
     AttributeName,
+    StoreCode,
     /// Text in the filter language. Only its size is checked here.
     FilterExpression,
 }
@@ -217,7 +222,9 @@ impl RequestOption {
                 check_range(self.name, value, min..=max)
             }
             (AllowedValues::TimeWindow, OptionValue::Text(text)) => parse_window_hours(text).map(drop),
-            (AllowedValues::AttributeName, OptionValue::Text(text)) => event::validate_name(self.name, text),
+            (AllowedValues::AttributeName | AllowedValues::StoreCode, OptionValue::Text(text)) => {
+                event::validate_name(self.name, text)
+            }
             (AllowedValues::FilterExpression, OptionValue::Text(text)) => check_filter_size(self.name, text),
             _ => Err(self.wrong_type_error()),
         }
@@ -245,6 +252,7 @@ impl AllowedValues {
             AllowedValues::Number { max, .. } => max.to_string(),
             AllowedValues::TimeWindow => "7d".to_owned(),
             AllowedValues::AttributeName => "seller".to_owned(),
+            AllowedValues::StoreCode => "north".to_owned(),
             AllowedValues::FilterExpression => "in_stock".to_owned(),
         }
     }
@@ -259,7 +267,9 @@ impl fmt::Display for AllowedValues {
             AllowedValues::TimeWindow => {
                 write!(f, "hours, days or weeks, such as 1h, 7d or 2w, up to {}d", MAX_WINDOW_HOURS / 24)
             }
-            AllowedValues::AttributeName => write!(f, "a name of 1 to {} bytes", MAX_NAME_BYTES),
+            AllowedValues::AttributeName | AllowedValues::StoreCode => {
+                write!(f, "a name of 1 to {} bytes", MAX_NAME_BYTES)
+            }
             AllowedValues::FilterExpression => {
                 write!(f, "an expression of at most {} bytes", MAX_FILTER_BYTES)
             }

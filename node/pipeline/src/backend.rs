@@ -96,14 +96,20 @@ pub trait PipelineBackend: Sync {
         deadline: Deadline,
     ) -> impl Future<Output = Result<BTreeSet<ItemId>>> + Send;
 
-    /// Reads one item. Fails with `NotFound` only if no replica has it.
-    fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> impl Future<Output = Result<ItemState>> + Send;
+    /// Reads one item, with the attributes of a store if one is given. Fails with `NotFound` only if no replica has it.
+    fn find_item(
+        &self,
+        item_id: &ItemId,
+        store_code: Option<&str>,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<ItemState>> + Send;
 
     /// Reserves memory for the metadata of items, and reads it. Items whose shard does not respond in time are left
     /// out.
     fn fetch_items(
         &self,
         item_ids: &BTreeSet<ItemId>,
+        store_code: Option<&str>,
         deadline: Deadline,
     ) -> impl Future<Output = Result<FetchedItems<Self::Reservation>>> + Send;
 

@@ -19,7 +19,7 @@ use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
-use docent_types::{Error, Result};
+use docent_types::{Error, ErrorKind, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -123,6 +123,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let scenario_names = scenario_names(request, assignment);
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
+        let has_scenario_store = scenarios.iter().any(|scenario| scenario.rules.store.is_some());
+        if has_scenario_store && request.rules.store.is_some() && backend.is_browser() {
+            let error = Error::new(ErrorKind::PermissionDenied, "a browser may not replace the store of its scenario");
+            return Err(error.with_field_prefix("store"));
+        }
         let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
         rules.check_cluster_format(metadata)?;
         rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {

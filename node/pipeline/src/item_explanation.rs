@@ -50,7 +50,7 @@ pub async fn explain_item(
     item_id: &ItemId,
 ) -> Result<ItemExplanation> {
     let mut report = QueryReport::new(context);
-    let state = context.backend.find_item(item_id, context.partial_deadline(40)).await?;
+    let mut state = context.backend.find_item(item_id, None, context.partial_deadline(40)).await?;
     let (user, corrected) = load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);
     let query = build_query(context, user, &mut report).in_span("build_query").await?;
@@ -58,6 +58,10 @@ pub async fn explain_item(
         return Err(Error::new(ErrorKind::Unavailable, "the user's blocks could not be read; try again"));
     }
 
+    // The store is known only now, because the filter may take it from the user.
+    if let Some(store_code) = query.rules(context).selected_store() {
+        state = context.backend.find_item(item_id, Some(store_code), context.partial_deadline(40)).await?;
+    }
     let popularity = fetch_popularity_if_filtered(context, item_id, &mut report).await?;
     let mut finding = match find_exclusion(context, &query, &state, popularity) {
         Some(finding) => finding,

@@ -10,6 +10,7 @@ use docent_types::history_items::HistorySelector;
 use docent_types::item::Item;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
+use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -129,6 +130,15 @@ pub struct FilterClause {
 }
 
 impl FilterClause {
+    fn required_store(&self) -> Option<&str> {
+        match (&self.operand.field, &self.predicate) {
+            (ItemField::Attribute(name), Predicate::TextIn(codes)) if name == STORE_CODE && codes.len() == 1 => {
+                codes.first().map(String::as_str)
+            }
+            _ => None,
+        }
+    }
+
     /// Tests an item, given all of its [values](ItemField::text_values) for the field.
     pub fn matches_values<'a>(&self, mut texts: impl Iterator<Item = &'a str>) -> bool {
         match &self.predicate {
@@ -185,6 +195,30 @@ impl ItemFilter {
     pub fn from_category(category: &str) -> ItemFilter {
         let operand = FieldOperand { field: ItemField::Category, is_tags: false };
         ItemFilter::new(operand, Predicate::TextIn([category.to_owned()].into()))
+    }
+
+    /// Creates a filter that allows only the items that this store lists.
+    pub fn from_store(store_code: &str) -> ItemFilter {
+        let operand = FieldOperand { field: ItemField::from_name(STORE_CODE), is_tags: false };
+        ItemFilter::new(operand, Predicate::TextIn([store_code.to_owned()].into()))
+    }
+
+    /// Returns the store that the filter *selects*, by requiring `store_code == "CODE"` of every item. All rules then
+    /// see that store's attributes. Of several, the first is selected, and its items fail the other clauses.
+    pub fn selected_store(&self) -> Option<&str> {
+        let mut stack: Vec<Option<&str>> = Vec::new();
+        for step in &self.0 {
+            match step {
+                PostfixStep::Clause(clause) => stack.push(clause.required_store()),
+                PostfixStep::Not => *stack.last_mut()? = None,
+                PostfixStep::And | PostfixStep::Or => {
+                    let right = stack.pop()?;
+                    let left = stack.pop()?;
+                    stack.push(if *step == PostfixStep::And { left.or(right) } else { None });
+                }
+            }
+        }
+        stack.pop()?
     }
 
     /// Creates a filter that allows the items with more likes than dislikes.

@@ -10,6 +10,7 @@ use crate::value_kinds::AttributeComparison;
 use docent_types::rules::{BusinessRules, Cap, Pin, Reserve};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
+use docent_types::store_row::STORE_CODE;
 use docent_types::{Error, ErrorKind, Result};
 
 /// The business rules of one request. [`BusinessRules`] describes the settings.
@@ -57,6 +58,10 @@ impl CompiledRules {
         let options = scenarios.iter().fold(request.clone(), |options, scenario| options.with_defaults(scenario));
         let mut rules = CompiledRules { pins: options.pins.clone().unwrap_or_default(), ..CompiledRules::default() };
 
+        if let Some(store_code) = &options.store {
+            let text = format!("{STORE_CODE} == {store_code:?}");
+            rules.conjuncts.push(FilterConjunct { text, filter: ItemFilter::from_store(store_code) });
+        }
         let scenario_filters = scenarios.iter().map(|scenario| (&scenario.filter, RuleOrigin::Scenario));
         for (filter, origin) in scenario_filters.chain([(&request.filter, RuleOrigin::Request)]) {
             if let Some(text) = filter
@@ -101,6 +106,11 @@ impl CompiledRules {
         rules.check_reference_counts()?;
         rules.options = options;
         Ok(rules)
+    }
+
+    /// Returns the store whose attributes the rules and the response have; see [`ItemFilter::selected_store`].
+    pub fn selected_store(&self) -> Option<&str> {
+        self.scan_filter.filter.selected_store()
     }
 
     /// Checks that `exclude_own`, if it is set, names an attribute of the type `user`. No other attribute can match the

@@ -4,6 +4,7 @@
 //! A clause is tested once for each distinct value, not for each item. The index needs no schema, so declaring a type
 //! takes effect immediately: every value of an attribute that could be a list of tags is also indexed tag by tag.
 
+use crate::store_index::StoreIndex;
 use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
 use docent_rules::field::{ItemField, NumericValue};
@@ -12,6 +13,7 @@ use docent_rules::value_kinds::{ValueKind, ValueKinds};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::TAG_SEPARATOR;
+use docent_types::store_row::StoreRow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ pub(crate) struct FacetIndex {
     /// The items, by item number.
     items: Vec<IndexedItem>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
+    stores: StoreIndex,
     /// Increases whenever the values of an item change.
     revision: u64,
 }
@@ -158,12 +161,27 @@ impl FacetColumn {
 }
 
 impl FacetIndex {
+    /// Returns the number of an item, which gets the next one if it has none.
+    fn assign_number(&mut self, id: &ItemId) -> u32 {
+        *self.item_numbers.entry(id.as_arc().clone()).or_insert_with(|| {
+            self.items.push(IndexedItem { id: id.clone(), values: Box::default() });
+            self.items.len() as u32 - 1
+        })
+    }
+
+    /// Adds, replaces or removes an item's row in a store. It may arrive before the item.
+    pub(crate) fn set_store_row(&mut self, row: &StoreRow) {
+        let item_number = self.assign_number(&row.item_id);
+        self.stores.set_row(item_number, row);
+    }
+
+    pub(crate) fn stores(&self) -> &StoreIndex {
+        &self.stores
+    }
+
     /// Adds an item, or replaces its values.
     pub(crate) fn upsert_item(&mut self, item: &Item) {
-        let item_number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
-            self.items.push(IndexedItem { id: item.item_id.clone(), values: Box::default() });
-            self.items.len() as u32 - 1
-        });
+        let item_number = self.assign_number(&item.item_id);
 
         let mut values = Vec::new();
         for field in ItemField::all_for_item(item) {
@@ -193,6 +211,7 @@ impl FacetIndex {
             item.values = Box::default();
         }
         self.columns.clear();
+        self.stores.clear();
     }
 
     /// Stores an item's new values, updates its tags, and takes it out of the postings of the values that it no longer

@@ -71,6 +71,8 @@ struct SourceRevisions {
     fields: Vec<(ItemField, Option<u64>)>,
     /// The revision of the popularity index, or `None` if no clause reads popularity.
     popularity: Option<u64>,
+    /// The code of the selected store, and the revision of its rows.
+    store: Option<(String, Option<u64>)>,
 }
 
 impl EvaluatedFilter {
@@ -168,6 +170,7 @@ impl FilterEvaluator {
         }
         let facets = self.facets();
         let is_current = sources.item_count == facets.len()
+            && sources.store.iter().all(|(code, revision)| facets.stores().store_revision(code) == *revision)
             && sources.fields.iter().all(|(field, revision)| facets.field_revision(field) == *revision);
         is_current.then_some(evaluated)
     }
@@ -180,10 +183,11 @@ impl FilterEvaluator {
         popularity: &RwLock<PopularityIndex>,
         deadline: Deadline,
     ) -> Result<Arc<EvaluatedFilter>> {
-        match self.get_cached(encoded, popularity) {
-            Some(evaluated) => Ok(evaluated),
-            None => self.evaluate(encoded, &encoded.decode()?, popularity, deadline),
+        if let Some(evaluated) = self.get_cached(encoded, popularity) {
+            return Ok(evaluated);
         }
+        let scan_filter: ScanFilter = encoded.decode()?;
+        self.evaluate(encoded, &scan_filter, scan_filter.filter.selected_store(), popularity, deadline)
     }
 
     /// Evaluates one clause and caches it separately, because a scenario's clauses recur in requests that differ only
@@ -191,16 +195,19 @@ impl FilterEvaluator {
     fn evaluate_clause(
         &self,
         clause: &FilterClause,
+        store_code: Option<&str>,
         popularity: &RwLock<PopularityIndex>,
         item_count: usize,
         deadline: Deadline,
     ) -> Result<Bitmap> {
         let item_filter = ItemFilter::new(clause.operand.clone(), clause.predicate.clone());
         let scan_filter = ScanFilter::default().with_additional_filter(item_filter);
-        let encoded = EncodedQuery::new(&scan_filter);
+        // All stores share the result for a field that only the catalog has.
+        let store_code = store_code.filter(|code| self.facets().stores().may_have_field(code, &clause.operand.field));
+        let encoded = EncodedQuery::new(&(&scan_filter, store_code));
         let evaluated = match self.get_cached(&encoded, popularity) {
             Some(evaluated) => evaluated,
-            None => self.evaluate(&encoded, &scan_filter, popularity, deadline)?,
+            None => self.evaluate(&encoded, &scan_filter, store_code, popularity, deadline)?,
         };
 
         // Without boosts there is one tier. It is longer than `item_count` if items have arrived meanwhile.
@@ -210,11 +217,12 @@ impl FilterEvaluator {
         Ok(members)
     }
 
-    /// Evaluates a filter and caches the result under `encoded`, which must be its encoding.
+    /// Evaluates a filter and caches the result under `encoded`, which must identify it and the store.
     fn evaluate(
         &self,
         encoded: &EncodedQuery,
         scan_filter: &ScanFilter,
+        store_code: Option<&str>,
         popularity: &RwLock<PopularityIndex>,
         deadline: Deadline,
     ) -> Result<Arc<EvaluatedFilter>> {
@@ -227,6 +235,7 @@ impl FilterEvaluator {
             item_count,
             fields: fields.iter().map(|&field| (field.clone(), facets.field_revision(field))).collect(),
             popularity: popularity_revision,
+            store: store_code.map(|code| (code.to_owned(), facets.stores().store_revision(code))),
         };
         let mut absent_attributes = Vec::new();
         let mut value_kinds = Vec::new();
@@ -234,6 +243,7 @@ impl FilterEvaluator {
             let ItemField::Attribute(name) = field else { continue };
             match facets.value_kinds(field) {
                 Some(kinds) => value_kinds.push((name.clone(), kinds.0)),
+                None if store_code.is_some_and(|code| facets.stores().may_have_field(code, field)) => {}
                 None => absent_attributes.push(name.clone()),
             }
         }
@@ -244,9 +254,9 @@ impl FilterEvaluator {
             let matching = filter.try_evaluate(|clause: &FilterClause| {
                 check_deadline(deadline)?;
                 if has_several_clauses {
-                    self.evaluate_clause(clause, popularity, item_count, deadline)
+                    self.evaluate_clause(clause, store_code, popularity, item_count, deadline)
                 } else {
-                    Ok(self.evaluate_clause_uncached(clause, popularity, item_count))
+                    Ok(self.evaluate_clause_uncached(clause, store_code, popularity, item_count))
                 }
             })?;
             Ok(matching.unwrap_or_else(|| Bitmap::all(item_count)))
@@ -263,13 +273,19 @@ impl FilterEvaluator {
     fn evaluate_clause_uncached(
         &self,
         clause: &FilterClause,
+        store_code: Option<&str>,
         popularity: &RwLock<PopularityIndex>,
         item_count: usize,
     ) -> Bitmap {
-        match clause.operand.field {
-            ItemField::Popularity => self.evaluate_popularity_clause(clause, &popularity.read(), item_count),
-            _ => self.facets().matching_items(clause, item_count),
+        if clause.operand.field == ItemField::Popularity {
+            return self.evaluate_popularity_clause(clause, &popularity.read(), item_count);
         }
+        let facets = self.facets();
+        let mut matching = facets.matching_items(clause, item_count);
+        if let Some(store_code) = store_code {
+            facets.stores().override_matches(store_code, clause, &mut matching);
+        }
+        matching
     }
 
     /// Evaluates a clause on popularity. Most items score 0, so it looks up only those whose result differs from that

@@ -2,6 +2,7 @@
 //!
 //! The labels have the form of an [`Item`] that expired when it was deleted. Only models read them.
 
+use crate::item_import::store_rows::scan_without_store_rows;
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, decode};
 use crate::view::StateView;
@@ -9,7 +10,7 @@ use docent_types::command::LabelRetention;
 use docent_types::error::Result;
 use docent_types::item::Item;
 use docent_types::schema::attribute::parse_location;
-use docent_types::{Keyspace, SlotRange, TenantId};
+use docent_types::{SlotRange, TenantId};
 use std::ops::ControlFlow;
 
 /// The number of categories that are kept, and of attributes. All replicas must use the same limits.
@@ -37,8 +38,7 @@ pub fn scan_deleted_labels(
     slots: SlotRange,
     visit: &mut dyn FnMut(&Item),
 ) -> Result<()> {
-    let (from, to) = key::slot_bounds(Keyspace::Items, slots);
-    view.scan(&from, Some(&to), &mut |key, value| {
+    scan_without_store_rows(view, slots, &mut |key, value| {
         if let Some(ParsedKey { tenant: key_tenant, kind: RecordKind::Deleted, .. }) = key::parse(key)
             && key_tenant == tenant.as_str()
             && let Some(labels) = decode::<DeletedRecord>("deleted item", value)?.labels

@@ -49,6 +49,7 @@ impl ContentHashChain {
             | RecordKind::Deleted
             | RecordKind::ImportedErasure
             | RecordKind::ImportedErasureKeys
+            | RecordKind::StoreRow
             | RecordKind::ImportUndo => self.extend_chain(key, &[value]),
             RecordKind::Event => {
                 let without_sequence = skip_first_field::<EventSequence>("event", value)?;

@@ -1,6 +1,7 @@
 //! The state machine of an item shard: item metadata, take-downs and deletions.
 
 use crate::deleted_labels::extract_labels;
+use crate::item_import::store_rows::{StoreRowId, scan_without_store_rows};
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
 use crate::view::{StateView, Transaction};
@@ -135,10 +136,14 @@ impl ItemShard {
     fn effects_of_copy(&self, view: &dyn StateView, changed_keys: &[Vec<u8>]) -> Result<ApplyEffects> {
         let mut effects = ApplyEffects::for_split_step();
         let mut item_ids = BTreeSet::new();
-        for parsed in changed_keys.iter().filter_map(|changed_key| key::parse(changed_key)) {
-            if matches!(parsed.kind, RecordKind::Item | RecordKind::Deleted) && parsed.tenant == effects.tenant.as_str()
-            {
+        for changed_key in changed_keys {
+            let Some(parsed) = key::parse(changed_key).filter(|parsed| parsed.tenant == effects.tenant.as_str()) else {
+                continue;
+            };
+            if matches!(parsed.kind, RecordKind::Item | RecordKind::Deleted) {
                 item_ids.insert(check_stored_id(ItemId::new(key::split_id(parsed.suffix)?.0))?);
+            } else if parsed.kind == RecordKind::StoreRow {
+                effects.store_rows.push(self.store_row(view, &effects.tenant, StoreRowId::from_key(changed_key)?)?);
             }
         }
         for item_id in item_ids {
@@ -259,6 +264,7 @@ impl ItemShard {
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::for_tenant(tenant);
         let mut changed = BTreeMap::<ItemId, ChangedItem>::new();
+        let mut changed_rows = BTreeMap::new();
         let mut skipped = Vec::new();
         let mut bytes_read = 0;
         for (index, (item_id, change)) in (0..).zip(changes) {
@@ -277,7 +283,19 @@ impl ItemShard {
                     decode("item", &bytes)?
                 }
             };
-            change.apply_to(&mut record.item);
+            if let Some(store_code) = change.store_code.clone() {
+                let id = StoreRowId { item_id: item_id.clone(), store_code };
+                let before = match changed_rows.remove(&id) {
+                    Some(earlier) => earlier,
+                    None => self.store_record(tx, &effects.tenant, &id)?,
+                };
+                match before.with_change(&id, change, false, None) {
+                    Ok(after) => changed_rows.insert(id, after),
+                    Err(error) => return Ok((ItemOutcome::Rejected(index, error), effects)),
+                };
+            } else {
+                change.apply_to(&mut record.item);
+            }
             changed.insert(item_id, ChangedItem { record, last_change_index: index });
         }
 
@@ -288,6 +306,9 @@ impl ItemShard {
             return Ok((ItemOutcome::Rejected(index, error), effects));
         }
 
+        for (id, record) in changed_rows {
+            self.put_store_record(tx, &mut effects, id, record);
+        }
         for (item_id, ChangedItem { record, .. }) in changed {
             tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
@@ -322,7 +343,7 @@ impl ItemShard {
         Ok((ItemOutcome::Done, effects))
     }
 
-    /// Replaces an item and its undo log with a tombstone, which preserves a take-down.
+    /// Replaces an item, its undo log and its rows in stores with a tombstone, which preserves a take-down.
     fn delete(
         &self,
         tx: &mut Transaction<'_>,
@@ -342,6 +363,7 @@ impl ItemShard {
         };
         tx.delete(self.key(&effects.tenant, RecordKind::Item, &item_id));
         tx.delete(self.key(&effects.tenant, RecordKind::ImportUndo, &item_id));
+        self.delete_store_rows(tx, &mut effects, &item_id)?;
         let labels = keep_labels.and_then(|retention| extract_labels(item, &retention));
         effects.deleted_labels.extend(labels.clone());
         let deleted = DeletedRecord { is_taken_down, is_undone_import: false, labels };
@@ -400,8 +422,7 @@ pub fn scan_deleted_items(
     slots: SlotRange,
     visit: &mut dyn FnMut(ItemId),
 ) -> Result<()> {
-    let (from, to) = key::slot_bounds(Keyspace::Items, slots);
-    view.scan(&from, Some(&to), &mut |key, _| {
+    scan_without_store_rows(view, slots, &mut |key, _| {
         if let Some(ParsedKey { tenant: key_tenant, kind: RecordKind::Deleted, suffix, .. }) = key::parse(key)
             && key_tenant == tenant.as_str()
         {
@@ -419,8 +440,7 @@ pub fn scan_item_records(
     visit: &mut dyn FnMut(Slot, ItemRecord) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     // One scan covers all slots, because starting a scan costs as much as reading a few hundred records.
-    let (from, to) = key::slot_bounds(Keyspace::Items, slots);
-    view.scan(&from, Some(&to), &mut |key, value| match key::parse(key) {
+    scan_without_store_rows(view, slots, &mut |key, value| match key::parse(key) {
         Some(ParsedKey { slot, tenant: key_tenant, kind: RecordKind::Item, .. }) if key_tenant == tenant.as_str() => {
             visit(slot, decode("item", value)?)
         }

@@ -5,6 +5,7 @@
 //! hash, so it does not destroy later writes. A write of the same value is recorded as a confirmation.
 
 mod confirmations;
+pub mod store_rows;
 mod stubs;
 
 use crate::ApplyEffects;
@@ -24,6 +25,7 @@ use docent_types::{ItemId, Slot, SlotRange, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use store_rows::StoreRowId;
 
 /// An update of a few bytes rewrites a whole record. So that it does not block the shard for long, a command stops once
 /// it has read this many stored bytes; an undo finishes its slot first. All replicas must use the same value.
@@ -333,10 +335,11 @@ impl ItemShard {
         tracks_listing: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
+        let mut effects = ApplyEffects::for_tenant(tenant.clone());
         // An item is listed once however many lines change it, because a copy for each line could be very large.
         let mut changed: BTreeMap<ItemId, ItemRecord> = BTreeMap::new();
         let mut bytes_read = 0;
-        for (index, ItemUpdate { item_id, change, take_down }) in (0..).zip(updates) {
+        for (index, ItemUpdate { item_id, mut change, take_down }) in (0..).zip(updates) {
             if bytes_read > MAX_COMMAND_READ_BYTES {
                 outcome.rejected.push(overload_rejection(index));
                 break;
@@ -356,8 +359,25 @@ impl ItemShard {
             let was_taken_down = tombstone.as_ref().is_some_and(|tombstone| tombstone.is_taken_down);
             let before = existing.unwrap_or_else(|| ItemRecord::new(Item::stub(item_id.clone()), was_taken_down));
 
-            let stated = tracks_listing.then(|| StatedFields::for_line(&change, &before.item, options.replace));
-            let item = apply_line(&before, change, options.replace);
+            let should_replace = options.replace && change.store_code.is_none();
+            if let Some(store_code) = change.store_code.take() {
+                // An empty change remains, which creates or confirms the item like a line that has only its id.
+                let row_change = std::mem::take(&mut change);
+                let id = StoreRowId { item_id: item_id.clone(), store_code };
+                let stored = self.store_record(tx, &tenant, &id)?;
+                bytes_read += encoded_len(&stored);
+                match stored.with_change(&id, row_change, options.replace, import_id) {
+                    Ok(record) if record == stored => {}
+                    Ok(record) => self.put_store_record(tx, &mut effects, id, record),
+                    Err(error) => {
+                        outcome.rejected.push(RejectedUpdate { index, error });
+                        continue;
+                    }
+                }
+            }
+
+            let stated = tracks_listing.then(|| StatedFields::for_line(&change, &before.item, should_replace));
+            let item = apply_line(&before, change, should_replace);
             if let Err(error) = item.validate() {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
@@ -397,7 +417,7 @@ impl ItemShard {
             changed.insert(item_id, after);
         }
         let items_upserted = changed.into_values().map(to_item_state).collect();
-        Ok((ItemOutcome::Updated(outcome), ApplyEffects { items_upserted, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((ItemOutcome::Updated(outcome), ApplyEffects { items_upserted, ..effects }))
     }
 
     pub(crate) fn undo_import(
@@ -409,6 +429,7 @@ impl ItemShard {
         is_dry_run: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut progress = UndoProgress { next_slot: slots.first, ..UndoProgress::default() };
+        let mut effects = ApplyEffects::for_tenant(tenant.clone());
         let mut item_ids = Vec::new();
         let mut bytes_read = 0;
         let end = slots.end.min(slots.first.saturating_add(MAX_SLOTS_PER_UNDO));
@@ -429,10 +450,10 @@ impl ItemShard {
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
+            bytes_read += self.undo_store_rows(tx, &mut effects, import_id, &mut progress, is_dry_run)?;
             progress.next_slot += 1;
         }
 
-        let mut effects = ApplyEffects::for_tenant(tenant.clone());
         for item_id in item_ids {
             let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
             undo_log.withdraw_confirmations(import_id);

@@ -62,6 +62,8 @@ pub enum RecordKind {
     ItemSplit = 23,
     /// Like [`RecordKind::UserWriteTimes`], for an item shard.
     ItemWriteTimes = 24,
+    /// An item's attributes in one store, whose code follows the item id in the key. Since format 34.
+    StoreRow = 25,
     /// One recommendation that was served to a user.
     StoredRecommendation = 32,
     /// The range of numbers that a user's stored recommendations occupy.
@@ -87,7 +89,7 @@ impl RecordKind {
         match self {
             RecordKind::Item | RecordKind::ItemLineage | RecordKind::Deleted => Keyspace::Items,
             RecordKind::ItemWriteOutcome | RecordKind::ItemWriteExpiry | RecordKind::ImportUndo => Keyspace::Items,
-            RecordKind::ItemSplit | RecordKind::ItemWriteTimes => Keyspace::Items,
+            RecordKind::ItemSplit | RecordKind::ItemWriteTimes | RecordKind::StoreRow => Keyspace::Items,
             _ => Keyspace::Users,
         }
     }
@@ -114,6 +116,7 @@ impl RecordKind {
             ImportUndo,
             ItemSplit,
             ItemWriteTimes,
+            StoreRow,
             StoredRecommendation,
             RecommendationWindow,
             Enrollments,

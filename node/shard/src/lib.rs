@@ -28,7 +28,7 @@
 //! | [`context_features`] | hashed features from contexts and user attributes |
 //! | `feedback` | aggregation of a user's events on an item into a like or dislike |
 //! | [`item`] | [`ItemShard`]: item metadata, take-downs and deletions |
-//! | [`item_import`] | partial updates of items by imports, and their undo log |
+//! | [`item_import`] | partial updates of items by imports, their undo log, and the rows of stores |
 //! | `user_import` | partial updates of users by imports |
 //! | `conditional_write` | writes that apply only at an expected revision |
 //! | `idempotency` | deduplication of retried writes |
@@ -102,6 +102,7 @@ pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 
 use docent_types::command::RestoreOutcome;
 use docent_types::item::{Item, ItemState};
+use docent_types::store_row::StoreRow;
 use docent_types::{ItemId, TenantId, UserId};
 
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
@@ -117,6 +118,8 @@ pub struct ApplyEffects {
     pub evicted_event_count: u64,
     /// The current state of items that were created or had their metadata changed.
     pub items_upserted: Vec<ItemState>,
+    /// The rows of stores that were written or removed, in that order.
+    pub store_rows: Vec<StoreRow>,
     /// Items that were taken down.
     pub items_taken_down: Vec<ItemId>,
     /// Items whose take-down was lifted.

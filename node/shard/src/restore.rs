@@ -7,6 +7,7 @@
 use crate::digest::ContentHashChain;
 use crate::erasure_list::put_restored_record;
 use crate::item_import::UndoRecord;
+use crate::item_import::store_rows::StoreRecord;
 use crate::key::{self, RecordKind};
 use crate::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
@@ -14,6 +15,7 @@ use docent_placement::SlotHasher;
 use docent_types::backup::{RestoreId, restored_backup_id};
 use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
+use docent_types::event::validate_name;
 use docent_types::experiment::Enrollment;
 use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
 use serde::{Deserialize, Serialize};
@@ -146,7 +148,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
             true
         }
         UserSplit | ItemSplit | UserWriteTimes | ItemWriteTimes => true,
-        User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo => false,
+        User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo
+        | StoreRow => false,
     }
 }
 
@@ -307,6 +310,8 @@ fn is_valid_tenant_key(hasher: SlotHasher, tenant: &TenantId, parsed: &key::Pars
             };
             let is_valid_rest = if kind == RecordKind::Event {
                 std::str::from_utf8(rest).is_ok_and(|event_id| EventId::new(event_id).is_ok())
+            } else if kind == RecordKind::StoreRow {
+                std::str::from_utf8(rest).is_ok_and(|code| validate_name("store_code", code).is_ok())
             } else {
                 rest.is_empty()
             };
@@ -327,6 +332,7 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         }
         RecordKind::Item => decode::<ItemRecord>("item", value).is_ok(),
         RecordKind::Deleted => decode::<DeletedRecord>("deleted item", value).is_ok(),
+        RecordKind::StoreRow => decode::<StoreRecord>("store's row", value).is_ok(),
         RecordKind::ImportUndo => decode::<UndoRecord>("undo log", value).is_ok(),
         RecordKind::Erased | RecordKind::ImportedErasure => {
             decode::<ErasedRecord>("mark of an erased user", value).is_ok()

@@ -81,7 +81,9 @@ mod tests {
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,
             // These belong to item shards.
-            Item | ItemLineage | Deleted | ItemWriteOutcome | ItemWriteExpiry | ImportUndo | ItemSplit => false,
+            Item | ItemLineage | Deleted | ItemWriteOutcome | ItemWriteExpiry | ImportUndo | StoreRow | ItemSplit => {
+                false
+            }
         }
     }
 

@@ -11,6 +11,7 @@ use docent_runtime::Deadline;
 use docent_shard::erasure::imported_marks;
 use docent_shard::history::{ExportCursor, export_events, scan_users};
 use docent_shard::item::scan_items;
+use docent_shard::item_import::store_rows::scan_store_rows;
 use docent_shard::recommendation_store::users_with_recommendations;
 use docent_shard::view::StateView;
 use docent_types::backup::ErasureListEntry;
@@ -89,6 +90,7 @@ impl ExportService {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
                 Ok(stored_recommendation_pages(view, tenant, replica.slots, users, since_ms))
             }
+            ExportKind::StoreRows => Ok(store_row_pages(view, tenant, replica.slots)),
             ExportKind::UserIds => Ok(user_id_pages(view, tenant, replica.slots)),
             ExportKind::Users => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
@@ -222,6 +224,14 @@ fn item_pages(
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(items.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::Items(page.to_vec())).collect())
+    })
+}
+
+fn store_row_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
+    slot_pages(slots, move |slot| {
+        let mut rows = Vec::new();
+        scan_store_rows(&*view, &tenant, slot, &mut |row| rows.push(row))?;
+        Ok(rows.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::StoreRows(page.to_vec())).collect())
     })
 }
 

@@ -24,10 +24,19 @@ impl TryFrom<v1::ItemUpdate> for ItemUpdate {
 
     /// Checks every field. A field that is both set and removed is set.
     fn try_from(update: v1::ItemUpdate) -> Result<ItemUpdate, Error> {
-        let ItemState { item, is_taken_down, .. } = update.item.unwrap_or_default().try_into()?;
+        let (item, store_code) = match (update.item, update.store_row) {
+            (Some(_), Some(_)) => {
+                return Err(Error::invalid("store_row", "set either item or store_row, but not both"));
+            }
+            (None, Some(v1::StoreRow { item_id, store_code, attributes })) => {
+                (v1::Item { item_id, attributes, ..v1::Item::default() }, Some(store_code))
+            }
+            (item, None) => (item.unwrap_or_default(), None),
+        };
+        let ItemState { item, is_taken_down, .. } = item.try_into()?;
         check_removed_attributes(&update.removed_attributes)?;
 
-        let mut change = ItemChange::default();
+        let mut change = ItemChange { store_code, ..ItemChange::default() };
         for field in &update.removed_fields {
             match field.as_str() {
                 "title" => change.title = Some(None),
@@ -54,6 +63,7 @@ impl TryFrom<v1::ItemUpdate> for ItemUpdate {
             change.categories = Some(item.categories);
         }
         change.attributes.extend(item.attributes.into_iter().map(|(name, value)| (name, Some(value))));
+        change.validate_store()?;
         Ok(ItemUpdate { item_id: item.item_id, change, take_down: is_taken_down })
     }
 }

@@ -3,6 +3,7 @@
 use super::absent_if_empty;
 use crate::v1;
 use docent_types::item::{Item, ItemState};
+use docent_types::store_row::{STORE_CODE, StoreRow};
 use docent_types::{Error, ItemId};
 
 impl From<Item> for v1::Item {
@@ -26,6 +27,13 @@ impl From<Item> for v1::Item {
 impl From<ItemState> for v1::Item {
     fn from(state: ItemState) -> v1::Item {
         v1::Item { is_taken_down: state.is_taken_down, events: state.events, ..state.item.into() }
+    }
+}
+
+impl From<StoreRow> for v1::StoreRow {
+    fn from(StoreRow { item_id, store_code, mut attributes }: StoreRow) -> v1::StoreRow {
+        attributes.remove(STORE_CODE);
+        v1::StoreRow { item_id: item_id.into(), store_code, attributes }
     }
 }
 

@@ -24,6 +24,7 @@ use docent_ingest::escaping::escape_listed_id;
 use docent_proto::v1;
 use docent_storage::Location;
 use record_writer::{ListFormat, RecordWriter, TableFormat, WrittenCount, choose_format};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::io;
 
@@ -31,6 +32,8 @@ use std::io;
 pub const USERS_TABLE: &str = "users";
 pub const ITEMS_TABLE: &str = "items";
 pub const EVENTS_TABLE: &str = "events";
+/// The attributes of items in each store, in a full export.
+pub const STORES_FILE: &str = "stores.jsonl";
 /// The marks of erased users in a full export.
 pub const ERASURES_FILE: &str = "erasures.jsonl";
 /// The schema's file name in an export directory.
@@ -74,6 +77,8 @@ enum ExportCommand {
         #[arg(long, value_enum)]
         format: Option<NestedFormat>,
     },
+    /// Export each store's stock, prices and other attributes, as JSON Lines that `docent import items` reads
+    Stores,
     /// Export all users with attributes, consent and blocks, in the format that `docent import users` reads
     Users {
         /// File format [default: from the file extension, otherwise jsonl]
@@ -145,7 +150,7 @@ struct ExportSource<'a> {
 
 impl ExportSource<'_> {
     fn request(self) -> v1::ExportRequest {
-        v1::ExportRequest { snapshot: self.snapshot.cloned(), pseudonymous: self.is_pseudonymous }
+        v1::ExportRequest { snapshot: self.snapshot.cloned(), pseudonymous: self.is_pseudonymous, store_rows: false }
     }
 }
 
@@ -171,6 +176,7 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
             let format = choose_format(*format, out, NestedFormat::Jsonl)?;
             write_file(out, async |target| export_items(source, format, target).await).await
         }
+        ExportCommand::Stores => write_file(out, async |target| export_stores(source, target).await).await,
         ExportCommand::Users { format } => {
             let format = choose_format(*format, out, NestedFormat::Jsonl)?;
             write_file(out, async |target| export_users(source, format, target).await).await
@@ -234,7 +240,7 @@ fn create_export_folder(dir: &Location) -> Result<()> {
     })
 }
 
-/// Writes the files of events, items, erasures and users.
+/// Writes the files of events, items, stores, erasures and users.
 ///
 /// Items come after events, so that every item that an event refers to is included. Users come last, because `import
 /// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
@@ -244,6 +250,9 @@ async fn export_data_files(source: ExportSource<'_>, dir: &Location, format: Nes
 
     let items = dir.join(&format.file_name(ITEMS_TABLE));
     write_file(Some(&items), async |target| export_items(source, format, target).await).await?;
+
+    let stores = dir.join(STORES_FILE);
+    write_file(Some(&stores), async |target| export_stores(source, target).await).await?;
 
     let erasures = dir.join(ERASURES_FILE);
     write_file(Some(&erasures), async |target| export_erasure_marks(source, target).await).await?;
@@ -292,6 +301,15 @@ async fn export_items(source: ExportSource<'_>, format: NestedFormat, target: &m
         NestedFormat::Parquet => RecordWriter::parquet(target, parquet_tables::item_columns())?,
     };
     write_pages(stream, writer, |page: v1::ItemPage| Ok(page.items)).await
+}
+
+async fn export_stores(source: ExportSource<'_>, target: &mut OutputFile) -> Result<WrittenCount> {
+    let request = v1::ExportRequest { store_rows: true, ..source.request() };
+    let stream = source.cluster.call_idempotent(GrpcClient::export_items, request).await?;
+    let writer = RecordWriter::lines(target, |out, row: &v1::StoreRow| {
+        write_line(out, &json!({"item_id": row.item_id, "store_code": row.store_code, "attributes": row.attributes}))
+    });
+    write_pages(stream, writer, |page: v1::ItemPage| Ok(page.store_rows)).await
 }
 
 async fn export_erasure_marks(source: ExportSource<'_>, target: &mut OutputFile) -> Result<WrittenCount> {

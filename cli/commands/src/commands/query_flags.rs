@@ -157,6 +157,7 @@ fn option_flag(option: &RequestOption) -> Arg {
         AllowedValues::Number { min, max } => flag.value_name(format!("{min}..{max}")),
         AllowedValues::TimeWindow => flag.value_name("WINDOW"),
         AllowedValues::AttributeName => flag.value_name("ATTRIBUTE"),
+        AllowedValues::StoreCode => flag.value_name("CODE"),
         AllowedValues::FilterExpression => flag.value_name("EXPRESSION"),
     }
 }

@@ -46,7 +46,8 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
     if !descriptions.is_empty() {
         source.add_plan_note(&format!("attributes: {}", descriptions.join(", ")));
     }
-    if let Some(note) = describe_missing_content(source.preview_records().map(|update| &update.record)) {
+    let catalog_updates = source.preview_records().filter(|update| update.store_code.is_none());
+    if let Some(note) = describe_missing_content(catalog_updates.map(|update| &update.record)) {
         source.add_plan_note(&note);
     }
     Ok(source)

@@ -70,6 +70,10 @@ impl ListedItems {
             && let Some(SourceRow { line, record }) = source.next_row()?
         {
             match (record, source.rejected_id()) {
+                (Ok(update), _) if update.store_code.is_some() => {
+                    let message = format!("{} has rows of stores, which are not a whole catalog", source.name());
+                    return Err(CliError::usage(message).with_hint("import it without --whole-catalog"));
+                }
                 (Ok(update), _) => self.insert(&update.record.item_id),
                 (Err(_), Some(item_id)) => self.insert(item_id),
                 (Err(reason), None) => {
@@ -181,7 +185,7 @@ impl CatalogChanges {
     }
 
     async fn compare(cluster: &ClusterClient, listed: &ListedItems, now_ms: i64) -> Result<CatalogChanges> {
-        let request = v1::ExportRequest { snapshot: None, pseudonymous: true };
+        let request = v1::ExportRequest { pseudonymous: true, ..v1::ExportRequest::default() };
         let mut pages = cluster.call_idempotent(GrpcClient::export_items, request).await?;
         let mut progress = ProgressReporter::new("comparing with the catalog", 0);
         let mut changes = CatalogChanges { row_count: listed.row_count, ..CatalogChanges::default() };

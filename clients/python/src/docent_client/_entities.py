@@ -77,7 +77,9 @@ _ITEM_CONVERTERS: dict[str, Callable[[object], Any]] = {
 _IGNORED_ITEM_FIELDS = ("is_taken_down", "events")
 
 ITEMS = EntityFormat(PUT_ITEMS_ROUTE, "item_id", _ITEM_CONVERTERS, _IGNORED_ITEM_FIELDS)
-ITEM_UPDATES = EntityFormat(UPDATE_ITEMS_ROUTE, "item_id", _ITEM_CONVERTERS, _IGNORED_ITEM_FIELDS, is_update=True)
+ITEM_UPDATES = EntityFormat(
+    UPDATE_ITEMS_ROUTE, "item_id", _ITEM_CONVERTERS | {"store_code": to_id}, _IGNORED_ITEM_FIELDS, is_update=True
+)
 USERS = EntityFormat(
     PUT_USERS_ROUTE,
     "user_id",

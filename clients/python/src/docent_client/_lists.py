@@ -16,6 +16,7 @@ class ListOptions(TypedDict, total=False):
     n: int | None
     scenario: str | None
     filter: str | None
+    store: str | None
     exclude_ids: Iterable[Id] | None
     candidates: Iterable[Id] | None
     boost: Sequence[types.Boost] | None
@@ -47,6 +48,7 @@ class OnboardingOptions(TypedDict, total=False):
     n: int | None
     scenario: str | None
     filter: str | None
+    store: str | None
     exclude_ids: Iterable[Id] | None
     diversity: float | None
     exploration: float | None

@@ -7,7 +7,7 @@ mod prestashop;
 mod stock;
 
 pub(super) use prestashop::{PRESTASHOP, prestashop_names};
-pub(super) use stock::SHOPIFY_INVENTORY;
+pub(super) use stock::{QUANTITY_NAMES, SHOPIFY_INVENTORY};
 
 use FeedField::{
     Availability, Barcode, Categories, CompareAtPrice, Description, ExpiresAt, Group, Id, Image, InventoryTracker,
@@ -127,6 +127,8 @@ pub(super) enum FeedField {
     IsOrderable,
     /// The store, warehouse or region whose stock the row has.
     Store,
+    /// A store whose column is named so clearly that a file needs only prices, and no stock, to be about stores.
+    Market,
     /// The language or site for which the row overrides some of a product's values.
     StoreView,
     /// The variants of the row's product, with their options.
@@ -155,15 +157,12 @@ pub(super) enum VariantLayout {
     ParentRows,
     /// The product has a row anywhere in the file, and names the rows of its variants in [`FeedField::Variants`].
     ListedVariants,
-    /// An item has a row for each store and variant, anywhere in the file.
-    StoreRows,
 }
 
 impl VariantLayout {
     /// Returns the fields that can identify a row, in order of preference. A file must have one of them.
     pub(super) fn id_fields(self) -> &'static [FeedField] {
         match self {
-            VariantLayout::StoreRows => &[FeedField::ChosenId, Id],
             VariantLayout::AdjacentRows | VariantLayout::ListedVariants => &[Id],
             // A file that was written to be imported into a shop has no ids yet.
             VariantLayout::GroupColumn | VariantLayout::ParentRows => &[FeedField::ChosenId, Id, Sku],
@@ -434,7 +433,7 @@ const STATUS_WORDS: [(FeedField, StatusWords); 3] = [
 
 /// A row may end early, but not before the columns of these fields. It is then more likely broken, and reading it could
 /// publish a draft or remove a price.
-pub(super) const ESSENTIAL_FIELDS: [FeedField; 11] = [
+pub(super) const ESSENTIAL_FIELDS: [FeedField; 12] = [
     Id,
     FeedField::ChosenId,
     Title,
@@ -446,6 +445,7 @@ pub(super) const ESSENTIAL_FIELDS: [FeedField; 11] = [
     Visibility,
     Parent,
     FeedField::Store,
+    FeedField::Market,
 ];
 
 /// The entries of [`FeedField::Assignments`] that are private or internal.

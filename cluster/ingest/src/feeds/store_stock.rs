@@ -1,116 +1,68 @@
-//! Adds up a file that has the stock of each item in each store, warehouse or region.
-//!
-//! Such a file is often sorted by store, so an item is complete only at its end. Memory grows with the number of items,
-//! and not with the number of rows.
+//! Reads the stock that an item has in each store, warehouse or region (decision 0126).
 
-use super::MAX_INDEX_BYTES;
+use super::Cells;
 use super::formats::FeedField;
 use super::header::cell_text;
 use super::offer::{Offer, RowReader};
-use super::terms::{Stock, VariantPrice};
+use super::terms::Stock;
 use super::variants::{read_item_id, to_entity_row};
 use crate::entities::EntityRow;
-use crate::error::{IngestError, Result};
+use crate::row::RejectReason;
 use docent_proto::v1::Item;
-use docent_types::limits::MAX_TEXT_BYTES;
-use docent_types::schema::attribute::TAG_SEPARATOR;
 use std::collections::BTreeMap;
 
-/// The attribute that lists the stores in which an item can be ordered.
-const STORES_ATTRIBUTE: &str = "stores";
-/// The approximate memory of an item's totals, without its id and its stores.
-const ENTRY_BYTES: usize = 400;
+/// The limit on a product's variants times its locations in Shopify's inventory, whose updates are in memory together.
+pub(super) const MAX_PRODUCT_QUANTITIES: usize = 50_000;
 
-/// The sum of one item's rows.
-#[derive(Default)]
-struct ItemTotals {
-    first_line: u64,
-    stock: Stock,
-    lowest_price: Option<VariantPrice>,
-    /// The value of [`STORES_ATTRIBUTE`]. It stops growing once it is too long for an attribute.
-    stores: String,
+/// Returns the store of a row, or `None` if the row is about the catalog. Magento's source `default` holds the same
+/// stock as its catalog, and is the only source of most shops.
+pub(super) fn read_store_code<'a>(reader: RowReader<'_>, cells: &'a [String]) -> Option<&'a str> {
+    let store_code = reader.columns.cell(cells, FeedField::Market).or(reader.columns.cell(cells, FeedField::Store))?;
+    let is_default_source = store_code == "default" && reader.columns.name(FeedField::Store) == "source_code";
+    (!is_default_source).then_some(store_code)
 }
 
-impl ItemTotals {
-    fn add_stock(&mut self, store: &str, stock: Stock) {
-        self.stock = self.stock.combine(stock);
-        if !stock.can_be_ordered() || store.is_empty() || self.stores.len() > MAX_TEXT_BYTES {
-            return;
-        }
-        let store = store.replace(TAG_SEPARATOR, "/");
-        if self.stores.split(TAG_SEPARATOR).any(|listed| listed == store) {
-            return;
-        }
-        if !self.stores.is_empty() {
-            self.stores.push(TAG_SEPARATOR);
-        }
-        self.stores.push_str(&store);
-    }
+pub(super) fn assign_to_store(row: EntityRow<Item>, store_code: Option<&str>) -> EntityRow<Item> {
+    let Some(store_code) = store_code else { return row };
+    EntityRow { update: row.update.and_then(|update| update.for_store(store_code.to_owned())), ..row }
 }
 
-/// The totals of the rows that have been read, by item id.
-#[derive(Default)]
-pub(super) struct StockTotals {
-    items: BTreeMap<String, ItemTotals>,
-    bytes: usize,
-}
-
-impl StockTotals {
-    /// Adds a row to the totals of its item. Returns a rejection if it has no id.
-    ///
-    /// # Errors
-    /// The totals take too much memory.
-    pub(super) fn add_row(
-        &mut self,
-        reader: RowReader<'_>,
-        line: u64,
-        cells: &[String],
-    ) -> Result<Option<EntityRow<Item>>> {
-        let Some(id) = read_item_id(reader, cells) else { return Ok(None) };
-        if id.is_empty() {
-            return Ok(Some(to_entity_row(reader, line, id, Ok(Offer::default()))));
-        }
-        let totals = self.items.entry(id.to_owned()).or_insert_with(|| {
-            self.bytes += ENTRY_BYTES + id.len();
-            ItemTotals { first_line: line, ..ItemTotals::default() }
-        });
-        let earlier_bytes = totals.stores.capacity();
-        let columns = reader.columns;
-        if columns.store_quantities.is_empty() {
-            totals.add_stock(columns.cell(cells, FeedField::Store).unwrap_or_default(), reader.read_stock(cells));
-        }
-        for index in columns.store_quantities.clone() {
-            totals.add_stock(&columns.header()[index], reader.read_counted_stock(cell_text(&cells[index])));
-        }
-        totals.lowest_price = VariantPrice::lower(totals.lowest_price.take(), reader.read_price(cells));
-
-        self.bytes += totals.stores.capacity() - earlier_bytes;
-        if self.bytes > MAX_INDEX_BYTES {
-            let message = format!("the items of {} take more than 1 GiB of memory", reader.context.name);
-            return Err(IngestError::unreadable(message).with_hint("split the file by item, and not by store"));
-        }
-        Ok(None)
+/// Adds up the rows of one product in Shopify's inventory. Each item gets its total, and a row for each location.
+pub(super) fn sum_variants(reader: RowReader<'_>, rows: &[(u64, Cells)], is_truncated: bool) -> Vec<EntityRow<Item>> {
+    let columns = reader.columns;
+    let Some(&(line, _)) = rows.first() else { return Vec::new() };
+    if is_truncated || rows.len() * columns.store_quantities.len() > MAX_PRODUCT_QUANTITIES {
+        let message = format!("the product is too large; it may have {MAX_PRODUCT_QUANTITIES} quantities");
+        return vec![EntityRow { line, id: None, update: Err(RejectReason::for_line(message)) }];
     }
 
-    /// Removes and returns the next item, once all rows have been added.
-    pub(super) fn pop_item(&mut self, reader: RowReader<'_>) -> Option<EntityRow<Item>> {
-        let (id, mut totals) = self.items.pop_first()?;
+    let mut sums: BTreeMap<(&str, Option<&str>), Stock> = BTreeMap::new();
+    for (_, cells) in rows {
+        let Some(id) = read_item_id(reader, cells) else { continue };
+        for (location, stock) in read_locations(reader, cells) {
+            let total = sums.entry((id, None)).or_default();
+            *total = total.combine(stock);
+            if !location.is_empty() {
+                let local = sums.entry((id, Some(location))).or_default();
+                *local = local.combine(stock);
+            }
+        }
+    }
+    let mut items = Vec::new();
+    for ((id, location), stock) in sums {
         let mut offer = Offer::default();
-        reader.set_stock(&mut offer, totals.stock);
-        // A store without a price of its own sells at that of the catalog.
-        if let Some(price) = &totals.lowest_price {
-            reader.set_price(&mut offer, Some(price));
-        }
-        if totals.stores.len() > MAX_TEXT_BYTES {
-            reader.warn(format!(
-                "the names of the item's stores have more than {MAX_TEXT_BYTES} bytes, so {STORES_ATTRIBUTE} is not \
-                 set, and a filter by store does not find the item"
-            ));
-            totals.stores.clear();
-        }
-        if reader.columns.has_stock() {
-            reader.set_attribute(&mut offer, STORES_ATTRIBUTE, &totals.stores);
-        }
-        Some(to_entity_row(reader, totals.first_line, &id, Ok(offer)))
+        reader.set_stock(&mut offer, stock);
+        items.push(assign_to_store(to_entity_row(reader, line, id, Ok(offer)), location));
     }
+    items
+}
+
+/// Returns the stock in each location of a row, which either names one or has a column for each.
+fn read_locations<'a>(reader: RowReader<'a>, cells: &'a [String]) -> Vec<(&'a str, Stock)> {
+    let columns = reader.columns;
+    if columns.store_quantities.is_empty() {
+        return vec![(columns.cell(cells, FeedField::Store).unwrap_or_default(), reader.read_stock(cells))];
+    }
+    let indexes = columns.store_quantities.clone();
+    indexes.map(|index| (&*columns.header()[index], reader.read_counted_stock(cell_text(&cells[index])))).collect()
 }

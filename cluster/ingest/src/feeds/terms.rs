@@ -1,10 +1,11 @@
 //! Reads what a variant costs and whether it can be ordered.
 
-use super::formats::FeedField;
+use super::formats::{FeedField, QUANTITY_NAMES};
 use super::offer::{Offer, RowReader};
 use crate::cells;
 use crate::time::TimestampParser;
 use docent_types::schema::attribute::parse_number;
+use std::collections::BTreeMap;
 
 /// WooCommerce writes the hour without a leading zero, and Magento writes American dates.
 const SALE_TIME_FORMATS: [&str; 3] = ["%Y-%m-%d %H:%M:%S", "%m/%d/%y", "%m/%d/%y, %I:%M %p"];
@@ -51,14 +52,15 @@ enum Availability {
 }
 
 impl Availability {
-    /// Reads the words of all formats. Some feeds have spaces in place of the underscores.
+    /// Reads the words of all formats, and flags. Some feeds have spaces in place of the underscores.
     fn parse(text: &str) -> Option<Availability> {
         match text.to_lowercase().replace([' ', '_', '-'], "").as_str() {
             "instock" | "limitedavailability" | "1" => Some(Availability::InStock),
             "outofstock" | "discontinued" | "0" => Some(Availability::OutOfStock),
             "preorder" => Some(Availability::Preorder),
             "backorder" | "onbackorder" | "availablefororder" | "ondisplaytoorder" => Some(Availability::Backorder),
-            _ => None,
+            _ if cells::parse_flag(text)? => Some(Availability::InStock),
+            _ => Some(Availability::OutOfStock),
         }
     }
 
@@ -82,8 +84,9 @@ pub(super) struct Stock {
 }
 
 impl Stock {
-    pub(super) fn can_be_ordered(self) -> bool {
-        self.availability > Some(Availability::OutOfStock)
+    fn from_count(count: f64) -> Stock {
+        let availability = if count > 0.0 { Availability::InStock } else { Availability::OutOfStock };
+        Stock { availability: Some(availability), quantity: Some(count.max(0.0).ceil() as u64) }
     }
 
     /// Returns the stock of a product that is sold as one of its `parts`, unless it is marked as sold out itself.
@@ -170,8 +173,7 @@ impl RowReader<'_> {
             }
             return Stock::default();
         };
-        let availability = if count > 0.0 { Availability::InStock } else { Availability::OutOfStock };
-        Stock { availability: Some(availability), quantity: Some(count.max(0.0).ceil() as u64) }
+        Stock::from_count(count)
     }
 
     pub(super) fn read_stock(self, cells: &[String]) -> Stock {
@@ -197,9 +199,7 @@ impl RowReader<'_> {
     }
 
     fn read_availability(self, word: &str) -> Option<Availability> {
-        let flag =
-            cells::parse_flag(word).map(|flag| if flag { Availability::InStock } else { Availability::OutOfStock });
-        let availability = Availability::parse(word).or(flag);
+        let availability = Availability::parse(word);
         if availability.is_none() {
             let column = self.columns.name(FeedField::Availability);
             self.warn(format!("{column} is not in_stock, out_of_stock, preorder or backorder, and is not used"));
@@ -239,6 +239,21 @@ impl RowReader<'_> {
         if self.columns.has_quantity() {
             self.set_attribute(offer, "stock", &stock.quantity.map(|count| count.to_string()).unwrap_or_default());
         }
+    }
+}
+
+/// Gives a store's row that is not from a feed the same attributes of stock. Otherwise a message with a new quantity
+/// would leave the `in_stock` of an earlier file as it is.
+pub(crate) fn derive_stock(attributes: &mut BTreeMap<String, String>) {
+    let count = QUANTITY_NAMES.iter().find_map(|name| parse_number(attributes.get(*name)?));
+    let counted = count.map(Stock::from_count).unwrap_or_default();
+    let stated = ["availability", "in_stock"].iter().find_map(|name| Availability::parse(attributes.get(*name)?));
+    if let Some(availability) = stated.or(counted.availability) {
+        attributes.insert("availability".to_owned(), availability.name().to_owned());
+        attributes.insert("in_stock".to_owned(), (availability != Availability::OutOfStock).to_string());
+    }
+    if let Some(quantity) = counted.quantity {
+        attributes.entry("stock".to_owned()).or_insert(quantity.to_string());
     }
 }
 

@@ -424,7 +424,7 @@ fn the_product_list_of_prestashop_is_read_in_any_language_and_its_status_hides_n
 }
 
 #[test]
-fn a_stock_file_adds_up_its_stores_and_changes_nothing_else() {
+fn a_stock_file_sets_the_stock_of_each_store_and_changes_nothing_else() {
     for file in [
         "source_code,sku,status,quantity\neast,jug,1,2\neast,cup,0,0\nwest,jug,1,3\nport,jug,0,0\n",
         "store_code,id,quantity,price\neast,jug,2,\neast,cup,0,\nwest,jug,3,\n",
@@ -432,20 +432,25 @@ fn a_stock_file_adds_up_its_stores_and_changes_nothing_else() {
         "Handle,Title,Option1 Value,COO,east,west\njug,Jug,S,,1,0\njug,,M,,1,3\ncup,Cup,,,-1,not stocked\n",
     ] {
         let feed = read(file);
-        assert_eq!(feed.attributes("jug", ["in_stock", "stock", "stores"]), ["true", "5", "east|west"], "{file}");
-        assert_eq!(feed.attributes("cup", ["in_stock", "stock"]), ["false", "0"], "{file}");
-        let cup = feed.update("cup");
-        assert!(cup.record.title.is_empty() && cup.removed_fields.is_empty(), "{cup:?}");
-        assert_eq!(cup.removed_attributes, ["stores"]);
+        for (id, store, expected) in
+            [("jug", "east", ["true", "2"]), ("jug", "west", ["true", "3"]), ("cup", "east", ["false", "0"])]
+        {
+            let mut updates = feed.rows.iter().flat_map(|row| &row.record).filter(|update| update.record.item_id == id);
+            let update = updates.find(|update| update.store_code.as_deref() == Some(store)).unwrap();
+            assert_eq!(["in_stock", "stock"].map(|name| &update.record.attributes[name]), expected, "{file}");
+        }
+        assert!(!feed.warnings.contains("repeats"), "{}", feed.warnings);
+        if file.starts_with("Handle") {
+            assert_eq!(feed.attributes("jug", ["stock"]), ["5"]);
+        }
     }
     let feed = read("sku,qty\njug,2\ncup,0\nmug,many\n");
     assert_eq!(["jug", "cup", "mug"].map(|id| feed.attributes(id, ["in_stock"])), [["true"], ["false"], ["-"]]);
 }
 
 #[test]
-fn more_stores_than_an_attribute_holds_are_added_up_with_a_warning() {
-    let rows: Vec<String> = (0..1_000).map(|store| format!("s{store},jug,1")).collect();
-    let feed = read(format!("store,sku,qty\n{}", rows.join("\n")));
-    assert_eq!(feed.attributes("jug", ["stock", "stores"]), ["1000", "-"]);
-    assert!(feed.warnings.contains("stores is not set"), "{}", feed.warnings);
+fn magentos_default_source_is_the_catalog_and_a_row_without_a_store_is_rejected() {
+    let feed = read("source_code,sku,status,quantity\ndefault,jug,1,2\n,cup,1,2\n");
+    assert_eq!(feed.update("jug").store_code, None);
+    assert_eq!(feed.rows[1].record.as_ref().unwrap_err().field.as_deref(), Some("store_code"));
 }

@@ -5,12 +5,15 @@ use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
 use docent_gateway::data::recommendation_store::{RecommendationStore, store_disabled_error};
 use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
+use docent_gateway::gateway::metadata::check_version_is_loaded;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
 use docent_security::pseudonym::IdKind;
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::event::Event;
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::merge::ErasureMark;
 use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::store_row::StoreRow;
 use docent_types::user::User;
 use docent_types::{Keyspace, Result, UserId};
 use futures::future::BoxFuture;
@@ -151,13 +154,48 @@ impl<'a> ExportHandlers<'a> {
         })
     }
 
+    /// Streams the attributes of all items in all stores.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_store_rows(self) -> BoxFuture<'a, Result<PageStream<Vec<StoreRow>>>> {
+        Box::pin(async move {
+            if self.gateway.newest_metadata().format() < NUMBERED_FIELDS_FORMAT {
+                self.gateway.principal().authorize(Operation::ExportItems)?;
+                return Ok(futures::stream::empty().boxed());
+            }
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(
+                    Operation::ExportItems,
+                    Keyspace::Items,
+                    ExportKind::StoreRows,
+                    ExportReadPoint::Latest,
+                )
+                .await?;
+            let mut ids = self.gateway.id_translator();
+            let rows = pages.map(move |page| {
+                let ExportPage::StoreRows(rows) = page? else { return Err(unexpected_page_error()) };
+                let presented = rows.into_iter().map(|StoreRow { item_id, store_code, attributes }| {
+                    let mut item = Item { attributes, ..Item::stub(item_id) };
+                    ids.present_item(&mut item);
+                    StoreRow { item_id: item.item_id, store_code, attributes: item.attributes }
+                });
+                Ok(presented.collect())
+            });
+            Ok(rows.boxed())
+        })
+    }
+
     /// Streams the user or item vectors of a model `version`, where 0 selects the live version.
     ///
     /// # Errors
-    /// `NotFound` if no model is live; otherwise the same as [`ExportHandlers::export_events`].
+    /// `NotFound` if the version is unknown or no model is live, and `Conflict` if the nodes have not loaded it;
+    /// otherwise the same as [`ExportHandlers::export_events`].
     pub fn export_vectors(self, keyspace: Keyspace, version: u64) -> BoxFuture<'a, Result<PageStream<VectorPage>>> {
         Box::pin(async move {
+            self.gateway.principal().authorize(Operation::ExportVectors)?;
             let version = if version == 0 { self.gateway.live_version()? } else { version };
+            check_version_is_loaded(&self.gateway.newest_metadata(), version)?;
             let kind = ExportKind::Vectors { version };
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(Operation::ExportVectors, keyspace, kind, ExportReadPoint::Latest)

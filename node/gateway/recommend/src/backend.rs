@@ -159,8 +159,8 @@ impl PipelineBackend for GatewayBackend<'_> {
         RecommendHandlers::new(self.gateway).blocks_from_quorum(user_id, deadline).await
     }
 
-    async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
-        let state = ItemAccess::new(self.gateway).find_item(item_id, deadline).await?;
+    async fn find_item(&self, item_id: &ItemId, store_code: Option<&str>, deadline: Deadline) -> Result<ItemState> {
+        let state = ItemAccess::new(self.gateway).in_store(store_code).find_item(item_id, deadline).await?;
         if self.is_browser() && state.is_hidden_from_browsers(self.clock().now_ms()) {
             return Err(no_such_item());
         }
@@ -170,9 +170,10 @@ impl PipelineBackend for GatewayBackend<'_> {
     fn fetch_items(
         &self,
         item_ids: &BTreeSet<ItemId>,
+        store_code: Option<&str>,
         deadline: Deadline,
     ) -> impl Future<Output = Result<FetchedItems<MemoryReservation>>> + Send {
-        hydrate::fetch_items(self.gateway, item_ids, deadline)
+        hydrate::fetch_items(self.gateway, item_ids, store_code, deadline)
     }
 
     fn retain_reservation(&self, reservation: MemoryReservation, items: &[RecommendedItem]) {

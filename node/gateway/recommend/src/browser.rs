@@ -20,7 +20,7 @@ const MAX_BROWSER_EXCLUDED_ITEMS: usize = 1_000;
 /// The most requests in a browser's batch.
 const MAX_BROWSER_QUERIES: usize = 10;
 /// The request options that a browser may set.
-const BROWSER_OPTIONS: [&str; 3] = ["n", "window", "shown"];
+const BROWSER_OPTIONS: [&str; 4] = ["n", "window", "shown", "store"];
 
 impl RecommendHandlers<'_> {
     /// Checks a request for a list, if the caller is a browser.

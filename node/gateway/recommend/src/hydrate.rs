@@ -19,6 +19,7 @@ const ITEM_COPIES_IN_MEMORY: usize = 2;
 pub(crate) async fn fetch_items(
     gateway: &Gateway,
     item_ids: &BTreeSet<ItemId>,
+    store_code: Option<&str>,
     deadline: Deadline,
 ) -> Result<FetchedItems<MemoryReservation>> {
     if item_ids.is_empty() {
@@ -27,7 +28,7 @@ pub(crate) async fn fetch_items(
     let estimated_bytes = ITEM_COPIES_IN_MEMORY * item_ids.len() * gateway.item_bytes_estimate().load(Relaxed);
     let reservation = gateway.memory_budget().reserve(estimated_bytes, deadline).await?;
 
-    let states = retry_after_splits(|| read_item_states(gateway, item_ids, deadline)).await?;
+    let states = retry_after_splits(|| read_item_states(gateway, item_ids, store_code, deadline)).await?;
     update_item_size_estimate(gateway, &states);
     Ok(FetchedItems { states, reservation: Some(reservation) })
 }

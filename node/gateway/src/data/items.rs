@@ -16,9 +16,10 @@ use docent_proto::internal::shard::{
     ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse, unexpected_shard_response,
 };
 use docent_runtime::Deadline;
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::ItemState;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId, TenantId};
+use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,13 +36,15 @@ pub struct WrittenItems {
     pub holders: Vec<NodeId>,
 }
 
-/// Builds the request for one item's metadata.
-fn item_metadata_request(tenant: TenantId, shard: ShardId, item_id: &ItemId) -> ShardRequest {
-    ShardRequest::ReadItems(ItemReadRequest {
-        tenant,
-        kind: ReadKind::Metadata,
-        shards: vec![(shard, vec![item_id.clone()])],
-    })
+/// Returns the read of metadata, with the attributes of a store if one is given. No store has any until the upgrade is
+/// finalized.
+fn metadata_read(view: &MetadataView, store_code: Option<&str>) -> ReadKind {
+    match store_code {
+        Some(code) if view.cluster_metadata.format() >= NUMBERED_FIELDS_FORMAT => {
+            ReadKind::StoreMetadata { store_code: code.to_owned() }
+        }
+        _ => ReadKind::Metadata,
+    }
 }
 
 /// The items of one shard in the order in which they were requested, with `None` for one that does not exist.
@@ -51,12 +54,27 @@ pub(crate) type ShardItemStates = Vec<Option<ItemState>>;
 #[derive(Clone, Copy)]
 pub struct ItemAccess<'a> {
     gateway: &'a Gateway,
+    store_code: Option<&'a str>,
 }
 
 impl<'a> ItemAccess<'a> {
     /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
-        Self { gateway }
+        Self { gateway, store_code: None }
+    }
+
+    /// Makes [`ItemAccess::find_item`] return the attributes that the item has in a store.
+    pub fn in_store(self, store_code: Option<&'a str>) -> Self {
+        Self { store_code, ..self }
+    }
+
+    /// Builds the request for one item's metadata.
+    fn metadata_request(self, view: &MetadataView, shard: ShardId, item_id: &ItemId) -> ShardRequest {
+        ShardRequest::ReadItems(ItemReadRequest {
+            tenant: self.gateway.tenant(),
+            kind: metadata_read(view, self.store_code),
+            shards: vec![(shard, vec![item_id.clone()])],
+        })
     }
 
     pub fn find_item(self, item_id: &'a ItemId, deadline: Deadline) -> BoxFuture<'a, Result<ItemState>> {
@@ -70,7 +88,7 @@ impl<'a> ItemAccess<'a> {
         let leader = self.gateway.router().leaders.get(shard);
         let request = ScatterRequest {
             shards: vec![shard],
-            build_request: &|_| item_metadata_request(tenant.clone(), shard, item_id),
+            build_request: &|_| self.metadata_request(view, shard, item_id),
             extract_results: extract_item_states,
             is_preferred: &|_, node| Some(node) == leader,
         };
@@ -101,7 +119,7 @@ impl<'a> ItemAccess<'a> {
         item_id: &ItemId,
         deadline: Deadline,
     ) -> Result<ItemState> {
-        let request = item_metadata_request(self.gateway.tenant(), shard, item_id);
+        let request = self.metadata_request(view, shard, item_id);
         let body = request.encode();
         let call_deadline = deadline.at_most(Duration::from_millis(self.gateway.settings().force_hedge_after_ms));
         let calls = view.replica_nodes(shard).into_iter().map(|node| {
@@ -292,6 +310,7 @@ pub(crate) fn extract_item_states(response: ShardResponse) -> Option<PerShardRes
 pub fn read_item_states<'a>(
     gateway: &'a Gateway,
     item_ids: &'a BTreeSet<ItemId>,
+    store_code: Option<&'a str>,
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<BTreeMap<ItemId, Option<ItemState>>>> {
     Box::pin(async move {
@@ -304,7 +323,7 @@ pub fn read_item_states<'a>(
                 let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
                 ShardRequest::ReadItems(ItemReadRequest {
                     tenant: tenant.clone(),
-                    kind: ReadKind::Metadata,
+                    kind: metadata_read(&view, store_code),
                     shards: shards.collect(),
                 })
             },

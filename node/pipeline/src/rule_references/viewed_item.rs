@@ -22,10 +22,11 @@ pub(super) async fn read(
     if field_names.is_empty() {
         return Ok(None);
     }
+    let store_code = context.rules.selected_store();
     let (item, cause) = match viewed_item_id(context) {
         None => (None, "only similar items, bought together and baskets have a viewed item"),
         // For a browser, an item that is taken down or unreleased is not found, so a list cannot reveal its values.
-        Some(item_id) => match context.backend.find_item(&item_id, context.partial_deadline(40)).await {
+        Some(item_id) => match context.backend.find_item(&item_id, store_code, context.partial_deadline(40)).await {
             Ok(state) => (Some(state.item), "the viewed item has no such value; if that is expected, test it with has"),
             Err(error) if error.kind == ErrorKind::NotFound => (None, "the viewed item is not in the catalog"),
             Err(error) => {

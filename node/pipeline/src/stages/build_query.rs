@@ -376,7 +376,7 @@ async fn fetch_similar_items_query(
 ) -> Result<Option<EncodedQuery>> {
     let backend = context.backend;
     // An unknown item is an error, whereas an item that only the model lacks has an empty list.
-    backend.find_item(item_id, context.partial_deadline(40)).await?;
+    backend.find_item(item_id, None, context.partial_deadline(40)).await?;
     if version == 0 {
         return Ok(None);
     }

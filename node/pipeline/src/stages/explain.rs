@@ -149,7 +149,7 @@ async fn read_list_evidence<'a>(
     let mut popular_ids = reads::liked_items(context, &ids_from_source(items, ItemSource::Popular)).await;
     popular_ids.extend(sample.best_seller_ids);
 
-    let fetched = context.backend.fetch_items(&wanted_ids, context.partial_deadline(80)).await;
+    let fetched = context.backend.fetch_items(&wanted_ids, None, context.partial_deadline(80)).await;
     let states = or_warn(fetched.map(|fetched| fetched.states), report);
     if states.len() < wanted_ids.len() {
         report.warn_once(INCOMPLETE_WARNING);

@@ -92,7 +92,9 @@ pub(crate) async fn hydrate<B: PipelineBackend>(
     }
 
     let requested_ids: BTreeSet<ItemId> = item_ids(items).cloned().collect();
-    let FetchedItems { mut states, reservation } = context.backend.fetch_items(&requested_ids, deadline).await?;
+    let store_code = query.rules(context).selected_store();
+    let FetchedItems { mut states, reservation } =
+        context.backend.fetch_items(&requested_ids, store_code, deadline).await?;
     report.record_stage_time(context, "metadata");
     clear_ineligible(context, query, &mut states);
 

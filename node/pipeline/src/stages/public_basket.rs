@@ -26,7 +26,7 @@ pub(crate) async fn without_hidden_items(
     report: &mut QueryReport,
 ) -> Result<Option<Box<RecommendRequest>>> {
     let item_ids = basket_ids(&context.request.subject);
-    let states = context.backend.fetch_items(&item_ids, context.partial_deadline(40)).await?.states;
+    let states = context.backend.fetch_items(&item_ids, None, context.partial_deadline(40)).await?.states;
     let is_public = |item_id: &ItemId| {
         let state = states.get(item_id).and_then(Option::as_ref);
         state.is_some_and(|state| !state.is_hidden_from_browsers(context.now_ms))

@@ -50,7 +50,7 @@ pub(crate) async fn rerank<B: PipelineBackend>(
         reference_ids.extend(reference_items(query, page).cloned());
     }
     // This reservation is dropped before the pool's is made, or the request could wait for memory that it holds itself.
-    let references = context.backend.fetch_items(&reference_ids, context.partial_deadline(40)).await?.states;
+    let references = context.backend.fetch_items(&reference_ids, None, context.partial_deadline(40)).await?.states;
     let hydration = hydrate_candidates(context, query, &mut candidates, report).await?;
 
     if needs_category_vectors {

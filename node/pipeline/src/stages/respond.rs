@@ -10,6 +10,7 @@ use crate::stages::build_query::PreparedQuery;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::traces::{Attribute, TraceSpan};
 use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
+use docent_types::store_row::STORE_CODE;
 use std::collections::BTreeSet;
 
 pub(crate) fn build_response(
@@ -56,7 +57,11 @@ pub(crate) fn build_response(
 /// values of different types, or cap by a value that no item of the page has.
 fn warn_about_ineffective_rules(rules: &CompiledRules, items: &[RecommendedItem], report: &mut QueryReport) {
     for name in &report.coverage.absent_attributes {
-        report.warnings.push(format!("no item has the attribute {name}; is it misspelt?"));
+        report.warnings.push(match (name.as_str(), rules.selected_store()) {
+            (STORE_CODE, Some(code)) => format!("the store {code} lists no item; is it misspelt?"),
+            (STORE_CODE, None) => format!("no store is selected; set store, or require one {name} == \"CODE\""),
+            _ => format!("no item has the attribute {name}; is it misspelt?"),
+        });
     }
 
     let mut type_warnings = BTreeSet::new();

@@ -197,7 +197,15 @@ fn stated_fields(command: &ItemCommand) -> BTreeMap<ItemId, StatedFields> {
             described.map(|state| (state.item.item_id.clone(), StatedFields::All)).collect()
         }
         ItemCommand::Change { changes, .. } => {
-            changes.iter().map(|(item_id, change)| (item_id.clone(), StatedFields::for_change(change))).collect()
+            let mut stated = BTreeMap::new();
+            for (item_id, change) in changes {
+                // A change for one store confirms that the item exists, but none of its values.
+                let fields = stated.entry(item_id.clone()).or_insert(StatedFields::Only(BTreeSet::new()));
+                if change.store_code.is_none() {
+                    *fields = StatedFields::for_change(change);
+                }
+            }
+            stated
         }
         _ => BTreeMap::new(),
     }

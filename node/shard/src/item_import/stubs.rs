@@ -45,7 +45,7 @@ impl ItemShard {
     /// Returns true if an item exists, but nobody has described it, listed it or taken it down.
     fn is_created_only_by_events(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<bool> {
         let Some(record) = self.item_record(view, tenant, item_id)? else { return Ok(false) };
-        if record.is_taken_down || !has_no_metadata(&record.item) {
+        if record.is_taken_down || !has_no_metadata(&record.item) || self.has_store_rows(view, tenant, item_id)? {
             return Ok(false);
         }
         Ok(self.undo_record(view, tenant, item_id)?.entries.iter().all(|entry| entry.is_hiding))

@@ -33,6 +33,9 @@ pub(super) async fn import(
     let users = open_data_file(dir, &format.file_name(export::USERS_TABLE))?;
     let items = open_data_file(dir, &format.file_name(export::ITEMS_TABLE))?;
     let events = open_data_file(dir, &format.file_name(export::EVENTS_TABLE))?;
+    let has_stores_file = exists(&dir.join(export::STORES_FILE))?;
+    let stores = has_stores_file.then(|| open_data_file(dir, export::STORES_FILE)).transpose()?;
+    let stores = stores.filter(|file| file.size_bytes() > 0);
     let saved_schedules = read_schedules(&dir.join(export::SCHEDULES_FILE))?;
     let manifest = ExportManifest::read(dir)?;
     let erasures_file = dir.join(export::ERASURES_FILE);
@@ -54,9 +57,14 @@ pub(super) async fn import(
 
     let read_options = EntityReadOptions::default();
     let target = &ImportTarget { is_export: true, ..*target };
-    report.plan_steps(3);
+    report.plan_steps(if stores.is_some() { 4 } else { 3 });
     pipeline::run("users", entities::open_users_jsonl(users, &read_options)?, target, options, report).await?;
     pipeline::run("items", entities::open_items_jsonl(items, &read_options)?, target, options, report).await?;
+    if let Some(stores) = stores {
+        // Only updates can name a store.
+        let target = &ImportTarget { is_export: false, replace: true, ..*target };
+        pipeline::run("items", entities::open_items_jsonl(stores, &read_options)?, target, options, report).await?;
+    }
     // An export writes milliseconds, so the unit must not be guessed.
     let timestamp_parser = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
     let events = JsonlEventSource::open(events, &[], EventDefaults { timestamp_parser, ..event_defaults("") })?;

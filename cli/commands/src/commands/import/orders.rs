@@ -65,7 +65,7 @@ fn collect_products(mut lines: OrderLineSource) -> Result<CatalogMatcher> {
 }
 
 async fn read_catalog(cluster: &ClusterClient, matcher: &mut CatalogMatcher) -> Result<()> {
-    let request = v1::ExportRequest { snapshot: None, pseudonymous: true };
+    let request = v1::ExportRequest { pseudonymous: true, ..v1::ExportRequest::default() };
     let mut pages = cluster.call_idempotent(GrpcClient::export_items, request).await?;
     let mut progress = ProgressReporter::new("comparing with the catalog", 0);
     let mut item_count = 0;

@@ -1,13 +1,11 @@
 //! Describes files of stock levels: Shopify's inventory, Magento's stock sources, Google's local and regional
 //! inventories, and the tables of a warehouse system.
 
-use super::FeedField::{self, Availability, Id, Price, Quantity, SalePeriod, SalePrice, Store};
+use super::FeedField::{Availability, Id, Market, Price, Quantity, SalePeriod, SalePrice, Store};
 use super::{FeedFormat, VariantLayout};
 
-const QUANTITY_COLUMNS: (FeedField, &[&str]) = (
-    Quantity,
-    &["quantity", "qty", "stock", "stock_quantity", "stock_level", "inventory", "inventory_quantity", "on_hand"],
-);
+pub(in crate::feeds) const QUANTITY_NAMES: &[&str] =
+    &["quantity", "qty", "stock", "stock_quantity", "stock_level", "inventory", "inventory_quantity", "on_hand"];
 
 /// A table with Docent's own `item_id` is an ordinary one, whose columns keep their names.
 pub(super) static STOCK: FeedFormat = FeedFormat {
@@ -17,7 +15,7 @@ pub(super) static STOCK: FeedFormat = FeedFormat {
     only_further_columns: Some(&[]),
     columns: &[
         (Id, &["id", "product_id", "sku", "reference"]),
-        QUANTITY_COLUMNS,
+        (Quantity, QUANTITY_NAMES),
         (Availability, &["availability", "is_in_stock", "in_stock", "stock_status"]),
         (Price, &["price"]),
     ],
@@ -29,34 +27,27 @@ pub(super) static STOCK: FeedFormat = FeedFormat {
 pub(super) static STORE_STOCK: FeedFormat = FeedFormat {
     name: "store-stock",
     title: "stock file of several stores",
-    signatures: &[&[Id, Store, Quantity], &[Id, Store, Availability]],
+    signatures: &[
+        &[Id, Store, Quantity],
+        &[Id, Store, Availability],
+        &[Id, Market, Quantity],
+        &[Id, Market, Availability],
+        &[Id, Market, Price],
+    ],
     only_further_columns: Some(&["pickup_method", "pickup_sla", "instore_product_location", "updated_at"]),
     columns: &[
         (Id, &["item_id", "id", "product_id", "sku", "reference"]),
-        (
-            Store,
-            &[
-                "store_code",
-                "source_code",
-                "region_id",
-                "store_id",
-                "store",
-                "warehouse",
-                "warehouse_id",
-                "location",
-                "location_id",
-            ],
-        ),
-        QUANTITY_COLUMNS,
+        (Market, &["store_code", "region_id", "market"]),
+        (Store, &["source_code", "store_id", "store", "warehouse", "warehouse_id", "location", "location_id"]),
+        (Quantity, QUANTITY_NAMES),
         (Availability, &["availability", "is_in_stock", "in_stock", "stock_status", "status"]),
         (Price, &["price"]),
         (SalePrice, &["sale_price"]),
         (SalePeriod, &["sale_price_effective_date"]),
     ],
-    variants: VariantLayout::StoreRows,
     is_stock_file: true,
-    id_note: "an item gets the total stock and the lowest price of its rows, and the list `stores` of those that have \
-              it, so one file must have all stores; its ids must be those of the catalog",
+    id_note: "a row sets the stock and price of one store, which only requests with --store CODE see; its ids must be \
+              those of the catalog",
     ..FeedFormat::BASE
 };
 
@@ -71,9 +62,9 @@ pub(in crate::feeds) static SHOPIFY_INVENTORY: FeedFormat = FeedFormat {
         (Store, &["Location"]),
         (Quantity, &["Available", "Available (not editable)", "On hand", "On hand (current)"]),
     ],
-    variants: VariantLayout::StoreRows,
+    variants: VariantLayout::AdjacentRows,
     is_stock_file: true,
-    id_note: "each product gets the total stock of its variants and locations, and the list `stores` of those that \
-              have it; if each variant is an item, add --map item_id=SKU",
+    id_note: "each product gets the total stock of its variants and locations, and requests with --store LOCATION \
+              see that of one location; if each variant is an item, add --map item_id=SKU",
     ..FeedFormat::BASE
 };

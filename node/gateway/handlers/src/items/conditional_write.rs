@@ -7,7 +7,7 @@ use docent_gateway::data::items::{ItemAccess, no_such_item};
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange};
 use docent_types::schema::check_attributes;
-use docent_types::{ItemId, Result};
+use docent_types::{Error, ItemId, Result};
 use futures::future::BoxFuture;
 
 /// A write to one item.
@@ -42,6 +42,9 @@ impl<'a> ItemHandlers<'a> {
                     )
                     .await?;
                     ItemCommand::Put { tenant: tenant.clone(), items: vec![item] }
+                }
+                ItemWrite::Change(change) if change.store_code.is_some() => {
+                    return Err(Error::invalid("store_code", "a revision does not cover stores; leave out If-Match"));
                 }
                 ItemWrite::Change(mut change) => {
                     self.gateway.id_translator().pseudonymize_item_change(&mut change, &schema.attributes.items)?;

@@ -100,7 +100,7 @@ impl EventIngester<'_> {
             return Ok(());
         }
         let read_deadline = deadline.at_most(deadline.remaining() / 2);
-        let states = retry_after_splits(|| read_item_states(self.gateway, &unchecked_ids, read_deadline)).await?;
+        let states = retry_after_splits(|| read_item_states(self.gateway, &unchecked_ids, None, read_deadline)).await?;
 
         let new_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
         let mut unknown_ids = BTreeSet::new();

@@ -680,6 +680,7 @@ impl FakeClusterState {
             | ExportKind::Events { .. }
             | ExportKind::State
             | ExportKind::Erasures
+            | ExportKind::StoreRows
             | ExportKind::StoredRecommendations { .. }
             | ExportKind::ErasureList => Vec::new(),
         })

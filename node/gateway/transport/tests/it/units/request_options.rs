@@ -103,7 +103,9 @@ fn every_option_of_a_request_overrides_that_of_its_scenario() {
             AllowedValues::TimeWindow => "1h".to_owned(),
             AllowedValues::Integer { min, .. } => min.to_string(),
             AllowedValues::Number { min, .. } => min.to_string(),
-            AllowedValues::AttributeName | AllowedValues::FilterExpression => "other".to_owned(),
+            AllowedValues::AttributeName | AllowedValues::StoreCode | AllowedValues::FilterExpression => {
+                "other".to_owned()
+            }
         };
         let request = rules_with(option, &other_value);
         let scenario = example_rules(option);
@@ -121,7 +123,9 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
             AllowedValues::TimeWindow => json!("3661d"),
             AllowedValues::Integer { max, .. } => json!(u64::from(max) + 1),
             AllowedValues::Number { max, .. } => json!(max + 1.0),
-            AllowedValues::AttributeName | AllowedValues::FilterExpression => json!("x".repeat(5_000)),
+            AllowedValues::AttributeName | AllowedValues::StoreCode | AllowedValues::FilterExpression => {
+                json!("x".repeat(5_000))
+            }
         };
         let query = format!("{}={}", option.name, value.to_string().trim_matches('"'));
         assert_eq!(parse_query(&query, user()).unwrap_err().field.as_deref(), Some(option.name));

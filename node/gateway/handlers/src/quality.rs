@@ -126,6 +126,7 @@ impl DataSample<'_> {
         let checks = [
             self.no_events(),
             self.few_likes(),
+            self.negative_values(),
             self.future_timestamps(),
             self.same_timestamp(),
             self.no_recent_events(),
@@ -191,7 +192,7 @@ impl DataSample<'_> {
 
     fn no_events(&self) -> Option<DataQualityWarning> {
         let message = "there are no events, so a model can use only the items' content".to_owned();
-        let fix = "import a file with `docent import csv`, or send events to `POST /v1/events`";
+        let fix = "import a file with `docent import FILE`, or send events to `POST /v1/events`";
         self.events.is_empty().then(|| warning("no_events", message, fix))
     }
 
@@ -205,6 +206,20 @@ impl DataSample<'_> {
         let fix =
             "check the meanings and thresholds in `docent schema show`, and correct them with `docent schema apply`";
         Some(warning("few_likes", message, fix))
+    }
+
+    /// Finds likes with a negative value, which are usually returns. A type with thresholds may have such a scale.
+    fn negative_values(&self) -> Option<DataQualityWarning> {
+        let negative = self.events.iter().filter(|event| event.value.is_some_and(|value| value < 0.0));
+        let likes = negative.filter(|event| self.schema.signal(&event.event_type, None) > 0.0);
+        let counts = count_values(likes.map(|event| event.event_type.as_str()));
+        let (type_name, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let message = format!(
+            "{} have the type {type_name:?} and a negative value, and still count as likes",
+            self.describe_events(count)
+        );
+        let fix = "if they are returns, send them with the type `return`, as an import of orders does";
+        Some(warning("negative_values", message, fix))
     }
 
     fn future_timestamps(&self) -> Option<DataQualityWarning> {

@@ -5,11 +5,11 @@
 use crate::RecommendHandlers;
 use crate::backend::GatewayBackend;
 use docent_api::operations::Operation;
+use docent_gateway::gateway::metadata::check_version_is_loaded;
 use docent_pipeline::{PipelineBackend, QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
-use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::query::{ItemExplanation, RecommendRequest, RecommendResponse};
-use docent_types::{Error, ErrorKind, ItemId, Result, limits};
+use docent_types::{ItemId, Result, limits};
 use futures::future::BoxFuture;
 
 impl<'a> RecommendHandlers<'a> {
@@ -89,27 +89,9 @@ fn preview_context<'a, 'g>(
 ) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
     let metadata = backend.metadata();
     if let Some(version) = version {
-        check_is_loaded(metadata, version)?;
+        check_version_is_loaded(metadata, version)?;
     }
     let live_version = metadata.collection.live.map_or(0, |live| live.version);
     let context = QueryContext::new(backend, request, ResponseDetail::Full, deadline)?;
     context.into_preview(version.unwrap_or(live_version))
-}
-
-/// Checks that the nodes have loaded a version, as they do with the live one, its rollback target, staged ones and
-/// those of experiments.
-fn check_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
-    let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
-    let Some(model) = metadata.collection.models.get(&version) else {
-        return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
-    };
-    let reason = match model.state {
-        ModelState::Staged if !metadata.is_version_loaded(version) => "is being reloaded; try again in a minute",
-        ModelState::Live | ModelState::Staged => return Ok(()),
-        ModelState::Retired if metadata.is_version_loaded(version) => return Ok(()),
-        ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",
-        ModelState::Validated => "is still being loaded; try again when it is staged",
-        ModelState::Failed => "could not be loaded; choose another one",
-    };
-    Err(version_error(ErrorKind::Conflict, format!("version {version} {reason}")))
 }

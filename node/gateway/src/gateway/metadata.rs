@@ -6,7 +6,7 @@ use crate::state::metadata_age::LeaderReport;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::BackupActivityChange;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::rules::Scenario;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, Result};
@@ -113,6 +113,24 @@ impl Gateway {
 
 pub fn unexpected_coordinator_response() -> Error {
     Error::new(ErrorKind::Internal, "the coordinator sent an unexpected response")
+}
+
+/// Checks that the nodes have loaded a version, as they do with the live one, its rollback target, staged ones and
+/// those of experiments.
+pub fn check_version_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
+    let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
+    let Some(model) = metadata.collection.models.get(&version) else {
+        return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
+    };
+    let reason = match model.state {
+        ModelState::Staged if !metadata.is_version_loaded(version) => "is being reloaded; try again in a minute",
+        ModelState::Live | ModelState::Staged => return Ok(()),
+        ModelState::Retired if metadata.is_version_loaded(version) => return Ok(()),
+        ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",
+        ModelState::Validated => "is still being loaded; try again when it is staged",
+        ModelState::Failed => "could not be loaded; choose another one",
+    };
+    Err(version_error(ErrorKind::Conflict, format!("version {version} {reason}")))
 }
 
 /// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.

@@ -38,6 +38,7 @@ fn sound_data_has_no_warning_and_each_defect_has_its_own() {
     assert_eq!(warning_kinds(|users, _| users.clear()), ["no_events"]);
     assert_eq!(warning_kinds(|users, _| users[0].event_count = 100), ["dominant_user"]);
     assert_eq!(warning_kinds(|users, _| users[0].events[0].event_type = "rating".into()), ["missing_value"]);
+    assert_eq!(warning_kinds(|users, _| users[0].events[0].value = Some(-4.5)), ["negative_values"]);
     assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms /= 1_000), ["timestamp_in_seconds"]);
     assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms += DAY_MS), ["future_timestamps"]);
     let kinds = warning_kinds(|users, _| users.iter_mut().for_each(|user| user.event_count = 1));

@@ -12,12 +12,18 @@ fn default_settings_are_derived_from_the_data_and_the_model_is_compared_with_bas
         .unwrap();
     // The summary wraps its long lines, possibly in the middle of an expected text.
     let printed = cluster.run_cli(&["train", "--wait"]).unwrap().replace('\n', " ");
-    for part in
-        ["version 1 is live", "hybrid (", "the learned ranker is", " as served to ", ") over the ", "discoveries 0."]
-    {
+    for part in ["version 1 is live", "algorithm: hybrid", "the learned ranker is", "discoveries 0."] {
         assert!(printed.contains(part), "no {part:?}: {printed}");
     }
     let listed = cluster.client(0).get("/v1/models").unwrap().1;
+    let headline = listed["models"][0]["quality"]["headline"]["text"].as_str().unwrap();
+    assert!(printed.contains(headline), "{headline}: {printed}");
+    assert_eq!(printed.to_lowercase().matches("ndcg@20").count(), 1, "{printed}");
+    assert!(!printed.contains('_'), "the summary names a setting: {printed}");
+    assert!(cluster.run_cli(&["evaluate", "1"]).unwrap().replace('\n', " ").contains(headline));
+    let unknown = cluster.run_cli(&["export", "vectors", "--version", "9"]).unwrap_err().to_string();
+    assert!(unknown.contains("the cluster does not know version 9"), "{unknown}");
+
     let settings = &listed["models"][0]["settings"];
     let derived_settings =
         |settings: &Value| ["unobserved_weight", "regularization"].map(|name| settings[name].as_f64());
@@ -49,7 +55,7 @@ fn the_default_algorithm_is_the_blend_for_ids_only_and_the_hybrid_once_an_item_h
     train(&["--algorithm", "blend"]);
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap());
     assert_eq!(client.put("/v1/items/i7", &json!({ "title": "Sencha" })).unwrap().0, 200);
-    assert!(train(&[]).contains("hybrid ("));
+    assert!(train(&[]).contains("algorithm: hybrid"));
 }
 
 #[test]

@@ -1,13 +1,34 @@
-//! Formats the result of a training job: the version, its main quality metrics and how it compares with baselines.
+//! Formats the result of a training job: the version, its headline figure and the cluster's notes on it.
 
 use crate::output;
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
+use docent_types::quality::headline::QualityHeadline;
+
+/// Returns true if the version continues from another one.
+pub(crate) fn is_incremental(model: &v1::Model) -> bool {
+    let settings = settings_from_proto(model.settings.as_ref());
+    settings.get("incremental") == Some(true) && settings.0.contains_key("warm_from")
+}
+
+/// Returns the figure by which a version is presented, or `None` if nothing was held out.
+pub(crate) fn headline(model: &v1::Model) -> Option<QualityHeadline> {
+    QualityHeadline::from_metrics(&model.metrics, is_incremental(model))
+}
+
+/// Returns the lines of a version's headline and its warnings, or of the reason why it has none.
+pub(crate) fn headline_lines(model: &v1::Model) -> Vec<String> {
+    let Some(headline) = headline(model) else { return output::wrap_text(not_evaluated_message(model)) };
+    let mut lines = output::wrap_text(&headline.to_string());
+    for warning in &headline.warnings {
+        lines.extend(output::wrap_text(&format!("warning: {warning}")));
+    }
+    lines
+}
 
 /// Explains why a version has no metrics.
 pub(crate) fn not_evaluated_message(model: &v1::Model) -> &'static str {
-    let settings = settings_from_proto(model.settings.as_ref());
-    if settings.get("incremental") == Some(true) && settings.0.contains_key("warm_from") {
+    if is_incremental(model) {
         return "not measured: too few likes have arrived since the version from which it continues";
     }
     "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)"
@@ -29,46 +50,12 @@ pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
         output::format_bytes(progress.bytes)
     )];
 
-    if main_metrics(model).is_empty() {
+    if headline(model).is_none() {
         lines.extend(output::wrap_text(not_evaluated_message(model)));
-    } else {
-        lines.extend(metrics_table(model));
     }
-    lines.extend(output::wrap_text(&model.comparison));
+    // The first of the cluster's notes is the headline.
+    lines.extend(model.comparison.split("; ").flat_map(output::wrap_text));
     lines.join("\n")
-}
-
-/// Returns the lines of a table with a header and one row for each main metric.
-fn metrics_table(model: &v1::Model) -> Vec<String> {
-    let mut lines = vec![format!("  {:<10}  {:>6}  95 % interval", "metric", "value")];
-    for (name, value) in main_metrics(model) {
-        let mut line = format!("  {name:<10}  {value:.4}");
-        if let Some(interval) = confidence_interval(model, name) {
-            line += &format!("  {interval}");
-        }
-        lines.push(line);
-    }
-    lines
-}
-
-/// Returns the names and values of recall and NDCG at each cutoff. `docent evaluate` shows all other metrics.
-fn main_metrics(model: &v1::Model) -> Vec<(&str, f64)> {
-    let mut metrics = Vec::new();
-    for (name, value) in &model.metrics {
-        // A dot marks an interval's bound or a breakdown, as in `recall@10.low`.
-        if (name.starts_with("recall@") || name.starts_with("ndcg@")) && !name.contains('.') {
-            metrics.push((name.as_str(), *value));
-        }
-    }
-    metrics
-}
-
-/// Formats each main metric as `name value (low to high)`.
-pub(crate) fn format_main_metrics(model: &v1::Model) -> Vec<String> {
-    main_metrics(model)
-        .into_iter()
-        .map(|(name, value)| format!("{name} {value:.4}{}", format_confidence_interval(model, name)))
-        .collect()
 }
 
 /// Formats a metric's 95 % confidence interval as ` (low to high)`. The result is empty if the metric has none.

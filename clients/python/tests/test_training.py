@@ -14,7 +14,6 @@ from docent_client import (
     ApiError,
     AsyncClient,
     Client,
-    Model,
     NotFoundError,
     UnavailableError,
     to_pandas,
@@ -45,6 +44,7 @@ def test_an_evaluation_has_the_figures_of_the_command_line_and_activates_nothing
     assert rows.loc["recall", 20, "users.5-19"]["users"] == expected["users@20.users.5-19"]
     assert len(evaluation.to_polars()) == len(rows)
     assert evaluation.headline.baseline_value == expected["popularity.ndcg@20"]
+    assert str(evaluation.headline) in cluster.run_cli("models", "list")
     assert "flatters" in repr(evaluation)
 
     assert docent.get_model(evaluation.version).state == "staged"
@@ -56,23 +56,6 @@ def test_an_evaluation_has_the_figures_of_the_command_line_and_activates_nothing
 def test_an_evaluation_refuses_settings_that_it_cannot_follow(docent, arguments):
     with pytest.raises((TypeError, ValueError)):
         docent.evaluate(**arguments)
-
-
-@pytest.mark.parametrize(
-    ("value", "users", "verdict"),
-    [(0.33, 500, "better"), (0.31, 500, "undecided"), (0.27, 500, "worse"), (0.9, 5, "undecided")],
-)
-def test_only_a_gain_beyond_the_noise_over_the_best_baseline_is_called_better(value, users, verdict):
-    baselines = [
-        {"metric": "replay.popular.ndcg@20", "description": "popular items", "value": 0.1},
-        {"metric": "replay.favourites.ndcg@20", "description": "favourites", "value": 0.3},
-    ]
-    response = {"version": 1, "job": 1, "state": "live", "created_ms": 0, "settings": {"algorithm": "hybrid"}}
-    response["metrics"] = {"replay.ndcg@20": value, "replay.standard_error": 0.01, "popularity.standard_error": 0}
-    response["quality"] = {"metric": "ndcg@20", "value": value, "users": users, "baselines": baselines}
-    model = Model(response)
-    assert model.evaluation.headline.verdict == verdict
-    assert ("better than favourites" in repr(model)) == (verdict == "better")
 
 
 def test_a_job_has_attributes_and_still_its_keys(docent, evaluation):

@@ -5,7 +5,7 @@
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
-use docent_types::{experiment, health, list_kind, metadata, placement, query, reason, schema, shard, split};
+use docent_types::{experiment, health, list_kind, metadata, placement, quality, query, reason, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -45,6 +45,8 @@ enumerations! {
     /// A quantity that is measured for each user. `clicks`: recommended items that received a positive event.
     /// `purchases`: purchases of clicked items. `revenue`: their value. Refunds are subtracted from both.
     ExperimentMetric: experiment::ExperimentMetric;
+    /// How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
+    BaselineVerdict: quality::headline::BaselineVerdict;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
     /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`

@@ -5,6 +5,7 @@ use docent_types::Keyspace;
 use docent_types::metadata::{self, ModelState};
 use docent_types::quality::COMPARISON_METRIC;
 use docent_types::quality::baselines::{BaselineComparison, BaselineScore};
+use docent_types::quality::headline::{BaselineVerdict, QualityHeadline};
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ impl From<metadata::RegisteredModel> for Model {
             parts: model.parts.iter().map(Into::into).collect(),
             global: (&model.global).into(),
             settings: (&model.settings).into(),
-            quality: ModelQuality::from_metrics(&model.metrics),
+            quality: ModelQuality::from_metrics(&model.metrics, model.is_incremental()),
             metrics: model.metrics,
             created_ms: model.created_ms,
             parent: model.parent,
@@ -85,14 +86,51 @@ pub struct ModelQuality {
     /// Number of users on whom it was measured, if known.
     pub users: Option<u64>,
     pub baselines: Vec<QualityBaseline>,
+    /// How `value` compares with the best simple baseline. Absent if none was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headline: Option<ModelHeadline>,
 }
 
 impl ModelQuality {
     /// Reads the quality from a model's metrics, or returns `None` if nothing was held out.
-    pub fn from_metrics(metrics: &BTreeMap<String, f64>) -> Option<ModelQuality> {
+    pub fn from_metrics(metrics: &BTreeMap<String, f64>, is_incremental: bool) -> Option<ModelQuality> {
         let BaselineComparison { value, users, baselines } = BaselineComparison::from_metrics(metrics)?;
         let baselines = baselines.into_iter().map(Into::into).collect();
-        Some(ModelQuality { metric: COMPARISON_METRIC.to_owned(), value, users, baselines })
+        let headline = QualityHeadline::from_metrics(metrics, is_incremental).map(Into::into);
+        Some(ModelQuality { metric: COMPARISON_METRIC.to_owned(), value, users, baselines, headline })
+    }
+}
+
+/// The comparison by which a model is presented.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ModelHeadline {
+    /// The comparison in one sentence.
+    pub text: String,
+    #[schema(value_type = external_schemas::BaselineVerdict)]
+    pub verdict: BaselineVerdict,
+    /// The model's value minus the baseline's.
+    pub gain: f64,
+    /// Half the width of the 95 % interval of `gain`. Null with fewer than 30 users.
+    pub margin: Option<f64>,
+    pub baseline: QualityBaseline,
+    /// Whether the values come from replayed requests. They then differ from `ndcg@20` in the model's `metrics`, which
+    /// ranks only the items that are new to a user.
+    pub is_replayed: bool,
+    /// Reasons why the gain may be smaller in production. Show them with the verdict.
+    pub warnings: Vec<String>,
+}
+
+impl From<QualityHeadline> for ModelHeadline {
+    fn from(headline: QualityHeadline) -> ModelHeadline {
+        ModelHeadline {
+            text: headline.to_string(),
+            verdict: headline.verdict(),
+            gain: headline.gain(),
+            margin: headline.margin,
+            baseline: headline.baseline.into(),
+            is_replayed: headline.is_replayed,
+            warnings: headline.warnings,
+        }
     }
 }
 

@@ -7,13 +7,13 @@
 
 pub mod baselines;
 pub mod exposure;
+pub mod headline;
 pub mod replay;
 pub mod sequence;
 
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
-use crate::training::AlgorithmSettings;
 use exposure::{ExposureBaseline, ExposureComparison};
-use replay::ReplayResult;
+use headline::QualityHeadline;
 
 /// The metric by which versions are compared. Its 95 % interval is stored as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARISON_METRIC: &str = "ndcg@20";
@@ -149,34 +149,32 @@ impl RegisteredModel {
         (comparison.users >= MIN_COMPARED_USERS).then_some(comparison)
     }
 
-    /// Describes the version in one line, with its score against popularity and each component model; `None` if nothing
-    /// was held out.
-    pub fn describe_quality(&self) -> Option<String> {
-        let AlgorithmSettings { title, values, data_dependent_keys, .. } = &self.settings.algorithm;
+    /// Returns the figure by which the version is presented, or `None` if nothing was held out.
+    pub fn headline(&self) -> Option<QualityHeadline> {
+        QualityHeadline::from_metrics(&self.metrics, self.is_incremental())
+    }
 
+    /// Describes the version by its headline, the headline's warnings and what the model consists of, separated by
+    /// semicolons. Returns `None` if nothing was held out.
+    pub fn describe_quality(&self) -> Option<String> {
+        let title = &self.settings.algorithm.title;
         if self.is_content_only() {
             return Some(format!("{title}: there were no likes, so it ranks by content; train again once there are"));
         }
-        let mut text = title.clone();
-        let derived_settings: Vec<String> =
-            data_dependent_keys.iter().filter_map(|key| Some(format!("{key} {}", values.get(key)?))).collect();
-        if !derived_settings.is_empty() {
-            text += &format!(" ({})", derived_settings.join(", "));
+        let headline = self.headline()?;
+        let mut notes = vec![headline.to_string()];
+        notes.extend(headline.warnings);
+        let parts: Vec<String> = replay::PARTS
+            .iter()
+            .filter_map(|part| Some(format!("{} {:.4}", part.description, self.metric(part.metric)?)))
+            .collect();
+        if !parts.is_empty() {
+            notes.push(format!("by kind of request: {}", parts.join(", ")));
         }
-        let ranker = self.describe_ranker().unwrap_or_default();
-        let sequence = sequence::describe(&self.metrics).unwrap_or_default();
-        if let Some(replay) = ReplayResult::of(self) {
-            return Some(format!("{text}: {}{ranker}{sequence}", replay.describe(self)));
-        }
-        let (ndcg, _) = self.ndcg_with_interval()?;
-        let popularity = self.metric(BASELINE_METRICS[1])?;
-        text += &format!(": {COMPARISON_METRIC} {ndcg:.4}; popularity {popularity:.4}");
-        for (name, value) in &self.metrics {
-            if let Some(algorithm) = name.strip_suffix(STANDALONE_SUFFIX) {
-                text += &format!(", {algorithm} alone {value:.4}");
-            }
-        }
-        Some(format!("{text}{ranker}{sequence}"))
+        notes.push(format!("algorithm: {title}"));
+        notes.extend(self.describe_ranker());
+        notes.extend(sequence::describe(&self.metrics));
+        Some(notes.join("; "))
     }
 
     /// Names the parent of an incremental version, and says what its metrics cover.
@@ -196,8 +194,7 @@ impl RegisteredModel {
     /// ranker.
     fn describe_ranker(&self) -> Option<String> {
         let [is_on, trees, gain, error] = RANKER_METRICS.map(|name| self.metric(name));
-        let gain =
-            format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, SIGNIFICANCE_STANDARD_ERRORS * error?);
+        let gain = format!("{:+.4} ±{:.4} over the best fixed weights", gain?, SIGNIFICANCE_STANDARD_ERRORS * error?);
         let logged = match LOGGED_EXAMPLE_METRICS.map(|name| self.metric(name)) {
             [Some(count @ 1.0..), Some(bias)] => {
                 format!("; it read {count} shown lists, position bias {bias:.2}")
@@ -205,9 +202,9 @@ impl RegisteredModel {
             _ => String::new(),
         };
         if is_on? > 0.0 {
-            Some(format!("; the learned ranker is on, with {} trees: {gain}{logged}", trees?))
+            Some(format!("the learned ranker is on, with {} trees: {gain}{logged}", trees?))
         } else {
-            Some(format!("; the learned ranker is off, because its gain of {gain} is not significant{logged}"))
+            Some(format!("the learned ranker is off, because it did not clearly help: {gain}{logged}"))
         }
     }
 
@@ -218,8 +215,8 @@ impl RegisteredModel {
         if exposure.is_worse() {
             return exposure.describe_order("the most popular items");
         }
-        if let Some(replay) = ReplayResult::of(self) {
-            return replay.held_back_reason(&exposure);
+        if let Some(headline) = self.headline().filter(|headline| headline.is_replayed) {
+            return replay::held_back_reason(&headline, &exposure);
         }
         let users = self.evaluated_users()?;
         let popularity = self.metric(BASELINE_METRICS[1])?;
@@ -292,13 +289,11 @@ impl ClusterMetadata {
         }
     }
 
-    /// Describes how the version compares with popularity, with its component models and with the version that was
-    /// live.
+    /// Describes how the version compares with its baseline and with the version that was live.
     pub fn describe_comparison(&self, model: &RegisteredModel) -> Option<String> {
         let descriptions = [
-            model.describe_increment(),
             model.describe_quality(),
-            model.holdout_exposure().describe_shares(),
+            model.describe_increment(),
             self.compare_with_live(model).map(QualityVerdict::into_text),
             self.describe_ancillary_items(model),
         ];
@@ -371,7 +366,8 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
         return inconclusive("held-out likes came from shown lists, which may explain this version's lower score");
     }
 
-    let baseline_text = format!("that of live version {version}, {baseline_ndcg:.4} ({low:.4} to {high:.4})");
+    let baseline_text =
+        format!("that of live version {version}, {baseline_ndcg:.4} ({low:.4} to {high:.4}), on items new to the user");
     if ndcg < low {
         QualityVerdict::Worse(format!("its {COMPARISON_METRIC} of {ndcg:.4} is below {baseline_text}"))
     } else {
@@ -574,11 +570,9 @@ mod tests {
         );
         let mut model = beside(0.16, 400.0);
         model.settings.algorithm.title = "a and b".into();
-        model.metrics.insert(format!("a{STANDALONE_SUFFIX}"), 0.12);
-        assert_eq!(
-            model.describe_quality().as_deref(),
-            Some("a and b: ndcg@20 0.1600; popularity 0.1500, a alone 0.1200")
-        );
+        let description = model.describe_quality().unwrap();
+        assert!(description.starts_with("NDCG@20 is 0.1600, not clearly different from the most popular items"));
+        assert!(description.ends_with("; algorithm: a and b"), "{description}");
         assert_eq!(staged(&[]).describe_quality(), None);
     }
 

@@ -71,6 +71,7 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
         return Ok(());
     }
     output::print_line(format!("version {version}, {}", format_settings(&model)));
+    model_summary::headline_lines(&model).into_iter().for_each(output::print_line);
     output::print_line(overall_metrics_table(&model, &cutoffs));
     output::print_line(strata_table(&model, &cutoffs, "users by number of positives", "users"));
     output::print_line(strata_table(&model, &cutoffs, "held-out items by number of positives", "items"));
@@ -102,7 +103,7 @@ fn metric_cutoffs(model: &v1::Model) -> Vec<u16> {
 }
 
 fn overall_metrics_table(model: &v1::Model, cutoffs: &[u16]) -> String {
-    let mut header = vec!["metric (95 % interval)".to_owned()];
+    let mut header = vec!["on items new to the user (95 % interval)".to_owned()];
     header.extend(cutoffs.iter().map(|cutoff| format!("@{cutoff}")));
     let header: Vec<&str> = header.iter().map(String::as_str).collect();
 

@@ -59,7 +59,7 @@ async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()>
         output::print_json(&json!({ "models": models }));
         return Ok(());
     }
-    let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created"];
+    let header = ["version", "state", "algorithm", "dim", "NDCG@20", "size", "job", "created"];
     output::print_multiline_table(&header, &["version", "dim", "job"], models.iter().map(model_row));
     // These sentences are too long for a column.
     for model in &models {
@@ -83,7 +83,7 @@ fn model_row(model: &v1::Model) -> Vec<String> {
         state,
         algorithm,
         model_summary::format_setting(model.settings.as_ref(), "dim"),
-        model_summary::format_main_metrics(model).join("\n"),
+        model_summary::headline(model).map(|headline| format!("{:.4}", headline.value)).unwrap_or_default(),
         output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),
         model.job.to_string(),
         output::format_time(model.created_ms),

@@ -2,6 +2,7 @@
 
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::{CliError, Result};
+use crate::model_summary;
 use docent_api::jobs::{Job, JobProgress};
 use docent_api::models::{Model, ModelPart, ModelQuality};
 use docent_api::schedules::Schedule;
@@ -45,7 +46,7 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         state: parse_variant(&model.state)?,
         job: model.job,
         settings: settings_from_proto(model.settings.as_ref()),
-        quality: ModelQuality::from_metrics(&model.metrics),
+        quality: ModelQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),
         metrics: model.metrics.clone(),
         created_ms: model.created_ms,
         parts: convert_all(&model.parts, model_part)?,

@@ -4,15 +4,11 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Literal
+from typing import Any
 
 from . import types
 from ._tables import TabularResult
 
-# The half-width of a 95 % confidence interval, in standard errors, rounded as the cluster rounds it.
-_Z_95 = 2
-# With fewer users, the normal approximation behind that interval does not hold.
-_MIN_USERS_FOR_INTERVAL = 30
 # Matches `ndcg@20` and `recall@20.users.5-19`, but not the ends of an interval or the size of a group.
 _RANKING_METRIC = re.compile(r"(?!users@)(?P<metric>[a-z_]+)@(?P<k>\d+)(\.(?P<group>(users|items)\..+))?")
 
@@ -96,6 +92,9 @@ class BaselineComparison:
         metric, value: What was measured, and the model's result.
         baseline, baseline_value: The baseline in words, and its result.
         users: The number of users on whom both were measured.
+        gain: The model's value minus the baseline's.
+        verdict: `better` or `worse` if the interval of `gain` excludes zero, and otherwise `undecided`.
+        text: The comparison in one sentence, as the command line and the console show it.
         margin: The half-width of the 95 % confidence interval of `gain`, or `None` if there are too few users.
         is_replayed: Whether the lists were judged as they would have been served, as those of the default model are.
             Such a value cannot be compared with one that is not.
@@ -106,51 +105,28 @@ class BaselineComparison:
     baseline: str
     baseline_value: float
     users: int
+    gain: float
+    verdict: types.BaselineVerdict
+    text: str
     margin: float | None
     is_replayed: bool
 
-    @property
-    def gain(self) -> float:
-        """The model's value minus the baseline's."""
-        return self.value - self.baseline_value
-
-    @property
-    def verdict(self) -> Literal["better", "worse", "undecided"]:
-        """How the model compares with the baseline. It is `undecided` unless the interval of `gain` excludes zero."""
-        if self.margin is None or abs(self.gain) <= self.margin:
-            return "undecided"
-        return "better" if self.gain > 0 else "worse"
-
     def __str__(self) -> str:
-        relation = "not clearly different from" if self.verdict == "undecided" else f"{self.verdict} than"
-        uncertainty = "with too few users for an interval" if self.margin is None else f"±{self.margin:.4f}"
-        metric = f"{self.metric} as served" if self.is_replayed else self.metric
-        return (
-            f"{metric} is {self.value:.4f}, {relation} {self.baseline} ({self.baseline_value:.4f}): "
-            f"{self.gain:+.4f} {uncertainty}"
-        )
+        return self.text
 
 
-def _compare_with_baseline(quality: types.ModelQuality, metrics: Mapping[str, float]) -> BaselineComparison | None:
-    """Compares with the baseline that decides on activation. A job reports a standard error only for that one."""
-    is_replayed = f"replay.{quality['metric']}" in metrics
-    prefix = "replay." if is_replayed else "popularity."
-    baselines = [baseline for baseline in quality["baselines"] if baseline["metric"].startswith(prefix)]
-    if not baselines:
-        return None
-    # Where nobody repeats an item, the other baselines can fall back to the popular items. A tie is named after those.
-    popular_metric = f"replay.popular.{quality['metric']}"
-    best = max(baselines, key=lambda baseline: (baseline["value"], baseline["metric"] == popular_metric))
-    users = quality.get("users") or 0
-    standard_error = metrics.get(f"{prefix}standard_error")
+def _read_headline(quality: types.ModelQuality, headline: types.ModelHeadline) -> BaselineComparison:
     return BaselineComparison(
         metric=quality["metric"],
         value=quality["value"],
-        baseline=best["description"],
-        baseline_value=best["value"],
-        users=users,
-        margin=None if standard_error is None or users < _MIN_USERS_FOR_INTERVAL else _Z_95 * standard_error,
-        is_replayed=is_replayed,
+        baseline=headline["baseline"]["description"],
+        baseline_value=headline["baseline"]["value"],
+        users=quality.get("users") or 0,
+        gain=headline["gain"],
+        verdict=headline["verdict"],
+        text=headline["text"],
+        margin=headline.get("margin"),
+        is_replayed=headline["is_replayed"],
     )
 
 
@@ -164,7 +140,7 @@ class Evaluation(TabularResult):
 
     Attributes:
         version, algorithm: The model.
-        headline: Its comparison with a simple baseline, or `None` if its job measured no baseline.
+        headline: Its comparison with a simple baseline, or `None` if none was measured or the node runs 0.1.0.
         metrics: Every figure by its name. See "What is measured" in Docent's reference.
         warnings: What a reader of the figures should know.
     """
@@ -173,10 +149,9 @@ class Evaluation(TabularResult):
         self.version = model["version"]
         self.algorithm = str(model["settings"].get("algorithm"))
         self.metrics = model["metrics"]
-        self.headline = _compare_with_baseline(quality, self.metrics)
-        self.warnings: list[str] = []
-        if "holdout.start_ms" not in self.metrics or self.metrics.get("replay.common_cut") == 0:
-            self.warnings.append("users were split separately and not at one point in time, which flatters a model")
+        headline = quality.get("headline")
+        self.headline = _read_headline(quality, headline) if headline else None
+        self.warnings = headline["warnings"] if headline else []
 
     def _ranking_metrics(self) -> list[re.Match[str]]:
         return [match for name in self.metrics if (match := _RANKING_METRIC.fullmatch(name))]
@@ -215,7 +190,7 @@ class Evaluation(TabularResult):
         return rows
 
     def _footer_lines(self) -> list[str]:
-        lines = [f"version {self.version} ({self.algorithm}): {self.headline or 'no baseline was measured'}"]
+        lines = [f"version {self.version} ({self.algorithm}): {self.headline or 'the cluster reports no comparison'}"]
         if self.headline and self.headline.is_replayed:
             lines.append("That figure comes from replayed requests. To compare with other algorithms, use the table.")
         return lines + [f"warning: {warning}" for warning in self.warnings]

@@ -2,8 +2,8 @@
 //! See `docs/decisions/0069-default-model.md`.
 
 use super::exposure::{ExposureBaseline, ExposureComparison};
-use super::{MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS};
-use crate::metadata::RegisteredModel;
+use super::headline::{BaselineVerdict, QualityHeadline};
+use std::collections::BTreeMap;
 
 /// The number of users whose requests were replayed.
 pub const USERS: &str = "replay.users";
@@ -41,57 +41,24 @@ pub const PARTS: [DescribedMetric; 4] = [
     DescribedMetric { metric: "replay.discoveries.ndcg@20", description: "discoveries" },
 ];
 
-/// The comparison of a model with the best baseline.
-pub(super) struct ReplayResult {
-    users: f64,
-    ndcg: f64,
-    baseline_ndcg: f64,
-    baseline: &'static str,
-    /// Half the width of the 95 % interval of the difference.
-    margin: f64,
+/// Returns the metric of the best of the [`BASELINES`], and that of the first in a tie.
+pub(super) fn best_baseline(metrics: &BTreeMap<String, f64>) -> Option<&'static str> {
+    let best_ndcg = metrics.get(BASELINE_NDCG)?;
+    BASELINES.iter().map(|baseline| baseline.metric).find(|metric| metrics.get(*metric) == Some(best_ndcg))
 }
 
-impl ReplayResult {
-    /// Returns `None` if the model's job replayed no requests.
-    pub(super) fn of(model: &RegisteredModel) -> Option<ReplayResult> {
-        let baseline_ndcg = model.metric(BASELINE_NDCG)?;
-        let best = BASELINES.iter().find(|baseline| model.metric(baseline.metric) == Some(baseline_ndcg))?;
-        Some(ReplayResult {
-            users: model.metric(USERS)?,
-            ndcg: model.metric(NDCG)?,
-            baseline_ndcg,
-            baseline: best.description,
-            margin: SIGNIFICANCE_STANDARD_ERRORS * model.metric(STANDARD_ERROR)?,
-        })
-    }
-
-    /// Describes the comparison and its parts.
-    pub(super) fn describe(&self, model: &RegisteredModel) -> String {
-        let ReplayResult { users, ndcg, baseline_ndcg, baseline, margin } = self;
-        let mut text = format!(
-            "ndcg@20 {ndcg:.4} as served to {users} users, {:+.4} (+-{margin:.4}) over {baseline} ({baseline_ndcg:.4})",
-            ndcg - baseline_ndcg
-        );
-        if model.metric(HAS_COMMON_CUT) == Some(0.0) {
-            text += ", with each user split separately, which flatters a model";
-        }
-        let parts =
-            PARTS.iter().filter_map(|part| Some(format!("{} {:.4}", part.description, model.metric(part.metric)?)));
-        format!("{text}; {}", parts.collect::<Vec<_>>().join(", "))
-    }
-
-    /// Returns the reason to hold the model back, if it is worse than the baseline on enough users. A model that is
-    /// merely not better goes live, because without one the lists have neither recent popularity nor favourites.
-    pub(super) fn held_back_reason(&self, exposure: &ExposureComparison) -> Option<String> {
-        let ReplayResult { users, ndcg, baseline_ndcg, baseline, margin } = self;
-        let is_below = *users >= MIN_COMPARED_USERS
-            && ndcg + margin < *baseline_ndcg
-            && !exposure.explains_loss(ExposureBaseline::Popularity, *ndcg, *baseline_ndcg);
-        is_below.then(|| {
-            format!(
-                "its ndcg@20 of {ndcg:.4} does not beat that of {baseline}, {baseline_ndcg:.4} (margin +-{margin:.4}), \
-                 measured on {users} users with held-out interactions"
-            )
-        })
-    }
+/// Returns the reason to hold the model back, if it is worse than the baseline on enough users. A model that is merely
+/// not better goes live, because without one the lists have neither recent popularity nor favourites.
+pub(super) fn held_back_reason(headline: &QualityHeadline, exposure: &ExposureComparison) -> Option<String> {
+    let QualityHeadline { value, baseline, users, .. } = headline;
+    let margin = headline.margin?;
+    let is_below = headline.verdict() == BaselineVerdict::Worse
+        && !exposure.explains_loss(ExposureBaseline::Popularity, *value, baseline.value);
+    is_below.then(|| {
+        format!(
+            "its ndcg@20 of {value:.4} does not beat that of {}, {:.4} (margin +-{margin:.4}), measured on {users} \
+             users with held-out interactions",
+            baseline.description, baseline.value
+        )
+    })
 }

@@ -1,6 +1,6 @@
 //! What a training job did about its optional sequence model, as metrics of the version and in words.
 
-use super::{COMPARISON_METRIC, SIGNIFICANCE_STANDARD_ERRORS};
+use super::SIGNIFICANCE_STANDARD_ERRORS;
 use std::collections::BTreeMap;
 
 /// The [`SequenceStatus`], as its number.
@@ -13,7 +13,7 @@ pub const TRAINED_EVENTS: &str = "sequence.trained_events";
 pub const EPOCHS: &str = "sequence.epochs";
 /// The estimated CPU seconds of those epochs. For [`SequenceStatus::OverBudget`], the smallest budget that would do.
 pub const CPU_SECONDS: &str = "sequence.cpu_seconds";
-/// The cross-validated gain in [`COMPARISON_METRIC`] that the model gives the linear ranker, and its standard error.
+/// The cross-validated gain in NDCG@20 that the model gives the linear ranker, and its standard error.
 pub const GAIN_METRICS: [&str; 2] = ["sequence.gain", "sequence.gain.standard_error"];
 
 /// Whether a version has a sequence model, and why not.
@@ -48,25 +48,22 @@ impl SequenceStatus {
 /// Says whether the sequence model was kept, dropped or skipped, and why.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Option<String> {
     let [gain, error] = GAIN_METRICS.map(|name| metrics.get(name).copied().unwrap_or_default());
-    let gain = format!("{gain:+.4} (+-{:.4}) in {COMPARISON_METRIC}", SIGNIFICANCE_STANDARD_ERRORS * error);
+    let gain = format!("{gain:+.4} ±{:.4}", SIGNIFICANCE_STANDARD_ERRORS * error);
     let outcome = match SequenceStatus::from_metrics(metrics)? {
-        SequenceStatus::Disabled => "skipped, because sequence_budget is 0".to_owned(),
+        SequenceStatus::Disabled => "skipped, because its budget is 0".to_owned(),
         SequenceStatus::Kept => {
             let events = metrics.get(TRAINED_EVENTS).map(|count| format!(" on {count} events")).unwrap_or_default();
             format!("kept, after {} epochs{events}: {gain}", metrics.get(EPOCHS)?)
         }
         SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker: {gain}"),
         SequenceStatus::TooFewEvents => {
-            format!(
-                "skipped, because {} ordered events are fewer than sequence_min_events",
-                metrics.get(ORDERED_EVENTS)?
-            )
+            format!("skipped, because {} ordered events are too few", metrics.get(ORDERED_EVENTS)?)
         }
         SequenceStatus::OverBudget => {
-            format!("skipped, because it needs a sequence_budget of at least {} CPU seconds", metrics.get(CPU_SECONDS)?)
+            format!("skipped, because it needs a budget of at least {} CPU seconds", metrics.get(CPU_SECONDS)?)
         }
     };
-    Some(format!("; the sequence model was {outcome}"))
+    Some(format!("the sequence model was {outcome}"))
 }
 
 #[cfg(test)]
@@ -79,7 +76,7 @@ mod tests {
         let mut metrics: BTreeMap<String, f64> = values.map(|(name, value)| (name.to_owned(), value)).into();
         assert_eq!(describe(&metrics), None);
         for (status, words) in [
-            (SequenceStatus::Disabled, "skipped, because sequence_budget is 0"),
+            (SequenceStatus::Disabled, "skipped, because its budget is 0"),
             (SequenceStatus::Kept, "kept, after 20 epochs: +0.0040"),
             (SequenceStatus::Dropped, "dropped, because"),
             (SequenceStatus::TooFewEvents, "skipped, because 900 ordered events"),

@@ -36,7 +36,7 @@ pub struct Cli {
 enum CliCommand {
     /// Run a local cluster of separate processes in the foreground
     Up(up::UpArgs),
-    /// Run an end-to-end demo: start a cluster, import, train, recommend, stop
+    /// Run an end-to-end demo: start a cluster, import, train, recommend, kill a node, stop
     Demo(demo::DemoArgs),
     /// Run one coordinator
     Coordinator(MemberArgs),
@@ -197,7 +197,7 @@ pub trait BinaryCommands {
 pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<()>>;
 
 fn root_command(binary: &dyn BinaryCommands) -> Command {
-    Cli::command().version(binary.version_text())
+    help::hide_unused_connection_flags(Cli::command()).version(binary.version_text())
 }
 
 /// Parses the process's command line, runs the command and returns the exit code.

@@ -14,6 +14,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The heading in `--help` of the flags that say how to call a cluster.
+pub(crate) const CONNECTION_HEADING: &str = "Connection options";
+
 const NODES_VARIABLE: &str = "DOCENT_NODES";
 const CA_FILE_VARIABLE: &str = "DOCENT_CA_FILE";
 const KEY_VARIABLE: &str = "DOCENT_KEY";
@@ -30,23 +33,28 @@ pub struct GlobalFlags {
     /// http://, TLS is used unless the host is loopback and no CA is given. Default: DOCENT_NODES, the profile's
     /// addresses, or 127.0.0.1:7501
     #[arg(id = "node", long = "node", global = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub nodes: Vec<String>,
     /// PEM file of the CA that issued the nodes' certificates. Default: DOCENT_CA_FILE, the profile's CA, or the
     /// system's
     #[arg(long, global = true, value_name = "FILE")]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub ca_file: Option<PathBuf>,
     /// File that holds the API key. Default: the value of DOCENT_KEY, or the profile's key for the profile's addresses
     #[arg(long, global = true, value_name = "FILE")]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub key_file: Option<PathBuf>,
     /// Profile that holds the addresses, the CA and the key. Default: DOCENT_PROFILE, or the one that
     /// `docent profile use` chose
     #[arg(id = "profile_name", long = "profile", global = true, value_name = "NAME")]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub profile: Option<String>,
     /// Output format
-    #[arg(long, global = true, env = "DOCENT_OUTPUT", value_enum, default_value_t)]
+    #[arg(long, global = true, env = "DOCENT_OUTPUT", value_enum, default_value_t, display_order = 900)]
     pub output: OutputFormat,
     /// Timeout for each request
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 30.0)]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub timeout: f64,
 }
 

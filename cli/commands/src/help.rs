@@ -1,8 +1,9 @@
-//! The top-level `--help` page, which lists the commands under headings.
+//! The `--help` pages: the top-level one lists the commands under headings, and others omit flags that do not apply.
 //!
 //! clap can group flags under headings but not subcommands, so the list is rendered here.
 
-use clap::Command;
+use crate::global_flags::CONNECTION_HEADING;
+use clap::{Arg, Command};
 
 /// The headings of the help page, each with its commands in the order in which they are listed.
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
@@ -35,6 +36,33 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Set up your shell", &["profile", "completions", "manpages"]),
 ];
+
+/// The commands that are not clients of a running cluster.
+const LOCAL_COMMANDS: &[&str] = &[
+    "demo",
+    "up",
+    "coordinator",
+    "node",
+    "config",
+    "secret",
+    "data-key",
+    "data-dir",
+    "generate",
+    "completions",
+    "manpages",
+];
+
+/// Hides the connection flags from the help of the commands that ignore them. They are still accepted, so that a
+/// wrapper script can pass them to every command.
+pub fn hide_unused_connection_flags(mut root: Command) -> Command {
+    let connection_flags = root.get_arguments().filter(|flag| flag.get_help_heading() == Some(CONNECTION_HEADING));
+    let hidden_flags: Vec<Arg> = connection_flags.map(|flag| flag.clone().hide(true)).collect();
+    for name in LOCAL_COMMANDS {
+        // A command's own flag takes the place of the global one with the same id.
+        root = root.mut_subcommand(name, |command| command.args(&hidden_flags));
+    }
+    root
+}
 
 /// Replaces the flat list of subcommands on the help page of `root` with the grouped one.
 pub fn with_grouped_commands(root: Command) -> Command {

@@ -2,7 +2,7 @@
 
 use clap::{Command, CommandFactory};
 use docent_commands::cli::Cli;
-use docent_commands::help::{COMMAND_GROUPS, with_grouped_commands};
+use docent_commands::help::{COMMAND_GROUPS, hide_unused_connection_flags, with_grouped_commands};
 
 #[test]
 fn every_command_is_in_exactly_one_group() {
@@ -20,4 +20,15 @@ fn the_help_page_shows_headings_commands_and_flags() {
     for expected in ["Train models:", "List training jobs", "--node", "Exit codes"] {
         assert!(page.contains(expected), "{expected:?} is not in\n{page}");
     }
+}
+
+#[test]
+fn connection_flags_have_their_own_heading_and_only_where_they_apply() {
+    let root = hide_unused_connection_flags(Cli::command());
+    root.clone().debug_assert();
+    let help = |name| root.clone().try_get_matches_from(["docent", name, "-h"]).unwrap_err().to_string();
+    assert!(help("up").contains("--nodes") && !help("up").contains("--ca-file"), "{}", help("up"));
+    let page = help("status");
+    let (own, connection) = page.split_once("Connection options:").unwrap();
+    assert!(own.contains("--wait") && connection.contains("--ca-file"), "{page}");
 }

@@ -75,7 +75,7 @@ programs: setup ## Build docent, the benchmarks and the chaos tools: target/rele
 	cargo build --release --locked --workspace --bins
 
 # Without the feature `kafka`, because librdkafka takes minutes to compile. zstd would inline even without optimisation.
-demo: ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
+demo: ## Start six processes, import, train, recommend, kill a node. DATA=DIR for MovieLens, KEEP=1 to leave it running
 	@.ci/setup demo
 	CFLAGS="$${CFLAGS:-} -DZSTD_NO_INLINE" cargo build --profile demo --locked -p docent --no-default-features --features faiss
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
@@ -180,6 +180,11 @@ test-collector: setup-web test-binary ## Segment's and RudderStack's SDKs agains
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots
 	rm -rf target/screenshots
 	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" $(MAKE) --no-print-directory test-web
+
+.PHONY: console-online-retail
+console-online-retail: node/console/e2e/$(NPM_PACKAGES) $(if $(DOCENT_BINARY),,programs) ## From a drop of online-retail in DOCENT_DATASETS to trained lists, in Chromium: target/screenshots
+	export DOCENT_BINARY="$${DOCENT_BINARY:-$(CURDIR)/target/release/docent}"
+	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" node node/console/e2e/online-retail.mjs
 
 typescript-types: setup-web test-binary ## Generate the TypeScript client's types from the OpenAPI document
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)

@@ -261,6 +261,28 @@ fn the_tutorial_leads_from_a_csv_file_to_recommendations() {
 }
 
 #[test]
+fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let base = [17_500, 27_500].into_iter().find(|base| are_ports_free(*base)).expect("no free ports for the demo");
+    let shell = ReaderShell::new(None).unwrap();
+    let printed = shell.run(&["bash", "-c"], &format!("docent demo --base-port {base}")).unwrap();
+    for (heading, expected) in [
+        ("Training", ", better than "),
+        ("Bought together with Two-Person Tent", "Sleeping Bag"),
+        ("Similar to Two-Person Tent", "Ultralight Tent"),
+        ("Killing node-3", "4 of 4 item shards"),
+        ("While that node is down", "Because of Travel Watercolours"),
+        ("Starting node-3", "all 3 nodes are ready"),
+        ("Stopping", &format!("http://127.0.0.1:{}/", base + 1)),
+    ] {
+        let section = printed.split("== ").find(|section| section.starts_with(heading));
+        assert!(section.is_some_and(|text| text.contains(expected)), "no {expected:?} under {heading:?}: {printed}");
+    }
+    // Ada's hobbies are in no other list. Their shares of hers vary with the cluster's random keys.
+    assert!(printed.matches("┆ Coffee, ").count() + printed.matches("┆ Baking, ").count() >= 5, "{printed}");
+}
+
+#[test]
 fn a_secure_local_cluster_accepts_the_commands_that_it_prints_and_none_without_a_key() {
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let base = [17_500, 27_500].into_iter().find(|base| are_ports_free(*base)).expect("no free ports for `docent up`");

@@ -1,21 +1,24 @@
-//! `docent demo`: starts a local cluster, imports data, trains a model, requests recommendations from every node and
-//! stops the cluster.
+//! `docent demo`: starts a local cluster, imports a shop's files, trains a model, and shows lists before and after it
+//! kills a node.
 
-use crate::commands::generate::DatasetSizeFlags;
+mod catalog;
+mod shop;
+
 use crate::commands::up::{self, STOP_TIMEOUT};
-use crate::commands::{import, recommend, train, users};
+use crate::commands::{import, recommend, train};
 use crate::error::{CliError, Result};
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::local::children::MemberProcesses;
-use crate::local::layout::{LocalClusterLayout, RequestedTopology};
+use crate::local::layout::{LocalClusterLayout, LocalMember, LocalMemberKind, RequestedTopology};
 use crate::local::{access, readiness};
 use crate::model_summary;
 use crate::output;
 use crate::signals::ShutdownSignals;
-use docent_client::ClusterClient;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_runtime::{Clock, SystemClock};
 use docent_types::training::{RawSettings, SettingValue};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,15 +26,16 @@ use tokio::time::Instant;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of events that a user needs for the recommendations to be visibly personal.
-const MIN_USER_EVENTS: u64 = 20;
-/// The number of users to inspect when searching for one with enough events.
-const MAX_CANDIDATE_USERS: u64 = 50;
+/// Long enough for an unoptimized build on a busy machine, and for an election.
+const QUERY_DEADLINE_MS: u32 = 10_000;
+const LIST_LENGTH: u32 = 5;
+/// The user who first appears while a node is down.
+const VISITOR: &str = "visitor";
 
 /// Flags of `docent demo`.
 #[derive(Debug, clap::Args)]
 pub struct DemoArgs {
-    /// MovieLens directory to import [default: a generated dataset]
+    /// MovieLens directory to import [default: an invented shop]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Leave the cluster running (in the foreground) and its directory in place
@@ -46,11 +50,30 @@ pub struct DemoArgs {
     /// Number of embedding dimensions
     #[arg(long)]
     pub dim: Option<u32>,
-    /// User to request recommendations for [default: the first user with enough events]
+    /// User to request recommendations for [default: ada, or 1 with --data]
     #[arg(long)]
     pub user: Option<String>,
-    #[command(flatten)]
-    pub size: DatasetSizeFlags,
+}
+
+impl DemoArgs {
+    fn example_user(&self) -> &str {
+        self.user.as_deref().unwrap_or(if self.data.is_some() { "1" } else { shop::EXAMPLE_CUSTOMER })
+    }
+
+    /// Returns the item whose page is shown and the one that a new visitor likes.
+    fn example_items(&self) -> [ExampleItem; 2] {
+        if self.data.is_some() {
+            // A film has the same id in every edition of MovieLens that has a movies.csv.
+            return [("1", "Toy Story"), ("5618", "Spirited Away")]
+                .map(|(id, title)| ExampleItem { id: id.to_owned(), title });
+        }
+        [shop::EXAMPLE_PRODUCT, shop::VISITOR_PRODUCT].map(|title| ExampleItem { id: shop::product_id(title), title })
+    }
+}
+
+struct ExampleItem {
+    id: String,
+    title: &'static str,
 }
 
 /// The cluster's data directory. A temporary one is removed on drop.
@@ -98,7 +121,7 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
         _ = signals.next() => Err(CliError::failed("interrupted")),
     };
     if args.keep && outcome.is_ok() {
-        print_next_steps(&layout);
+        print_next_steps(&layout, args.example_user());
         let result = up::supervise_members(&layout, &mut children, &mut signals).await;
         children.stop(STOP_TIMEOUT).await;
         return result;
@@ -110,14 +133,16 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
         output::print_note(format!("the logs are kept in {}", layout.dir.display()));
     }
     if outcome.is_ok() {
-        print_indented("Done. Keep the cluster running with `make demo KEEP=1`, or start your own with `docent up`.");
+        print_indented("To explore this data in the console, run `make demo KEEP=1` (or `docent demo --keep`),");
+        print_indented(&format!("and open {} in a browser.", access::console_url(&layout)));
+        print_indented("For your own data, run `docent up` and then `docent import FILE...`.");
     }
     outcome
 }
 
-fn print_next_steps(layout: &LocalClusterLayout) {
+fn print_next_steps(layout: &LocalClusterLayout, user: &str) {
     print_heading("The cluster keeps running until you press Ctrl-C. Try these in another terminal:");
-    let subcommands = ["status", "recommend USER --explain"];
+    let subcommands = ["status", &format!("recommend {user} --explain")];
     for command in access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands) {
         print_indented(&command);
     }
@@ -138,35 +163,48 @@ async fn run_demo_steps(args: &DemoArgs, layout: &LocalClusterLayout, children: 
     print_indented(&format!("the console is at {} while the cluster runs", access::console_url(layout)));
 
     let first_node = layout.client(1, CALL_TIMEOUT)?;
-    import_data(args, &first_node, &layout.query_addr(1)).await?;
+    import_data(args, &first_node, layout).await?;
     train_model(args, &first_node).await?;
-    let user = match &args.user {
-        Some(user) => user.clone(),
-        None => pick_user(&first_node, args.data.is_some()).await,
-    };
-    recommend_from_every_node(layout, &user).await
+    let [page_item, visitor_item] = args.example_items();
+    let personal_list = show_personal_list(&first_node, args.example_user()).await?;
+    if args.data.is_none() {
+        print_heading(&format!("Bought together with {}", page_item.title));
+        print_list(&request_item_list(&first_node, "bought_together", &page_item).await?);
+    }
+    print_heading(&format!("Similar to {}", page_item.title));
+    print_list(&request_item_list(&first_node, "similar", &page_item).await?);
+
+    // A cluster that already existed in --data-dir may be smaller than the demo's own.
+    if state.replication < 3 {
+        print_heading("No node is killed, because this cluster has fewer than 3 replicas");
+        return Ok(());
+    }
+    let last_node = LocalMember { kind: LocalMemberKind::Node, number: layout.topology.nodes };
+    print_heading(&format!("Killing {} with SIGKILL", last_node.name()));
+    print_indented(&children.kill(last_node).await?.describe());
+    compare_surviving_nodes(layout, args.example_user(), &personal_list).await?;
+    show_new_visitor(&first_node, &visitor_item).await?;
+
+    print_heading(&format!("Starting {} again", last_node.name()));
+    children.spawn(layout, last_node)?;
+    readiness::wait_until_ready(layout, children, READY_TIMEOUT).await?;
+    print_indented(&format!("all {} nodes are ready", layout.topology.nodes));
+    Ok(())
 }
 
-/// Imports the MovieLens directory, or else a generated dataset. `node` is the address that `cluster` connects to.
-async fn import_data(args: &DemoArgs, cluster: &ClusterClient, node: &str) -> Result<()> {
+/// Imports the MovieLens directory, or else the files of the invented shop.
+async fn import_data(args: &DemoArgs, cluster: &ClusterClient, layout: &LocalClusterLayout) -> Result<()> {
     let target = &ImportTarget::new(cluster);
-    let mut report = ImportReport::new(0, None, false)?;
+    let mut report = ImportReport::new(0, None, false)?.without_printed_plan();
     match &args.data {
         Some(dir) => {
-            print_heading(&format!("Importing {} through {node}", dir.display()));
+            print_heading(&format!("Importing {}", dir.display()));
             import::import_movielens(target, &dir.as_path().into(), PipelineOptions::default(), &mut report).await?;
         }
         None => {
-            let DatasetSizeFlags { users, items, events, .. } = args.size;
-            let size = format!(
-                "{} users, {} items, {} events",
-                output::format_count(users),
-                output::format_count(items),
-                output::format_count(events)
-            );
-            print_heading(&format!("Importing a generated dataset through {node}: {size}"));
-            import::import_generated(target, args.size.build_dataset()?, PipelineOptions::default(), &mut report)
-                .await?;
+            print_heading("Importing the products, orders and product views of an invented hobby shop");
+            let files = shop::write_exports(&layout.dir, SystemClock::default().now_ms())?;
+            import::detected::import(&files, target, PipelineOptions::default(), &mut report).await?;
         }
     }
     for source in report.sources() {
@@ -197,49 +235,94 @@ async fn train_model(args: &DemoArgs, cluster: &ClusterClient) -> Result<()> {
     }
     let job = train::start_job(cluster, settings.into()).await?;
     let (job, model) = train::wait_for_model(cluster, job.id, true).await?;
-    for line in model_summary::format_summary(&job, &model).lines() {
-        print_indented(line);
+    let seconds = job.progress.map_or(0.0, |progress| progress.seconds);
+    print_indented(&format!("version {} is {} after {seconds:.0} s", model.version, model.state));
+    print_indented("How well does it predict choices that were hidden from it, on a scale from 0 to 1?");
+    for line in model_summary::headline_lines(&model) {
+        print_indented(&line);
     }
     Ok(())
 }
 
-/// Returns the first user with enough events. MovieLens user ids are 1, 2, ...; generated ones are u1, u2, ...
-async fn pick_user(cluster: &ClusterClient, is_movielens: bool) -> String {
-    let prefix = if is_movielens { "" } else { "u" };
-    for number in 1..=MAX_CANDIDATE_USERS {
-        let user = format!("{prefix}{number}");
-        if users::fetch_user(cluster, &user).await.is_ok_and(|user| user.events >= MIN_USER_EVENTS) {
-            return user;
-        }
+async fn show_personal_list(cluster: &ClusterClient, user: &str) -> Result<v1::RecommendResponse> {
+    if user == shop::EXAMPLE_CUSTOMER {
+        print_heading(&format!("For {user}, who has bought the {}", shop::EXAMPLE_PURCHASES.join(" and the ")));
+    } else {
+        print_heading(&format!("For user {user}"));
     }
-    format!("{prefix}1")
+    let list = request_personal_list(cluster, user).await?;
+    print_list(&list);
+    Ok(list)
 }
 
-/// Requests recommendations for the same user from every node. A list is printed only if it differs from the previous
-/// node's.
-async fn recommend_from_every_node(layout: &LocalClusterLayout, user: &str) -> Result<()> {
-    print_heading(&format!("Requesting recommendations for user {user} from every node"));
-    let mut previous_ids = Vec::new();
-    for (number, node) in (1..).zip(layout.query_addrs()) {
-        let cluster = layout.client(number, CALL_TIMEOUT)?;
-        let request =
-            v1::RecommendRequest { user_id: user.to_owned(), n: 5, explain: true, ..v1::RecommendRequest::default() };
-        let response = recommend::request_recommendations(&cluster, request).await?;
-        if response.items.is_empty() {
-            return Err(CliError::failed(format!("node {number} returned no items for user {user}")));
-        }
-
-        let ids: Vec<String> = response.items.iter().map(|item| item.id.clone()).collect();
-        let footer = recommend::format_footer(&response);
-        if ids == previous_ids {
-            print_indented(&format!("node {number} ({node}) returned the same list: {footer}"));
+/// Asks every node but the last for the user's list, and prints it only if it differs from `earlier`.
+async fn compare_surviving_nodes(
+    layout: &LocalClusterLayout,
+    user: &str,
+    earlier: &v1::RecommendResponse,
+) -> Result<()> {
+    for number in 1..layout.topology.nodes {
+        let list = request_personal_list(&layout.client(number, CALL_TIMEOUT)?, user).await?;
+        if list.items.iter().map(|item| &item.id).eq(earlier.items.iter().map(|item| &item.id)) {
+            print_indented(&format!(
+                "node-{number} still gives user {user} the same list: {}",
+                recommend::format_footer(&list)
+            ));
         } else {
-            output::print_line(recommend::response_table(&response).to_string());
-            print_indented(&format!("node {number} ({node}) returned this list: {footer}"));
+            print_indented(&format!("node-{number} now gives user {user} this list:"));
+            print_list(&list);
         }
-        previous_ids = ids;
     }
     Ok(())
+}
+
+/// Shows that the cluster still takes writes, and that an event counts without retraining.
+async fn show_new_visitor(cluster: &ClusterClient, item: &ExampleItem) -> Result<()> {
+    print_heading(&format!("While that node is down, a new visitor likes {}, and gets this list", item.title));
+    let event = v1::Event {
+        event_id: "first-like".to_owned(),
+        user_id: VISITOR.to_owned(),
+        item_id: item.id.clone(),
+        r#type: "like".to_owned(),
+        ..v1::Event::default()
+    };
+    let request = v1::IngestEventsRequest { events: vec![event], ..Default::default() };
+    let response = cluster.call_idempotent(GrpcClient::ingest_events, request).await?;
+    if let Some(error) = response.results.into_iter().find_map(|result| result.error) {
+        return Err(CliError::failed(format!("the visitor's event failed: {}", error.message)));
+    }
+    print_list(&request_personal_list(cluster, VISITOR).await?);
+    Ok(())
+}
+
+async fn request_personal_list(cluster: &ClusterClient, user: &str) -> Result<v1::RecommendResponse> {
+    request_list(cluster, v1::RecommendRequest { user_id: user.to_owned(), ..Default::default() }).await
+}
+
+async fn request_item_list(cluster: &ClusterClient, kind: &str, item: &ExampleItem) -> Result<v1::RecommendResponse> {
+    let item_ids = vec![item.id.clone()];
+    request_list(cluster, v1::RecommendRequest { list: kind.to_owned(), item_ids, ..Default::default() }).await
+}
+
+/// Requests a short list with reasons. An empty one fails the demo.
+async fn request_list(cluster: &ClusterClient, request: v1::RecommendRequest) -> Result<v1::RecommendResponse> {
+    let request = v1::RecommendRequest { n: LIST_LENGTH, explain: true, deadline_ms: QUERY_DEADLINE_MS, ..request };
+    let response = recommend::request_recommendations(cluster, request).await?;
+    if response.items.is_empty() {
+        return Err(CliError::failed(format!("the list is empty: {}", recommend::format_footer(&response))));
+    }
+    Ok(response)
+}
+
+fn print_list(list: &v1::RecommendResponse) {
+    let mut rows = Vec::new();
+    for listed in &list.items {
+        let item = listed.item.clone().unwrap_or_default();
+        let reason = listed.main_reason.clone().unwrap_or_default();
+        rows.push(vec![item.title, item.categories.join(", "), reason.text]);
+    }
+    output::print_table(&["title", "categories", "reason"], &[], rows);
+    print_indented(&recommend::format_footer(list));
 }
 
 fn print_heading(text: &str) {

@@ -287,7 +287,7 @@ pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_messa
 }
 
 /// Builds the table of a response's items. The columns for probabilities and reasons appear only if they have content.
-pub fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
+fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
     let has_reasons = response.items.iter().any(|item| format_reason(item).is_some());
     let mut header = vec!["", "item", "title", "categories", "score", "source"];
     if response.items.iter().any(|item| item.probability.is_some()) {

@@ -257,7 +257,7 @@ async fn print_events(cluster: &ClusterClient, user: &str) -> Result<()> {
 }
 
 /// Fetches a user's record.
-pub async fn fetch_user(cluster: &ClusterClient, user: &str) -> Result<v1::User, Error> {
+async fn fetch_user(cluster: &ClusterClient, user: &str) -> Result<v1::User, Error> {
     let request = v1::GetUserRequest { user_id: user.to_owned() };
     cluster.call_idempotent(GrpcClient::get_user, request).await
 }

@@ -52,6 +52,7 @@ pub struct ImportReport {
     rejects_file: Option<(PathBuf, BufWriter<File>)>,
     rejected_count: u64,
     plan_notes: Vec<String>,
+    prints_plan: bool,
     sources: Vec<SourceSummary>,
     /// The number of sources that the import is expected to read.
     planned_steps: Option<usize>,
@@ -76,6 +77,7 @@ impl ImportReport {
             rejects_file,
             rejected_count: 0,
             plan_notes: Vec::new(),
+            prints_plan: true,
             sources: Vec::new(),
             planned_steps: None,
             is_dry_run,
@@ -133,8 +135,15 @@ impl ImportReport {
 
     /// Prints notes on how a source will be interpreted, and keeps them for the JSON summary.
     pub fn add_plan_notes(&mut self, lines: Vec<String>) {
-        lines.iter().for_each(output::print_note);
+        if self.prints_plan {
+            lines.iter().for_each(output::print_note);
+        }
         self.plan_notes.extend(lines);
+    }
+
+    /// Keeps the notes on how files are read from being printed, for files whose layout is known.
+    pub fn without_printed_plan(self) -> ImportReport {
+        ImportReport { prints_plan: false, ..self }
     }
 
     /// Adds the summary of a finished source.

@@ -75,7 +75,8 @@ impl MemberProcesses {
         Ok(children)
     }
 
-    fn spawn(&mut self, layout: &LocalClusterLayout, member: LocalMember) -> Result<()> {
+    /// Starts a member that is not running. Call it on the main thread.
+    pub fn spawn(&mut self, layout: &LocalClusterLayout, member: LocalMember) -> Result<()> {
         let path = layout.log_path(member);
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
         let log = log.map_err(|error| CliError::io("write", &path, &error))?;
@@ -98,6 +99,15 @@ impl MemberProcesses {
         let exit = self.exits.next().await?;
         self.alive.remove(&exit.member);
         Some(exit)
+    }
+
+    /// Ends a member with SIGKILL and waits for its exit. Fails if another member exits first.
+    pub async fn kill(&mut self, member: LocalMember) -> Result<MemberExit> {
+        let not_running = || CliError::failed(format!("{} is not running", member.name()));
+        let pid = self.alive.get(&member).ok_or_else(not_running)?;
+        kill(*pid, Signal::SIGKILL).map_err(|_| not_running())?;
+        let exit = self.next_exit().await.ok_or_else(not_running)?;
+        if exit.member == member { Ok(exit) } else { Err(CliError::failed(exit.describe())) }
     }
 
     /// Stops the nodes and then the coordinators. Each group gets SIGTERM, and SIGKILL if it is still running after

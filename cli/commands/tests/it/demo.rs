@@ -1,11 +1,9 @@
 //! The unit tests of `src/commands/demo.rs`.
 
 use docent_commands::commands::demo::{DemoArgs, DemoDirectory};
-use docent_commands::commands::generate::DatasetSizeFlags;
 
 fn default_args() -> DemoArgs {
-    let size = DatasetSizeFlags { users: 1, items: 1, events: 1, seed: 1 };
-    DemoArgs { data: None, keep: false, data_dir: None, base_port: None, dim: None, user: None, size }
+    DemoArgs { data: None, keep: false, data_dir: None, base_port: None, dim: None, user: None }
 }
 
 #[test]

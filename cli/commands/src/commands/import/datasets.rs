@@ -137,7 +137,7 @@ fn open_movielens_file(file: &Location) -> docent_ingest::Result<InputFile> {
 }
 
 /// Imports a generated dataset.
-pub async fn import_generated(
+pub(super) async fn import_generated(
     target: &ImportTarget<'_>,
     dataset: Arc<SyntheticDataset>,
     options: PipelineOptions,

@@ -26,7 +26,7 @@ const STEPS: [(&[FileContent], Option<UploadFormat>, &str); 5] = [
 ];
 
 /// Imports the files, or nothing if the content of any is unclear.
-pub(super) async fn import(
+pub(crate) async fn import(
     locations: &[Location],
     target: &ImportTarget<'_>,
     options: PipelineOptions,

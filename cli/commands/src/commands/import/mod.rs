@@ -11,14 +11,14 @@
 //! | `full_export` | the directory that `docent export all` writes |
 
 mod datasets;
-mod detected;
+pub(super) mod detected;
 mod file_flags;
 mod files;
 mod full_export;
 mod items;
 mod orders;
 
-pub use datasets::{import_generated, import_movielens};
+pub use datasets::import_movielens;
 pub(crate) use file_flags::EventFormatFlag;
 pub use file_flags::{EventFlags, TextFlags};
 
@@ -253,7 +253,9 @@ async fn import_source(
             full_export::import(target, dir, *skip_erasures, options, report).await
         }
         ImportCommand::Movielens { dir } => import_movielens(target, dir, options, report).await,
-        ImportCommand::Generated(size) => import_generated(target, size.build_dataset()?, options, report).await,
+        ImportCommand::Generated(size) => {
+            datasets::import_generated(target, size.build_dataset()?, options, report).await
+        }
         ImportCommand::Dataset { name, dir, definitions } => {
             let (Some(name), Some(dir)) = (name, dir) else {
                 return Err(CliError::usage("the directory is missing: run `docent import dataset NAME DIR`"));

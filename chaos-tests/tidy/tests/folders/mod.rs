@@ -51,8 +51,9 @@ const GATEWAY_FOLDERS: &FolderTable = &[
     ("query_server", &["settings", "gateway"]),
 ];
 
-/// The first three rows are shared code. The others are groups of handlers, of which none may use another.
+/// The first four rows are shared code. The others are groups of handlers, of which none may use another.
 const HANDLER_FOLDERS: &FolderTable = &[
+    ("event_deleter", &[]),
     ("event_mappings", &[]),
     ("listing", &[]),
     ("schema_writer", &[]),
@@ -61,7 +62,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("collector", &["event_mappings"]),
     ("experiments", &[]),
     ("exports", &[]),
-    ("imports", &["schema_writer"]),
+    ("imports", &["event_deleter", "schema_writer"]),
     ("items", &["listing"]),
     ("keys", &[]),
     ("quality", &["event_mappings", "listing"]),

@@ -19,11 +19,12 @@
 //! | `experiments` | experiments, their results and their guardrails |
 //! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
 //! | `backups` | backup and restore of shards, models and the erasure list |
-//! | `listing`, `schema_writer`, `event_mappings` | no groups, but code that several groups share |
+//! | `listing`, `schema_writer`, `event_deleter`, `event_mappings` | no groups, but code that several groups share |
 
 pub mod backups;
 pub mod cluster;
 pub mod collector;
+pub mod event_deleter;
 pub mod event_mappings;
 pub mod experiments;
 pub mod exports;

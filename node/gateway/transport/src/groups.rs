@@ -6,6 +6,7 @@ use docent_gateway::data::events::EventIngester;
 use docent_handlers::backups::BackupHandlers;
 use docent_handlers::cluster::ClusterHandlers;
 use docent_handlers::collector::CollectorHandlers;
+use docent_handlers::event_deleter::EventDeleter;
 use docent_handlers::experiments::ExperimentHandlers;
 use docent_handlers::exports::ExportHandlers;
 use docent_handlers::imports::ImportHandlers;
@@ -24,6 +25,7 @@ pub trait HandlerGroups {
     fn cluster(&self) -> ClusterHandlers<'_>;
     fn collector(&self) -> CollectorHandlers<'_>;
     fn erasure_list(&self) -> ErasureListExporter<'_>;
+    fn event_deleter(&self) -> EventDeleter<'_>;
     fn events(&self) -> EventIngester<'_>;
     fn experiments(&self) -> ExperimentHandlers<'_>;
     fn exports(&self) -> ExportHandlers<'_>;
@@ -53,6 +55,10 @@ impl HandlerGroups for Gateway {
 
     fn erasure_list(&self) -> ErasureListExporter<'_> {
         ErasureListExporter::new(self)
+    }
+
+    fn event_deleter(&self) -> EventDeleter<'_> {
+        EventDeleter::new(self)
     }
 
     fn events(&self) -> EventIngester<'_> {

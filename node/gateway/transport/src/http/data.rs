@@ -212,8 +212,11 @@ pub(super) async fn delete_events_of_item(
     let (Some(item_id), None, None) = (params.item_id, params.n, params.after) else {
         return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());
     };
-    let events =
-        app.gateway.users().delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?)).await?;
+    let events = app
+        .gateway
+        .event_deleter()
+        .delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?))
+        .await?;
     Ok(axum::Json(DeleteEventsResponse { events }))
 }
 
@@ -224,7 +227,7 @@ pub(super) async fn delete_event(
 ) -> JsonResult<DeleteEventsResponse> {
     let (user_id, event_id) = decode_segment(path)?;
     let selector = EventSelector::Ids(vec![EventId::new(event_id)?]);
-    let events = app.gateway.users().delete_events(UserId::new(user_id)?, selector).await?;
+    let events = app.gateway.event_deleter().delete_events(UserId::new(user_id)?, selector).await?;
     Ok(axum::Json(DeleteEventsResponse { events }))
 }
 

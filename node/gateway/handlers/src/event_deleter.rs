@@ -1,0 +1,96 @@
+//! Deletes events of one user, on request or to undo their import.
+
+use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::items::ItemAccess;
+use docent_gateway::data::merge::ClusterUserShards;
+use docent_gateway::data::merge::protocol::{self, UserShards};
+use docent_gateway::routing::batch;
+use docent_gateway::routing::splits::WrittenProposal;
+use docent_types::command::{DeletionReason, EventSelector, ItemCommand, UserCommand, UserOutcome};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId};
+use futures::future::BoxFuture;
+
+/// The deletions of events.
+#[derive(Clone, Copy)]
+pub struct EventDeleter<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> EventDeleter<'a> {
+    /// Creates a deleter with the permissions of the client that `gateway` was authenticated for.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
+    /// Deletes events of a user and returns their number. They no longer affect recommendations, counts or later
+    /// training jobs, and their repetitions are rejected.
+    ///
+    /// # Errors
+    /// `NotFound` if no event matches; any error from the shard.
+    pub fn delete_events(self, user_id: UserId, events: EventSelector) -> BoxFuture<'a, Result<u64>> {
+        let reason = DeletionReason::Unwanted { deleted_ms: self.gateway.clock().now_ms() };
+        self.gateway.admit(Operation::DeleteUserEvents, self.delete_events_admitted(user_id, events, reason))
+    }
+
+    /// Deletes events whose import is undone, so that they can be imported again. Those of `item_ids` that only events
+    /// have created are removed a few seconds later, if they have no events left.
+    ///
+    /// # Errors
+    /// The same as [`EventDeleter::delete_events`].
+    pub fn undo_events(
+        self,
+        user_id: UserId,
+        events: EventSelector,
+        item_ids: Vec<ItemId>,
+    ) -> BoxFuture<'a, Result<u64>> {
+        let work = async move {
+            batch::check_size("undone_item_ids", item_ids.len())?;
+            if self.gateway.can_track_late_writes() {
+                let write = |shard, item_ids| self.release_stubs(shard, item_ids);
+                self.gateway.write_in_proposals(Keyspace::Items, item_ids, ItemId::as_str, write).await?;
+            }
+            self.delete_events_admitted(user_id, events, DeletionReason::UndoneImport).await
+        };
+        self.gateway.admit(Operation::DeleteUserEvents, work)
+    }
+
+    async fn release_stubs(self, shard: ShardId, item_ids: Vec<ItemId>) -> Result<WrittenProposal<()>> {
+        let command = ItemCommand::ReleaseStubs { tenant: self.gateway.tenant(), item_ids };
+        ItemAccess::new(self.gateway).write_items_idempotently(shard, command, self.gateway.write_deadline()).await?;
+        Ok(WrittenProposal::whole(()))
+    }
+
+    async fn delete_events_admitted(
+        self,
+        user_id: UserId,
+        mut events: EventSelector,
+        reason: DeletionReason,
+    ) -> Result<u64> {
+        let reason = self.gateway.can_track_late_writes().then_some(reason);
+        let mut ids = self.gateway.id_translator();
+        let user_id = ids.identify_user(user_id.as_str())?;
+        if let EventSelector::Ids(event_ids) = &mut events {
+            batch::check_size("event_ids", event_ids.len())?;
+            for event_id in event_ids {
+                *event_id = ids.pseudonymize_event_id(event_id.as_str())?;
+            }
+        }
+        let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
+        let command_for = |target: &UserId| {
+            // A visitor's events have different ids in the account.
+            let events = match &events {
+                EventSelector::Ids(ids) if *target != user_id => {
+                    EventSelector::Ids(ids.iter().map(|id| shards.moved_event_id(&user_id, id)).collect::<Result<_>>()?)
+                }
+                events => events.clone(),
+            };
+            Ok(UserCommand::DeleteEvents { tenant: self.gateway.tenant(), user_id: target.clone(), events, reason })
+        };
+        match protocol::write_to_person(&shards, &user_id, &command_for).await?.outcome {
+            UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
+            UserOutcome::Deleted(count) => Ok(count),
+            _ => Err(Error::new(ErrorKind::Internal, "a shard did not report how many events it deleted")),
+        }
+    }
+}

@@ -158,6 +158,8 @@ def make_realistic(case):
         case "upload_chunk":
             cursor = client.call("POST", "/v1/imports:start", shop.UPLOAD)["next"]["cursor"]
             case.body = {**case.body, "cursor": cursor}
+        case "undo_import":
+            case.body = {"number": client.call("POST", "/v1/imports:start", shop.UPLOAD)["import"]}
         case "explain_preview":
             case.body = {**with_realistic_values(case.body), "item_id": generator.choice(shop.ITEMS)}
         case "change_placement" if case.body["action"] == "split":

@@ -15,6 +15,7 @@ export const DEFAULT_ATTEMPT_TIMEOUT_MS = 12_000;
 const IDEMPOTENT_POSTS = new Set<string>([
   "/v1/explain",
   "/v1/imports:preview",
+  "/v1/imports:undo",
   "/v1/imports:upload",
   "/v1/items",
   "/v1/items/{id}/users:check",

@@ -1,4 +1,4 @@
-//! The list of past imports, and the outcomes of an import's rows.
+//! The list of past imports, the outcomes of an import's rows, and undoing an import.
 
 use docent_types::import;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,41 @@ impl From<import::ImportEntry> for Import {
 pub struct ListImportsResponse {
     /// Imports by number, at most 100.
     pub imports: Vec<Import>,
+}
+
+/// Body of `POST /v1/imports:undo`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"number": 7})))]
+pub struct UndoImportRequest {
+    /// Number of the import in `GET /v1/imports`.
+    pub number: u32,
+    /// `next_cursor` from the previous response. Absent in the first request.
+    pub cursor: Option<String>,
+}
+
+/// The state of undoing an import.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UndoImportProgress {
+    /// `cursor` of the next request, which any node accepts. Absent after the last step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+    pub counts: UndoCounts,
+}
+
+/// What the steps so far have undone. The work of a step that failed is not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UndoCounts {
+    /// Events that the import had added.
+    pub deleted_events: u64,
+    /// Items that the import had created.
+    pub deleted_items: u64,
+    /// Items that have their values from before the import again.
+    pub reverted_items: u64,
+    /// Items that keep values which were written or confirmed after the import.
+    pub changed_items: u64,
+    /// Items that cannot be reverted, because too many later imports have changed them.
+    pub expired_items: u64,
 }
 
 /// Numbers of the rows of one file, by outcome.

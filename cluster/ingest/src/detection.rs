@@ -20,6 +20,6 @@ mod sample;
 #[cfg(test)]
 mod tests;
 
-pub use content::FileContent;
+pub use docent_api::uploads::FileContent;
 pub use plan::ReadingPlan;
 pub use sample::TableSample;

@@ -407,8 +407,8 @@ export interface paths {
     get?: never;
     put?: never;
     /**
-     * Preview the import of a CSV or JSON Lines file
-     * @description Reads the first rows as `docent import` does, and stores nothing. Compressed files and Parquet are rejected; `docent import` reads them.
+     * Preview the import of a file
+     * @description Reads the first rows as `docent import` does, and stores nothing. A compressed file, XML and a table whose items span several rows must fit into one request, and may have 32 MiB once decompressed. If the error's field is `file.size_bytes`, send the file compressed with gzip. Send the rows of a Parquet file as JSON Lines.
      */
     post: operations["preview_import"];
     delete?: never;
@@ -427,10 +427,30 @@ export interface paths {
     get?: never;
     put?: never;
     /**
-     * Start to import a CSV or JSON Lines file
+     * Start to import a file
      * @description Adds the import to the list, and declares an inferred rating scale if the caller may change the schema. It stores no rows: pass the chunks that `next` asks for to `POST /v1/imports:upload`.
      */
     post: operations["start_upload"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/imports:undo": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Run the next step of undoing an import
+     * @description Repeat the request with each `next_cursor` until there is none. A step scans at most one shard, and can be sent again after a failure.
+     */
+    post: operations["undo_import"];
     delete?: never;
     options?: never;
     head?: never;
@@ -1762,6 +1782,11 @@ export interface components {
        */
       running_node?: number | null;
     };
+    /**
+     * @description How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
+     * @enum {string}
+     */
+    BaselineVerdict: "better" | "worse" | "undecided";
     /** @description An event of an anonymous session. */
     BasketEvent: {
       /** @description Id of the item. */
@@ -1952,6 +1977,8 @@ export interface components {
       session_id?: null | components["schemas"]["BatchId"];
       /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
+      store?: string | null;
       /**
        * Format: double
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
@@ -2452,11 +2479,11 @@ export interface components {
       /** @description What to do about it, with commands in backticks. */
       fix: string;
       /**
-       * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `timestamp_in_seconds`,
-       *     `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`, `single_event_users`, `dominant_user`,
-       *     `dominant_item`, `items_without_metadata`, `items_without_title`, `narrow_lists`, `suspected_burst` and
-       *     `exposure_incomplete`, or `collector_` followed by the reason why the collector did not use something. More may
-       *     be added.
+       * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `negative_values`,
+       *     `timestamp_in_seconds`, `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`,
+       *     `single_event_users`, `dominant_user`, `dominant_item`, `items_without_metadata`, `items_without_title`,
+       *     `narrow_lists`, `suspected_burst` and `exposure_incomplete`, or `collector_` followed by the reason why the
+       *     collector did not use something. More may be added.
        */
       kind: string;
       /** @description What was found. */
@@ -3012,6 +3039,12 @@ export interface components {
        */
       value: number;
     };
+    /**
+     * @description What a file holds. `orders` have a row for each product of an order, and are stored as events. `stock` updates items
+     *     that another file describes.
+     * @enum {string}
+     */
+    FileContent: "events" | "orders" | "items" | "stock" | "users";
     /** @description The result of finalizing an upgrade. */
     FinalizeUpgradeResponse: {
       /**
@@ -3125,6 +3158,7 @@ export interface components {
     ImportPreview: {
       /** @description The first 200 columns, or keys of the first JSON objects. */
       columns: components["schemas"]["PreviewColumn"][];
+      content?: null | components["schemas"]["FileContent"];
       /** @description `movielens` for a file that is read as `docent import movielens` reads it. */
       dataset?: string | null;
       /** @description Field delimiter of a CSV file. */
@@ -3329,6 +3363,11 @@ export interface components {
       expires_at?: null | components["schemas"]["Timestamp"];
       item_id?: null | components["schemas"]["Id"];
       published?: null | components["schemas"]["Timestamp"];
+      /**
+       * @description Code of a store or market. The change then lists the item there, and sets only that store's `attributes`, which
+       *     may have 1,024 bytes. Removing the attribute `store_code` removes the item from the store.
+       */
+      store_code?: string | null;
       /** @description New title. */
       title?: string | null;
     };
@@ -3681,6 +3720,30 @@ export interface components {
        */
       version: number;
     };
+    /** @description The comparison by which a model is presented. */
+    ModelHeadline: {
+      baseline: components["schemas"]["QualityBaseline"];
+      /**
+       * Format: double
+       * @description The model's value minus the baseline's.
+       */
+      gain: number;
+      /**
+       * @description Whether the values come from replayed requests. They then differ from `ndcg@20` in the model's `metrics`, which
+       *     ranks only the items that are new to a user.
+       */
+      is_replayed: boolean;
+      /**
+       * Format: double
+       * @description Half the width of the 95 % interval of `gain`. Null with fewer than 30 users.
+       */
+      margin?: number | null;
+      /** @description The comparison in one sentence. */
+      text: string;
+      verdict: components["schemas"]["BaselineVerdict"];
+      /** @description Reasons why the gain may be smaller in production. Show them with the verdict. */
+      warnings: string[];
+    };
     /** @description One file of a model. */
     ModelPart: {
       /**
@@ -3706,6 +3769,7 @@ export interface components {
     /** @description A model's quality on held-out data beside that of simpler rankings, all measured on the same users. */
     ModelQuality: {
       baselines: components["schemas"]["QualityBaseline"][];
+      headline?: null | components["schemas"]["ModelHeadline"];
       /** @description What is measured: `ndcg@20`. If the job replayed requests, all values come from the replay. */
       metric: string;
       /**
@@ -3748,7 +3812,7 @@ export interface components {
       length: number;
       /**
        * Format: int64
-       * @description Position of the chunk's first byte in the file. All rows before it have been dealt with.
+       * @description Position of the chunk's first byte in the file. A file that is read whole is asked for again for each batch.
        */
       offset: number;
     };
@@ -4137,6 +4201,8 @@ export interface components {
       session_id?: null | components["schemas"]["Id"];
       /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
+      store?: string | null;
       /**
        * Format: double
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
@@ -4461,6 +4527,8 @@ export interface components {
       serendipity?: number | null;
       /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
+      store?: string | null;
       /**
        * Format: double
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
@@ -5051,6 +5119,55 @@ export interface components {
         [key: string]: number;
       };
     };
+    /** @description What the steps so far have undone. The work of a step that failed is not counted. */
+    UndoCounts: {
+      /**
+       * Format: int64
+       * @description Items that keep values which were written or confirmed after the import.
+       */
+      changed_items: number;
+      /**
+       * Format: int64
+       * @description Events that the import had added.
+       */
+      deleted_events: number;
+      /**
+       * Format: int64
+       * @description Items that the import had created.
+       */
+      deleted_items: number;
+      /**
+       * Format: int64
+       * @description Items that cannot be reverted, because too many later imports have changed them.
+       */
+      expired_items: number;
+      /**
+       * Format: int64
+       * @description Items that have their values from before the import again.
+       */
+      reverted_items: number;
+    };
+    /** @description The state of undoing an import. */
+    UndoImportProgress: {
+      counts: components["schemas"]["UndoCounts"];
+      /** @description `cursor` of the next request, which any node accepts. Absent after the last step. */
+      next_cursor?: string | null;
+    };
+    /**
+     * @description Body of `POST /v1/imports:undo`.
+     * @example {
+     *       "number": 7
+     *     }
+     */
+    UndoImportRequest: {
+      /** @description `next_cursor` from the previous response. Absent in the first request. */
+      cursor?: string | null;
+      /**
+       * Format: int32
+       * @description Number of the import in `GET /v1/imports`.
+       */
+      number: number;
+    };
     /** @description The messages of a request, or parts of them, that were not used for one reason. */
     UnusedInput: {
       /**
@@ -5159,6 +5276,11 @@ export interface components {
       next?: null | components["schemas"]["NextChunk"];
       /** @description What this call did besides storing rows, or failed to do. */
       notes: string[];
+      /**
+       * Format: int32
+       * @description How much of the file has been dealt with, from 0 to 100.
+       */
+      percent_done: number;
       /** @description The rows of the latest chunk that were rejected. */
       rejected: components["schemas"]["RejectedLine"][];
       /** @description Warnings about all rows so far. */
@@ -5321,6 +5443,7 @@ export type AudienceMember = components['schemas']['AudienceMember'];
 export type AudienceResponse = components['schemas']['AudienceResponse'];
 export type BackupFailure = components['schemas']['BackupFailure'];
 export type BackupStatus = components['schemas']['BackupStatus'];
+export type BaselineVerdict = components['schemas']['BaselineVerdict'];
 export type BasketEvent = components['schemas']['BasketEvent'];
 export type BatchBasketEvent = components['schemas']['BatchBasketEvent'];
 export type BatchBoost = components['schemas']['BatchBoost'];
@@ -5397,6 +5520,7 @@ export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
 export type ExposureDay = components['schemas']['ExposureDay'];
 export type Feature = components['schemas']['Feature'];
+export type FileContent = components['schemas']['FileContent'];
 export type FinalizeUpgradeResponse = components['schemas']['FinalizeUpgradeResponse'];
 export type HealthProblem = components['schemas']['HealthProblem'];
 export type HealthProblemKind = components['schemas']['HealthProblemKind'];
@@ -5438,6 +5562,7 @@ export type MergeUserRequest = components['schemas']['MergeUserRequest'];
 export type MergeUserResponse = components['schemas']['MergeUserResponse'];
 export type MetricDifference = components['schemas']['MetricDifference'];
 export type Model = components['schemas']['Model'];
+export type ModelHeadline = components['schemas']['ModelHeadline'];
 export type ModelPart = components['schemas']['ModelPart'];
 export type ModelQuality = components['schemas']['ModelQuality'];
 export type ModelRef = components['schemas']['ModelRef'];
@@ -5498,6 +5623,9 @@ export type Traffic = components['schemas']['Traffic'];
 export type TrafficFigures = components['schemas']['TrafficFigures'];
 export type TrainSettings = components['schemas']['TrainSettings'];
 export type Trial = components['schemas']['Trial'];
+export type UndoCounts = components['schemas']['UndoCounts'];
+export type UndoImportProgress = components['schemas']['UndoImportProgress'];
+export type UndoImportRequest = components['schemas']['UndoImportRequest'];
 export type UnusedInput = components['schemas']['UnusedInput'];
 export type UnusedReason = components['schemas']['UnusedReason'];
 export type UploadChunkRequest = components['schemas']['UploadChunkRequest'];
@@ -6108,6 +6236,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -6483,6 +6613,35 @@ export interface operations {
       };
     };
   };
+  undo_import: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "number": 7
+         *     }
+         */
+        "application/json": components["schemas"]["UndoImportRequest"];
+      };
+    };
+    responses: {
+      /** @description The step is done */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["UndoImportProgress"];
+        };
+      };
+    };
+  };
   upload_chunk: {
     parameters: {
       query?: never;
@@ -6522,6 +6681,8 @@ export interface operations {
         cursor?: string;
         /** @description List only the items whose ids start with this text, sorted by id */
         prefix?: string;
+        /** @description List only the items whose titles have all of these words, best match first. The last word may be unfinished, and a word of four or more letters may have one typing error. 1 to 256 bytes; not together with `prefix` */
+        title?: string;
       };
       header?: never;
       path?: never;
@@ -6824,6 +6985,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -6930,6 +7093,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -7445,6 +7610,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -7717,6 +7884,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -8738,6 +8907,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -9173,6 +9344,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -9508,6 +9681,8 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
+        /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
+        store?: string;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */

@@ -7,41 +7,9 @@ use crate::error::{IngestError, Result};
 use crate::json::JsonObject;
 use crate::orders::{OrderStatus, is_order_field};
 use crate::{feeds, ga4};
-use docent_api::uploads::{ImportKind, UploadFormat};
+use docent_api::uploads::{FileContent, UploadFormat};
 use docent_types::schema::Schema;
 use serde_json::Value;
-
-/// What the rows of a file are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileContent {
-    Events,
-    /// One row for each product of an order.
-    Orders,
-    Items,
-    /// Stock levels of items that another file describes.
-    Stock,
-    Users,
-}
-
-impl FileContent {
-    /// Returns what the rows are stored as.
-    pub fn kind(self) -> ImportKind {
-        match self {
-            FileContent::Events | FileContent::Orders => ImportKind::Events,
-            FileContent::Items | FileContent::Stock => ImportKind::Items,
-            FileContent::Users => ImportKind::Users,
-        }
-    }
-
-    /// Returns the name in messages.
-    pub fn name(self) -> &'static str {
-        match self {
-            FileContent::Orders => "orders",
-            FileContent::Stock => "stock levels of items",
-            other => other.kind().name(),
-        }
-    }
-}
 
 impl TableSample {
     /// Decides what the file holds.

@@ -3,6 +3,7 @@
 
 mod order_catalog;
 mod records;
+mod undo;
 mod uploads;
 
 use docent_api::operations::Operation;

@@ -81,7 +81,7 @@ impl<'a> ShardExporter<'a> {
     }
 
     /// Streams the pages of a shard or, if it has been split since the export began, those of its children.
-    fn export_slots_of(
+    pub fn export_slots_of(
         self,
         shard: ShardId,
         kind: ExportKind,

@@ -242,6 +242,7 @@ fn handler(route: Route) -> RouteHandler {
         Route::PreviewImport => boxed(imports::preview),
         Route::StartUpload => boxed(imports::start_upload),
         Route::UploadChunk => boxed(imports::upload_chunk),
+        Route::UndoImport => boxed(imports::undo),
         Route::GetDataQuality => boxed(imports::data_quality),
 
         Route::FinalizeUpgrade => boxed(admin::finalize_upgrade),

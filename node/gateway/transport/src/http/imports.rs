@@ -5,7 +5,7 @@ use super::{HttpState, JsonResult};
 use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::data_quality::DataQualityReport;
-use docent_api::imports::ListImportsResponse;
+use docent_api::imports::{ListImportsResponse, UndoImportProgress, UndoImportRequest};
 use docent_api::uploads::{ImportPreview, UploadChunkRequest, UploadProgress, UploadRequest};
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListImportsResponse> {
@@ -32,6 +32,13 @@ pub(super) async fn upload_chunk(
     StrictJson(body): StrictJson<UploadChunkRequest>,
 ) -> JsonResult<UploadProgress> {
     Ok(axum::Json(app.gateway.imports().upload_chunk(body).await?))
+}
+
+pub(super) async fn undo(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<UndoImportRequest>,
+) -> JsonResult<UndoImportProgress> {
+    Ok(axum::Json(app.gateway.imports().undo_import(body).await?))
 }
 
 pub(super) async fn data_quality(State(app): State<HttpState>) -> JsonResult<DataQualityReport> {

@@ -89,6 +89,7 @@ export class ConsolePage {
 
   /** Drops a file or a folder on an element, as the operating system does at the end of a drag. */
   async drop(path, locator) {
+    await locator.scrollIntoViewIfNeeded();
     const box = await locator.boundingBox();
     const position = { x: box.x + box.width / 2, y: box.y + box.height / 2 };
     const data = { items: [], files: [path], dragOperationsMask: 1 };
@@ -98,14 +99,24 @@ export class ConsolePage {
     }
   }
 
+  /** Types into the item picker, and chooses the first suggestion whose title or id matches `name`. */
+  async pickItem(text, name) {
+    await this.page.getByRole("combobox", { name: "Item", exact: true }).fill(text);
+    await this.page.getByRole("listbox").getByRole("option", { name }).first().click();
+  }
+
   /** Waits until no part of the view shows its placeholder. */
   async waitUntilLoaded() {
     await this.page.getByRole("status", { name: "Loading" }).first().waitFor({ state: "detached" });
   }
 
-  /** Checks the current view with axe-core in both themes, and checks that it fits on a phone. */
+  /** Checks the current view with axe-core in both themes, and checks that it names no flag and fits on a phone. */
   async inspect(name) {
     await this.waitUntilLoaded();
+    const flag = /.*\s--[a-z].*/.exec(await this.page.locator("body").innerText())?.[0];
+    if (flag !== undefined && !flag.includes("docent up")) {
+      this.#problems.push(`${name} names a flag of the command line: ${flag}`);
+    }
     for (const theme of ["dark", "light"]) {
       await this.page.emulateMedia({ colorScheme: theme });
       await this.page.locator(`html[data-theme="${theme}"]`).waitFor();

@@ -2,15 +2,17 @@
 // Every step also fails on the problems that `ConsolePage` records.
 
 import assert from "node:assert/strict";
-import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { gzipSync } from "node:zlib";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
 import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { findOrGenerateMovieLens } from "./movielens.mjs";
+import { generateOrders } from "./orders.mjs";
 import { startPictureHost, startProxy } from "./servers.mjs";
 
 const VIEWS = ["Overview", "Data", "Models", "Playground", "Experiments", "Cluster", "API keys"];
@@ -75,6 +77,7 @@ const button = (name, scope = page) => scope.getByRole("button", { name, exact: 
 const link = (name, scope = page) => scope.getByRole("link", { name, exact: true });
 const region = (name) => page.getByRole("region", { name, exact: true });
 const dialog = () => page.getByRole("dialog");
+const chooseList = (label) => page.getByLabel("Kind of list").selectOption({ label });
 
 /** Confirms the open dialog, and waits until its action has succeeded. */
 async function confirm(label) {
@@ -138,8 +141,8 @@ describe("a new user on three nodes", () => {
     await tab.drop(movieLens.folder, region("Drop files here"));
 
     const ratings = region("ratings.csv");
-    assert.equal(await ratings.getByLabel("user_id").inputValue(), "userId");
-    assert.equal(await ratings.getByLabel("item_id").inputValue(), "movieId");
+    assert.equal(await ratings.getByLabel("User id").inputValue(), "userId");
+    assert.equal(await ratings.getByLabel("Item id").inputValue(), "movieId");
     await ratings.getByRole("cell", { name: "rating", exact: true }).first().waitFor();
     await region("movies.csv")
       .getByRole("cell", { name: /Comedy/ })
@@ -167,8 +170,8 @@ describe("a new user on three nodes", () => {
     const file = region("own.csv");
     await file.getByText("Needs your input").waitFor();
     await file.getByLabel("The file holds").selectOption("events");
-    await file.getByLabel("user_id").selectOption("wer");
-    await file.getByLabel("item_id").selectOption("was");
+    await file.getByLabel("User id").selectOption("wer");
+    await file.getByLabel("Item id").selectOption("was");
     await file.getByText("1 of 3 sampled rows would be rejected").waitFor();
     await button("Import 1 file").click();
     await page.getByText("Imported 3 files, with 1 rejected line").waitFor();
@@ -230,6 +233,7 @@ describe("a new user on three nodes", () => {
   step("sees where a filter is wrong", async () => {
     await tab.openView("Playground");
     await page.getByLabel("User id").fill(USER_ID);
+    await button("Compare").click();
     await waitForSameListAsApi("List B", {});
     await tab.expectingStatus(400, async () => {
       await region("List B").getByLabel("Filter").fill('category = "Comedy"');
@@ -270,17 +274,14 @@ describe("a new user on three nodes", () => {
       .waitFor();
     await region("List A").getByLabel("Model").selectOption("");
 
-    await page.getByRole("radio", { name: "Item" }).check();
-    await page.getByLabel("Item id").fill("1");
+    await chooseList("Similar items");
+    await tab.pickItem("1", / 1$/);
     await waitForSameListAsApi("List A", { user_id: undefined, list: "similar", item_ids: ["1"] });
-    await page.getByRole("radio", { name: "Basket" }).check();
-    for (const id of ["2", "6"]) {
-      await page.getByLabel("Item id").fill(id);
-      await button("Add").click();
-    }
-    await waitForSameListAsApi("List A", { user_id: undefined, item_ids: ["2", "6"] });
+    await chooseList("For a basket");
+    await tab.pickItem("6", / 6$/);
+    await waitForSameListAsApi("List A", { user_id: undefined, item_ids: ["1", "6"] });
     await tab.inspect("playground-basket");
-    await page.getByRole("radio", { name: "User" }).check();
+    await chooseList("For a user");
   });
 
   step("saves a scenario", async () => {
@@ -344,10 +345,10 @@ describe("a new user on three nodes", () => {
     const [{ id, item }] = await fetchBestItems();
     await tab.openView("Data");
     await link("Items").click();
-    await page.getByLabel("Find items by id").fill(id);
+    await page.getByLabel("Find items").fill(id);
     await eventually(async () => {
       const ids = await page.getByRole("table", { name: "Items" }).getByRole("code").allTextContents();
-      assert.ok(ids[0] === id && ids.every((other) => other.startsWith(id)), `found ${ids}`);
+      assert.equal(ids[0], id);
     });
     await tab.inspect("data-items");
     await link(item.title).first().click();
@@ -412,6 +413,194 @@ describe("a new user on three nodes", () => {
     await tab.openView("Playground");
     await page.getByLabel("User id").fill(USER_ID);
     await waitForSameListAsApi("List A", {});
+  });
+});
+
+describe("a shop's files on one node", () => {
+  const orders = generateOrders();
+  let scratchDir;
+  let client;
+
+  before(async () => {
+    scratchDir = await mkdtemp(join(tmpdir(), "docent-console-"));
+    cluster = await LocalCluster.start({ nodeCount: 1, environment: LONG_DEADLINES });
+    client = new DocentClient({ nodes: cluster.url, timeoutMs: TIMEOUT_MS });
+    await openTab([`${cluster.url}/`]);
+    await page.goto(cluster.url);
+  });
+
+  after(async () => {
+    await closeTabAndCluster();
+    await rm(scratchDir, { recursive: true });
+  });
+
+  /** Drops a new file on the heading of a view, and returns the file's card. */
+  async function dropOn(view, name, content) {
+    await writeFile(join(scratchDir, name), content);
+    await tab.openView(view);
+    await tab.drop(join(scratchDir, name), page.getByRole("heading", { level: 1 }));
+    return region(name);
+  }
+
+  async function importFile(file) {
+    await button("Import 1 file").click();
+    await file.getByText("Imported", { exact: true }).waitFor();
+  }
+
+  async function enter(field, text) {
+    await field.fill(text);
+    await field.press("Enter");
+  }
+
+  async function undoImport(number) {
+    await button(`Undo import ${number}`).click();
+    await tab.inspect("data-undo");
+    await confirm("Undo import");
+    await page.getByRole("row", { name: new RegExp(`^${number} .* Undone`) }).waitFor();
+  }
+
+  step("drops compressed orders on the first page, and imports them without a correction", async () => {
+    const file = await dropOn("Overview", "sales.csv.gz", gzipSync(orders.text));
+    assert.equal(await file.getByLabel("The file holds").inputValue(), "orders");
+    assert.equal(await file.getByLabel("Order id").inputValue(), "InvoiceNo");
+    await tab.inspect("data-orders");
+    await importFile(file);
+    await file.getByText(`${orders.lineCount} stored`).waitFor();
+    assert.equal((await client.items.get("P0")).title, "Blue teapot");
+  });
+
+  step("maps a column to an attribute and a constant to a field, and undoes that import", async () => {
+    const file = await dropOn("Cluster", "makers.csv", "item_id,Maker\nP0,Leaf\nP1,Twig\n");
+    await file.getByRole("status").getByText("items have no").waitFor();
+    await file.getByLabel("Categories").selectOption({ label: "A constant…" });
+    await enter(file.getByLabel("Categories of every row"), "Kitchen");
+    await enter(file.getByLabel("Add an attribute"), "brand");
+    await file.getByLabel("Attribute brand").selectOption("Maker");
+    await file.getByRole("row", { name: /Kitchen.*brand: Leaf/ }).waitFor();
+    await tab.inspect("data-attributes");
+    await importFile(file);
+    const { categories, attributes } = await client.items.get("P0");
+    assert.deepEqual([categories, attributes.brand], [["Kitchen"], "Leaf"]);
+
+    await undoImport(2);
+    assert.equal((await client.items.get("P0")).attributes.brand, undefined);
+  });
+
+  step("recognizes stock, and asks about orders with unusual columns", async () => {
+    const stock = await dropOn("Models", "levels.csv", "sku,stock\nP0,3\nP1,0\n");
+    assert.equal(await stock.getByLabel("The file holds").inputValue(), "stock");
+    await button("Remove levels.csv from this list").click();
+
+    const file = await dropOn("Playground", "till.csv", "Bon,Ware\n7,P0\n7,P1\n");
+    await file.getByText("What does this file hold?").waitFor();
+    await file.getByLabel("The file holds").selectOption("orders");
+    await file.getByLabel("Order id").selectOption("Bon");
+    await file.getByLabel("SKU").selectOption("Ware");
+    await file.getByRole("row", { name: /session:7 P0 purchase/ }).waitFor();
+    await file.getByRole("status").getByText("override with the field “Timestamp”").waitFor();
+    await button("Remove till.csv from this list").click();
+  });
+
+  step("reads Parquet with its exact numbers, and a shop's export in zstd", async () => {
+    const parquet = await dropOn("Data", "item.parquet", await readFile(new URL("item.parquet", import.meta.url)));
+    await parquet.getByRole("row", { name: /9007199254740993 .*Tea, Gifts.*price: 19\.99$/ }).waitFor();
+    await button("Remove item.parquet from this list").click();
+
+    // This is a frame of zstd with one block that is stored as it is.
+    const text = Buffer.from("Handle,Title,Variant Price\ncosy,Tea cosy,9\ncosy,,7\n");
+    const header = Buffer.from([0x28, 0xb5, 0x2f, 0xfd, 0x20, text.length, 0, 0, 0]);
+    header.writeUInt16LE((text.length << 3) | 1, 6);
+    const packed = await dropOn("Data", "products.csv.zst", Buffer.concat([header, text]));
+    await packed.getByRole("row", { name: /Tea cosy.*price: 7/ }).waitFor();
+    await tab.inspect("data-export");
+    await button("Remove products.csv.zst from this list").click();
+  });
+
+  step("stops an upload, sees what it stored, and undoes it", async () => {
+    const lines = Array.from({ length: 10_001 }, (_, index) => `visitor${index % 20},P${index % 9},${1.7e9 + index}`);
+    const file = await dropOn("Data", "long.csv", ["user,item,time", ...lines].join("\n"));
+    await file.getByLabel("User id").waitFor();
+    assert.equal(await file.getByLabel("Order id").count(), 0);
+    // Only the first chunk reaches the node.
+    await page.route("**/imports:upload", () => {});
+    await page.route("**/imports:upload", (route) => route.continue(), { times: 1 });
+    await button("Import 1 file").click();
+    await file.getByText("10,000 stored").waitFor();
+    await button("Stop").click();
+    await page.getByRole("row", { name: /long.csv Not finished 10,000/ }).waitFor();
+    await page.reload();
+    await page.getByRole("row", { name: /long.csv Not finished Not counted/ }).waitFor();
+
+    await undoImport(3);
+    await page.getByText("10,000 events and 0 items deleted").waitFor();
+    assert.deepEqual((await client.users.events("visitor0")).events, []);
+  });
+
+  step("sees one headline figure, with its interval and its baseline", async () => {
+    const { quality } = await client.train({ sequence_budget: 0 });
+    await tab.openView("Models");
+    const figure = quality.value.toFixed(4);
+    await page.getByRole("cell", { name: figure, exact: true }).waitFor();
+    await link("Full report").click();
+    await page.getByRole("table", { name: "Main metrics" }).waitFor();
+    await page.getByText(`NDCG@20 is ${figure}`).waitFor();
+    const { margin } = quality.headline;
+    await page
+      .getByText(margin === null ? "too few users for an interval" : `±${margin.toFixed(4)} (95% interval)`)
+      .waitFor();
+    const verdictCount = await page.getByText("Better than the baseline").count();
+    assert.equal(verdictCount, quality.headline.verdict === "better" ? 1 : 0);
+    assert.equal(await page.getByRole("cell", { name: /NDCG/i }).count(), 0);
+  });
+
+  step("finds an item by its title, while typing and despite a typing error", async () => {
+    await tab.openView("Data");
+    await link("Items").click();
+    await page.getByLabel("Find items").fill("teapto blu");
+    const titles = page.getByRole("table", { name: "Items" }).getByRole("link");
+    await eventually(async () => assert.deepEqual(await titles.allTextContents(), ["Blue teapot"]));
+
+    await tab.openView("Playground");
+    await chooseList("Similar items");
+    await page.getByRole("combobox", { name: "Item", exact: true }).fill("bleu teap");
+    await page.getByRole("option", { name: "Blue teapot", selected: true }).waitFor();
+    await tab.inspect("playground-picker");
+    await page.keyboard.press("Enter");
+    await button("Remove Blue teapot").waitFor();
+  });
+
+  step("gets every kind of list, in the upper half of the window", async () => {
+    await chooseList("For a user");
+    await page.getByLabel("User id").fill("c1");
+    const requests = {
+      "Buy again": { list: "buy_again", user_id: "c1" },
+      "Bought together": { list: "bought_together", item_ids: ["P0"] },
+      "Similar items": { list: "similar", item_ids: ["P0"] },
+      "For a user": { user_id: "c1" },
+      Trending: { list: "trending" },
+      Popular: { list: "popular" },
+    };
+    for (const [label, request] of Object.entries(requests)) {
+      await chooseList(label);
+      await eventually(async () => {
+        const expectedIds = (await client.preview({ request })).items.map(({ id }) => id);
+        assert.deepEqual(await listedIds("List A"), expectedIds, label);
+      });
+    }
+    const { y } = await region("List A").getByRole("listitem").first().boundingBox();
+    assert.ok(y < page.viewportSize().height / 2, `the list starts at ${y}`);
+
+    await chooseList("Rows of a page");
+    await page.getByRole("heading", { name: "Row 5: Popular" }).waitFor();
+    const rows = ["Buy again", "Bought together", "Similar items", "For a user", "Popular"];
+    const rowRequests = rows.map((label) => ({ ...requests[label], user_id: undefined }));
+    const { results } = await client.recommendRows({ user_id: "c1", rows: rowRequests });
+    const expectedTitles = results.flatMap(({ answer }) => answer.items.map(({ item }) => item.title));
+    const titles = page.getByRole("list", { name: /^Items of/ }).getByRole("link");
+    assert.deepEqual(await titles.allTextContents(), expectedTitles);
+    await tab.inspect("playground-rows");
+    await chooseList("To ask a new user about");
+    await page.getByRole("list", { name: "Items of To ask a new user about" }).waitFor();
   });
 });
 

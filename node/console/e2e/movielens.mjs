@@ -60,7 +60,7 @@ function genreOf(id) {
 }
 
 /** Returns Park and Miller's minimal standard generator, with values between 0 and 1. */
-function seededRandom() {
+export function seededRandom() {
   const modulus = 2 ** 31 - 1;
   let state = 1;
   return () => {

@@ -2,6 +2,7 @@
 
 import { ApiError, ConnectionError, TimeoutError } from "@docent/client";
 import { toSentence } from "@/lib/format";
+import { nameControls } from "@/lib/hints";
 
 export interface ErrorDescription {
   title: string;
@@ -14,7 +15,7 @@ export function errorStatus(error: Error | undefined): number | undefined {
 }
 
 export function describeError(error: Error): ErrorDescription {
-  const detail = toSentence(error.message);
+  const detail = toSentence(nameControls(error.message));
   if (error instanceof ConnectionError || error instanceof TimeoutError) {
     return { title: "The node does not answer", detail };
   }

@@ -6,6 +6,7 @@ import { formatBytes, formatRelativeTime, toSentence } from "./format";
 test("a message becomes a sentence without changing a name that it starts with", () => {
   expect(toSentence("node 103 is down")).toBe("Node 103 is down.");
   expect(toSentence("users/3 has no leader.")).toBe("users/3 has no leader.");
+  expect(toSentence("http://127.0.0.1 does not answer")).toBe("http://127.0.0.1 does not answer.");
   expect(toSentence("user_id: too long")).toBe("user_id: too long.");
 });
 

@@ -85,11 +85,16 @@ export function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
+/** Turns a name of the API into a label, as in "Item id". */
+export function formatName(name: string): string {
+  return name === "sku" ? "SKU" : capitalize(name.replaceAll("_", " "));
+}
+
 /** Turns a message of the API, which starts in lower case and has no full stop, into a sentence. */
 export function toSentence(message: string): string {
   const trimmed = message.trim();
-  // A name such as `users/3` or `user_id` must stay as it is written elsewhere.
-  const startsWithName = /^[a-z]+[_/.[@\d]/.test(trimmed);
+  // A name such as `users/3`, `user_id` or a URL must stay as it is written elsewhere.
+  const startsWithName = /^[a-z]+([_/.[@\d]|:\S|-\S*\.\w)/.test(trimmed);
   const text = startsWithName ? trimmed : capitalize(trimmed);
   return /[.!?…]$/.test(text) ? text : `${text}.`;
 }

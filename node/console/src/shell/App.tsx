@@ -10,6 +10,7 @@ import { useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { useStore } from "@/lib/store";
 import { Button, Card, EmptyState, LinkButton, Loaded, LoadingState, Page, Toasts } from "@/ui";
+import { FileDrop } from "./FileDrop";
 import { OutageBanner } from "./OutageBanner";
 import { Sidebar } from "./Sidebar";
 import { SignInPage } from "./SignInPage";
@@ -58,6 +59,7 @@ function Console() {
           <Suspense fallback={<LoadingState />}>{view ? <view.component /> : <UnknownView />}</Suspense>
         </ViewErrorBoundary>
       </main>
+      <FileDrop />
     </div>
   );
 }

@@ -19,7 +19,7 @@ export function ItemPage({ id }: { id: string }) {
   const actions = item && (
     <>
       <Age of={polledItem} />
-      <LinkButton icon={SlidersHorizontal} href={hrefTo(["playground"], { item: id })}>
+      <LinkButton icon={SlidersHorizontal} href={hrefTo(["playground"], { item: id, title: item.title ?? undefined })}>
         Similar items
       </LinkButton>
       <TakeDownButton item={item} />

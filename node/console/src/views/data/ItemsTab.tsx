@@ -1,38 +1,54 @@
-// The catalog, a page at a time, with a search by the start of an id.
+// The catalog, a page at a time, with a search by title or id.
 
 import type { Item } from "@docent/client";
 import { ChevronLeft, ChevronRight, Package, SearchX } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
-import { usePolled } from "@/api/usePolled";
+import { type Polled, usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
+import { useItemSearch } from "@/catalog/useItemSearch";
 import { formatCount, NO_VALUE } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { useDebounced } from "@/lib/useDebounced";
-import { Age, Card, type Column, EmptyState, IconButton, LinkButton, Loaded, Table, TextField } from "@/ui";
+import {
+  Age,
+  ApiText,
+  Card,
+  type Column,
+  EmptyState,
+  IconButton,
+  LinkButton,
+  Loaded,
+  Notice,
+  Table,
+  TextField,
+} from "@/ui";
 import { ItemStatusBadge } from "./ItemStatus";
 
 const PAGE_SIZE = 20;
+const MAX_MATCHES = 100;
 
 export function ItemsTab() {
-  const [searchText, setSearchText] = useState("");
-  const prefix = useDebounced(searchText);
-  // A cursor is valid only for its prefix. The list has the cursor of every page after the first that was opened.
-  const [paging, setPaging] = useState<{ prefix: string; cursors: string[] }>({ prefix, cursors: [] });
-  const cursors = paging.prefix === prefix ? paging.cursors : [];
-  const query = { prefix: prefix || undefined, limit: PAGE_SIZE, cursor: cursors.at(-1) };
+  const [typedText, setTypedText] = useState("");
+  const searchText = useDebounced(typedText.trim());
+  const search = useItemSearch(searchText, MAX_MATCHES);
+  // The list has the cursor of every page after the first that was opened.
+  const [cursors, setCursors] = useState<string[]>([]);
+  const query = { limit: PAGE_SIZE, cursor: cursors.at(-1) };
   const page = usePolled(["items", query], (signal) => client.items.list(query, { signal }), {
     intervalMs: false,
     keepsPreviousData: true,
   });
   const nextCursor = page.data?.next_cursor;
+  const isSearching = searchText !== "" && page.data !== undefined;
+  const shown: Polled<{ items: Item[] }> = isSearching ? search : page;
 
   function showNextPage() {
     // While a page loads, the cursor is still that of the page before.
     if (nextCursor && nextCursor !== query.cursor) {
-      setPaging({ prefix, cursors: [...cursors, nextCursor] });
+      setCursors([...cursors, nextCursor]);
     }
   }
 
@@ -42,34 +58,44 @@ export function ItemsTab() {
         <div className="data-toolbar">
           <TextField
             type="search"
-            label="Find items by id"
+            label="Find items"
             isLabelHidden
-            placeholder="Find by id or its beginning"
-            value={searchText}
-            onChange={setSearchText}
+            placeholder="Find by title or id"
+            value={typedText}
+            onChange={setTypedText}
           />
-          <Age of={page} />
+          <Age of={shown} />
         </div>
-        <Loaded from={page}>{({ items }) => <ItemTable items={items} prefix={prefix} />}</Loaded>
-        {(cursors.length > 0 || nextCursor) && (
+        <Loaded from={shown}>
+          {({ items }) => <ItemTable key={searchText} items={items} searchText={searchText} />}
+        </Loaded>
+        {!isSearching && (cursors.length > 0 || nextCursor) && (
           <div className="table-pager">
             Page {cursors.length + 1}
             <IconButton
               icon={ChevronLeft}
               label="Previous page"
               disabled={cursors.length === 0}
-              onClick={() => setPaging({ prefix, cursors: cursors.slice(0, -1) })}
+              onClick={() => setCursors(cursors.slice(0, -1))}
             />
             <IconButton icon={ChevronRight} label="Next page" disabled={!nextCursor} onClick={showNextPage} />
           </div>
         )}
       </Card>
-      <BlockedPicturesHint items={page.data?.items ?? []} />
+      {search.data?.items.length === MAX_MATCHES && (
+        <p className="muted small">These are the best {MAX_MATCHES} matches. Type more to find others.</p>
+      )}
+      {search.data?.titleError && (
+        <Notice tone="warning" title="Only ids were searched">
+          <ApiText text={search.data.titleError.message} />
+        </Notice>
+      )}
+      <BlockedPicturesHint items={shown.data?.items ?? []} />
     </>
   );
 }
 
-function ItemTable({ items, prefix }: { items: Item[]; prefix: string }) {
+function ItemTable({ items, searchText }: { items: Item[]; searchText: string }) {
   const hasPictures = items.some(findPictureUrl);
   const columns: Column<Item>[] = [
     { header: "Id", cell: (item) => <code className="data-id">{item.item_id}</code> },
@@ -101,16 +127,17 @@ function ItemTable({ items, prefix }: { items: Item[]; prefix: string }) {
       columns={columns}
       rows={items}
       rowKey={(item) => String(item.item_id)}
-      empty={<NoItems prefix={prefix} />}
+      pageSize={PAGE_SIZE}
+      empty={<NoItems searchText={searchText} />}
     />
   );
 }
 
-function NoItems({ prefix }: { prefix: string }) {
-  if (prefix !== "") {
+function NoItems({ searchText }: { searchText: string }) {
+  if (searchText !== "") {
     return (
-      <EmptyState icon={SearchX} title="No item has such an id">
-        No id begins with “{prefix}”. The search is case-sensitive and does not look at titles.
+      <EmptyState icon={SearchX} title="No item was found">
+        No title has all the words of “{searchText}”, and no id begins with it.
       </EmptyState>
     );
   }

@@ -15,7 +15,7 @@ interface Step {
 const STEPS: Step[] = [
   {
     title: "Import your data",
-    text: "Drop a CSV file of who viewed, rated or bought what. Two columns are enough: a user and an item.",
+    text: "Drop your orders on this page, or any file of who viewed or rated what. Two columns are enough: a user and an item.",
     linkLabel: "Import a file",
     href: hrefTo(["data"]),
   },

@@ -2,8 +2,9 @@
 
 import type { RecommendResponse } from "@docent/client";
 import { CircleHelp, ListX, MousePointerClick, RefreshCw, Save, Terminal, TriangleAlert } from "lucide-react";
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 import { useIsAllowed } from "@/api/queries";
+import type { PickedItem } from "@/catalog/ItemPicker";
 import { formatMillis, pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Age, Button, EmptyState, ErrorState, IconButton, LinkButton, LoadingState, Notice, ApiText } from "@/ui";
@@ -16,38 +17,39 @@ import type { PreviewedList } from "./usePreviewedList";
 
 interface ListResultProps {
   list: PreviewedList;
-  otherList: PreviewedList;
-  /** Asks why an item is missing. An empty id lets the viewer name the item. */
-  onWhyNot(itemId: string): void;
+  otherList?: PreviewedList;
+  /** Asks why an item is missing. Without an item, the viewer chooses one. */
+  onWhyNot(item?: PickedItem): void;
 }
 
 interface ListCardProps extends ListResultProps {
   settings: ListSettings;
+  /** The button that starts or ends a comparison. */
+  action: ReactNode;
   onChange(settings: ListSettings): void;
 }
 
-export function ListCard({ list, otherList, settings, onChange, onWhyNot }: ListCardProps) {
+export function ListCard({ list, otherList, settings, action, onChange, onWhyNot }: ListCardProps) {
   const [openDialog, setOpenDialog] = useState<"save" | "curl">();
   const closeDialog = () => setOpenDialog(undefined);
   const canSave = useIsAllowed("change_scenarios");
   return (
     <section className="card list-card" aria-label={list.name}>
-      <div>
-        <header className="card-header">
-          <h2>{list.name}</h2>
-          <div className="row">
-            <Button isSmall icon={Terminal} disabled={list.request === undefined} onClick={() => setOpenDialog("curl")}>
-              Copy as curl
+      <header className="card-header">
+        <h2>{list.name}</h2>
+        <div className="row">
+          <Button isSmall icon={Terminal} disabled={list.request === undefined} onClick={() => setOpenDialog("curl")}>
+            Copy as curl
+          </Button>
+          {canSave && (
+            <Button isSmall icon={Save} onClick={() => setOpenDialog("save")}>
+              Save as scenario
             </Button>
-            {canSave && (
-              <Button isSmall icon={Save} onClick={() => setOpenDialog("save")}>
-                Save as scenario
-              </Button>
-            )}
-          </div>
-        </header>
-        <RulesForm list={list} settings={settings} onChange={onChange} />
-      </div>
+          )}
+          {action}
+        </div>
+      </header>
+      <RulesForm list={list} settings={settings} onChange={onChange} />
       <div className="list-result" aria-busy={list.response.isFetching}>
         <ListResult list={list} otherList={otherList} onWhyNot={onWhyNot} />
       </div>
@@ -69,11 +71,7 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
   const { data: response, error } = list.response;
   const canExplain = useIsAllowed("explain");
   if (list.request === undefined) {
-    return (
-      <EmptyState icon={MousePointerClick} title="Choose whom to recommend for">
-        Enter the id of a user or an item above. Once the cluster has data, examples are offered there.
-      </EmptyState>
-    );
+    return <MissingSubject />;
   }
   if (error !== undefined && isShownInForm(error)) {
     return <EmptyState icon={TriangleAlert} title="Correct the marked field to see this list" />;
@@ -85,7 +83,7 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
     return <LoadingState />;
   }
 
-  const otherItems = otherList.response.error ? undefined : otherList.response.data?.items;
+  const otherItems = otherList?.response.error ? undefined : otherList?.response.data?.items;
   return (
     <>
       <div className="list-summary">
@@ -94,21 +92,19 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
           <Age of={list.response} />
           <IconButton icon={RefreshCw} label={`Refresh ${list.name}`} onClick={list.response.refresh} />
           {canExplain && (
-            <Button isSmall icon={CircleHelp} onClick={() => onWhyNot("")}>
+            <Button isSmall icon={CircleHelp} onClick={() => onWhyNot()}>
               Why not…
             </Button>
           )}
         </div>
       </div>
       {response.items.length === 0 ? (
-        <EmptyState icon={ListX} title="No item can be recommended">
-          No item passes these rules, or the cluster has no data yet.
-        </EmptyState>
+        <NoItems />
       ) : (
         <RankedItems
           listName={list.name}
           items={response.items}
-          otherListName={otherList.name}
+          otherListName={otherList?.name}
           otherItems={otherItems}
           onWhyNot={canExplain ? onWhyNot : undefined}
         />
@@ -118,12 +114,28 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
   );
 }
 
+export function MissingSubject() {
+  return (
+    <EmptyState icon={MousePointerClick} title="Choose whom or what to recommend for">
+      Enter a user or an item above. Once the cluster has data, examples are offered there.
+    </EmptyState>
+  );
+}
+
+export function NoItems() {
+  return (
+    <EmptyState icon={ListX} title="This list is empty">
+      The stored events give no item for this kind of list, or none passes its rules.
+    </EmptyState>
+  );
+}
+
 function describeResponse({ model, items, took_ms }: RecommendResponse): string {
   const source = model.version === 0 ? "No model" : `Version ${model.version}`;
   return `${source} · ${pluralize(items.length, "item")} · ${formatMillis(took_ms)}`;
 }
 
-function ResponseNotices({ response: { model, coverage, warnings } }: { response: RecommendResponse }) {
+export function ResponseNotices({ response: { model, coverage, warnings } }: { response: RecommendResponse }) {
   const degradations = coverage.degraded.map(({ kind, shard }) => `${shard} (${kind.replace("_", " ")})`);
   return (
     <div className="list-notices stack tight">

@@ -1,13 +1,16 @@
-// The Playground view: two lists for the same user, item or basket, each with its own model version and rules.
+// The Playground view: a list of any kind, and on request a second one with another model version or other rules.
 
 import "./playground.css";
+import { Columns2, X } from "lucide-react";
 import { useLayoutEffect, useState } from "react";
 import { session } from "@/api/session";
+import type { PickedItem } from "@/catalog/ItemPicker";
 import { BlockedPicturesHint } from "@/catalog/ItemPicture";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { createStore, useStore } from "@/lib/store";
-import { Page, Permitted } from "@/ui";
+import { Button, IconButton, Page, Permitted } from "@/ui";
+import { OnboardingList, PageRows } from "./FixedLists";
 import { ListCard } from "./ListCard";
 import type { ListSettings, ListSubject } from "./listRequest";
 import { SubjectCard } from "./SubjectCard";
@@ -17,13 +20,13 @@ import { WhyNotDialog } from "./WhyNotDialog";
 interface PlaygroundForm {
   subject: ListSubject;
   settingsA: ListSettings;
-  settingsB: ListSettings;
+  /** Undefined while there is no second list. */
+  settingsB?: ListSettings;
 }
 
 const BLANK_FORM: PlaygroundForm = {
-  subject: { kind: "user", userId: "", itemId: "", basket: [], itemCount: 10 },
+  subject: { kind: "user", userId: "", items: [], window: "", itemCount: 10 },
   settingsA: { rules: {} },
-  settingsB: { rules: {} },
 };
 
 /** The form outlives the view, so that a look at an item's page does not lose it. */
@@ -58,11 +61,11 @@ function useLinkParameters(): void {
     if (userId !== null) {
       changeForm({ subject: { ...subject, kind: "user", userId } });
     } else if (itemId !== null) {
-      changeForm({ subject: { ...subject, kind: "item", itemId } });
+      changeForm({ subject: { ...subject, kind: "similar", items: [{ id: itemId, title: params.get("title") }] } });
     }
     const version = Number(params.get("version"));
     if (Number.isInteger(version) && version > 0) {
-      changeForm({ settingsB: { ...settingsB, version } });
+      changeForm({ settingsB: { rules: {}, ...settingsB, version } });
     }
     // Otherwise the browser's Back button would later undo the viewer's own choice.
     if (params.size > 0) {
@@ -72,39 +75,54 @@ function useLinkParameters(): void {
 }
 
 function Playground() {
-  const { subject, settingsA, settingsB } = useStore(playgroundForm);
-  const listA = usePreviewedList("List A", subject, settingsA);
-  const listB = usePreviewedList("List B", subject, settingsB);
-  const [questionedItemId, setQuestionedItemId] = useState<string>();
-  const shownItems = [listA, listB].flatMap(({ response }) => response.data?.items ?? []);
-
+  const { subject } = useStore(playgroundForm);
   return (
     <>
       <SubjectCard subject={subject} onChange={(subject) => changeForm({ subject })} />
-      <div className="list-pair">
+      {subject.kind === "rows" && <PageRows subject={subject} />}
+      {subject.kind === "onboarding" && <OnboardingList itemCount={subject.itemCount} />}
+      {subject.kind !== "rows" && subject.kind !== "onboarding" && <AdjustableLists />}
+    </>
+  );
+}
+
+function AdjustableLists() {
+  const { subject, settingsA, settingsB } = useStore(playgroundForm);
+  const listA = usePreviewedList("List A", subject, settingsA);
+  const listB = usePreviewedList("List B", subject, settingsB);
+  const lists = settingsB ? [listA, listB] : [listA];
+  const [question, setQuestion] = useState<{ item?: PickedItem }>();
+  const shownItems = lists.flatMap(({ response }) => response.data?.items ?? []);
+  const compareButton = (
+    <Button isSmall icon={Columns2} onClick={() => changeForm({ settingsB: settingsA })}>
+      Compare
+    </Button>
+  );
+
+  return (
+    <>
+      <div className={settingsB ? "list-pair" : "single-list"}>
         <ListCard
           list={listA}
-          otherList={listB}
+          otherList={settingsB && listB}
           settings={settingsA}
+          action={!settingsB && compareButton}
           onChange={(settingsA) => changeForm({ settingsA })}
-          onWhyNot={setQuestionedItemId}
+          onWhyNot={(item) => setQuestion({ item })}
         />
-        <ListCard
-          list={listB}
-          otherList={listA}
-          settings={settingsB}
-          onChange={(settingsB) => changeForm({ settingsB })}
-          onWhyNot={setQuestionedItemId}
-        />
+        {settingsB && (
+          <ListCard
+            list={listB}
+            otherList={listA}
+            settings={settingsB}
+            action={<IconButton icon={X} label="Close List B" onClick={() => changeForm({ settingsB: undefined })} />}
+            onChange={(settingsB) => changeForm({ settingsB })}
+            onWhyNot={(item) => setQuestion({ item })}
+          />
+        )}
       </div>
       <BlockedPicturesHint items={shownItems.map(({ item }) => item)} />
-      {questionedItemId !== undefined && (
-        <WhyNotDialog
-          lists={[listA, listB]}
-          initialItemId={questionedItemId}
-          onClose={() => setQuestionedItemId(undefined)}
-        />
-      )}
+      {question && <WhyNotDialog lists={lists} initialItem={question.item} onClose={() => setQuestion(undefined)} />}
     </>
   );
 }

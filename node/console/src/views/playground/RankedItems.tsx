@@ -3,6 +3,7 @@
 import type { ItemSource, RecommendedItem } from "@docent/client";
 import { ArrowDown, ArrowUp } from "lucide-react";
 import { ItemLink } from "@/catalog/ItemLink";
+import type { PickedItem } from "@/catalog/ItemPicker";
 import { ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
 import { pluralize } from "@/lib/format";
@@ -22,13 +23,13 @@ const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
 interface RankedItemsProps {
   listName: string;
   items: RecommendedItem[];
-  otherListName: string;
+  otherListName?: string;
   /** Undefined while there is no other list to compare with. */
-  otherItems: RecommendedItem[] | undefined;
-  onWhyNot?(itemId: string): void;
+  otherItems?: RecommendedItem[];
+  onWhyNot?(item: PickedItem): void;
 }
 
-export function RankedItems({ listName, items, otherListName, otherItems, onWhyNot }: RankedItemsProps) {
+export function RankedItems({ listName, items, otherListName = "", otherItems, onWhyNot }: RankedItemsProps) {
   // Both lists have pictures or neither has, so that their rows line up.
   const hasPictures = [...items, ...(otherItems ?? [])].some(({ item }) => findPictureUrl(item));
   return (
@@ -49,7 +50,10 @@ export function RankedItems({ listName, items, otherListName, otherItems, onWhyN
               <p className="muted small">{describeReason(ranked)}</p>
             </div>
             {isOnlyHere ? (
-              <OnlyHereMark otherListName={otherListName} onWhyNot={onWhyNot && (() => onWhyNot(ranked.id))} />
+              <OnlyHereMark
+                otherListName={otherListName}
+                onWhyNot={onWhyNot && (() => onWhyNot({ id: ranked.id, title: ranked.item?.title }))}
+              />
             ) : (
               <RankChange placesHigher={otherIndex - index} otherListName={otherListName} />
             )}

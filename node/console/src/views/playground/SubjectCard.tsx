@@ -1,23 +1,27 @@
-// Chooses whom or what the lists are for, and offers examples.
+// Chooses the kind of the lists and whom or what they are for, and offers examples.
 
-import { Plus, X } from "lucide-react";
-import { type SyntheticEvent, useState } from "react";
+import { X } from "lucide-react";
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
+import { ItemPicker, type PickedItem } from "@/catalog/ItemPicker";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
-import { Button, Card, SegmentedControl, SelectField, TextField } from "@/ui";
-import { ItemIdField } from "./ItemIdField";
-import type { ListSubject } from "./listRequest";
+import { Card, SelectField, TextField } from "@/ui";
+import { LIST_KINDS, type ListSubject } from "./listRequest";
 
 const EXAMPLE_COUNT = 5;
 
-const KINDS = [
-  { value: "user", label: "User" },
-  { value: "item", label: "Item" },
-  { value: "basket", label: "Basket" },
-] as const;
+const KINDS = Object.entries(LIST_KINDS).map(([kind, { label }]) => ({ value: kind as ListSubject["kind"], label }));
+
+const WINDOWS = [
+  { value: "", label: "Default" },
+  { value: "1h", label: "Last hour" },
+  { value: "1d", label: "Last day" },
+  { value: "7d", label: "Last 7 days" },
+  { value: "30d", label: "Last 30 days" },
+  { value: "365d", label: "Last year" },
+];
 
 const ITEM_COUNTS = ["5", "10", "20", "50"].map((count) => ({ value: count, label: `${count} items` }));
 
@@ -27,27 +31,37 @@ interface SubjectProps {
 }
 
 export function SubjectCard({ subject, onChange }: SubjectProps) {
+  const { inputs } = LIST_KINDS[subject.kind];
+  const isBasket = inputs.includes("basket");
+  const takesItems = isBasket || inputs.includes("item");
+  const chosenItems = isBasket ? subject.items : subject.items.slice(-1);
+
+  function chooseItem(item: PickedItem) {
+    const keptItems = isBasket ? chosenItems.filter(({ id }) => id !== item.id) : [];
+    onChange({ ...subject, items: [...keptItems, item] });
+  }
+
   return (
     <Card>
       <div className="subject-form">
-        <fieldset>
-          <legend>Recommend for</legend>
-          <SegmentedControl
-            label="Recommend for"
-            choices={KINDS}
-            value={subject.kind}
-            onChange={(kind) => onChange({ ...subject, kind })}
+        <SelectField
+          label="Kind of list"
+          choices={KINDS}
+          value={subject.kind}
+          onChange={(kind) => onChange({ ...subject, kind })}
+        />
+        {inputs.includes("user") && (
+          <TextField label="User id" value={subject.userId} onChange={(userId) => onChange({ ...subject, userId })} />
+        )}
+        {takesItems && <ItemPicker onPick={chooseItem} />}
+        {inputs.includes("window") && (
+          <SelectField
+            label="Period"
+            choices={WINDOWS}
+            value={subject.window}
+            onChange={(window) => onChange({ ...subject, window })}
           />
-        </fieldset>
-        <div className="subject-id">
-          {subject.kind === "user" && (
-            <TextField label="User id" value={subject.userId} onChange={(userId) => onChange({ ...subject, userId })} />
-          )}
-          {subject.kind === "item" && (
-            <ItemIdField value={subject.itemId} onChange={(itemId) => onChange({ ...subject, itemId })} />
-          )}
-          {subject.kind === "basket" && <BasketForm onAdd={(id) => onChange(withItemInBasket(subject, id))} />}
-        </div>
+        )}
         <SelectField
           label="Length"
           choices={ITEM_COUNTS}
@@ -55,35 +69,12 @@ export function SubjectCard({ subject, onChange }: SubjectProps) {
           onChange={(count) => onChange({ ...subject, itemCount: Number(count) })}
         />
       </div>
-      {subject.kind === "user" ? (
-        <UserExamples subject={subject} onChange={onChange} />
-      ) : (
-        <ItemExamples subject={subject} onChange={onChange} />
+      {inputs.includes("user") && <UserExamples subject={subject} onChange={onChange} />}
+      {takesItems && chosenItems.length === 0 && <ItemExamples onPick={chooseItem} />}
+      {takesItems && chosenItems.length > 0 && (
+        <ChosenItems items={chosenItems} onChange={(items) => onChange({ ...subject, items })} />
       )}
     </Card>
-  );
-}
-
-function withItemInBasket(subject: ListSubject, id: string): ListSubject {
-  return subject.basket.includes(id) ? subject : { ...subject, basket: [...subject.basket, id] };
-}
-
-function BasketForm({ onAdd }: { onAdd(id: string): void }) {
-  const [id, setId] = useState("");
-
-  function add(event: SyntheticEvent) {
-    event.preventDefault();
-    onAdd(id);
-    setId("");
-  }
-
-  return (
-    <form className="inline-form" onSubmit={add}>
-      <ItemIdField value={id} onChange={setId} />
-      <Button type="submit" icon={Plus} disabled={id === ""}>
-        Add
-      </Button>
-    </form>
   );
 }
 
@@ -116,58 +107,44 @@ function UserExamples({ subject, onChange }: SubjectProps) {
   );
 }
 
-/** Offers popular items, and shows the contents of the basket. */
-function ItemExamples({ subject, onChange }: SubjectProps) {
+/** Offers popular items. */
+function ItemExamples({ onPick }: { onPick(item: PickedItem): void }) {
   const request = { list: "popular", n: EXAMPLE_COUNT } as const;
   const popular = usePolled(["example-items"], (signal) => client.preview({ request }, { signal }), {
     intervalMs: false,
   });
   const examples = popular.data?.items ?? [];
-  const isBasket = subject.kind === "basket";
-
-  function nameOf(id: string): string {
-    return examples.find((example) => example.id === id)?.item?.title || id;
+  if (examples.length === 0) {
+    return null;
   }
-
-  function choose(id: string) {
-    onChange(isBasket ? withItemInBasket(subject, id) : { ...subject, itemId: id });
-  }
-
   return (
-    <>
-      {isBasket && subject.basket.length > 0 && (
-        <div className="row small" role="group" aria-label="Basket">
-          <span className="muted">In the basket</span>
-          {subject.basket.map((id) => (
-            <button
-              key={id}
-              type="button"
-              className="chip chosen"
-              aria-label={`Remove ${nameOf(id)}`}
-              onClick={() => onChange({ ...subject, basket: subject.basket.filter((other) => other !== id) })}
-            >
-              <span className="truncate">{nameOf(id)}</span>
-              <X />
-            </button>
-          ))}
-        </div>
-      )}
-      {examples.length > 0 && (
-        <div className="row small" role="group" aria-label="Examples">
-          <span className="muted">Examples</span>
-          {examples.map(({ id }) => (
-            <button
-              key={id}
-              type="button"
-              className="chip"
-              aria-pressed={isBasket ? undefined : id === subject.itemId}
-              onClick={() => choose(id)}
-            >
-              <span className="truncate">{nameOf(id)}</span>
-            </button>
-          ))}
-        </div>
-      )}
-    </>
+    <div className="row small" role="group" aria-label="Popular items">
+      <span className="muted">Popular items</span>
+      {examples.map(({ id, item }) => (
+        <button key={id} type="button" className="chip" onClick={() => onPick({ id, title: item?.title })}>
+          <span className="truncate">{item?.title || id}</span>
+        </button>
+      ))}
+    </div>
+  );
+}
+
+function ChosenItems({ items, onChange }: { items: PickedItem[]; onChange(items: PickedItem[]): void }) {
+  return (
+    <div className="row small" role="group" aria-label="Chosen">
+      <span className="muted">Chosen</span>
+      {items.map(({ id, title }) => (
+        <button
+          key={id}
+          type="button"
+          className="chip chosen"
+          aria-label={`Remove ${title || id}`}
+          onClick={() => onChange(items.filter((other) => other.id !== id))}
+        >
+          <span className="truncate">{title || id}</span>
+          <X />
+        </button>
+      ))}
+    </div>
   );
 }

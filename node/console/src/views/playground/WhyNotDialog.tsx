@@ -4,10 +4,9 @@ import type { ExplainVerdict, Explanation, Feature } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
+import { ItemPicker, type PickedItem } from "@/catalog/ItemPicker";
 import { capitalize, formatCompact } from "@/lib/format";
-import { useDebounced } from "@/lib/useDebounced";
 import { Badge, type Column, Dialog, ErrorNotice, LoadingState, Table, ApiText } from "@/ui";
-import { ItemIdField } from "./ItemIdField";
 import { describeReason } from "./RankedItems";
 import type { PreviewedList } from "./usePreviewedList";
 
@@ -19,22 +18,19 @@ const FEATURE_COLUMNS: Column<Feature>[] = [
 
 interface WhyNotDialogProps {
   lists: PreviewedList[];
-  initialItemId: string;
+  initialItem?: PickedItem;
   onClose(): void;
 }
 
-export function WhyNotDialog({ lists, initialItemId, onClose }: WhyNotDialogProps) {
-  const [typedId, setTypedId] = useState(initialItemId);
-  const itemId = useDebounced(typedId);
-  const listedItems = lists.flatMap(({ response }) => response.data?.items ?? []);
-  const title = listedItems.find(({ id }) => id === itemId)?.item?.title;
+export function WhyNotDialog({ lists, initialItem, onClose }: WhyNotDialogProps) {
+  const [item, setItem] = useState(initialItem);
   return (
-    <Dialog title={title ? `Why not ${title}?` : "Why not this item?"} onClose={onClose}>
-      <ItemIdField value={typedId} onChange={setTypedId} />
-      {itemId === "" ? (
-        <p className="muted">Enter the id of an item that you expected, to see what kept it out of each list.</p>
+    <Dialog title={`Why not ${item?.title || item?.id || "this item"}?`} onClose={onClose}>
+      <ItemPicker onPick={setItem} />
+      {item === undefined ? (
+        <p className="muted">Choose an item that you expected, to see what kept it out of each list.</p>
       ) : (
-        lists.map((list) => <ListExplanation key={list.name} list={list} itemId={itemId} />)
+        lists.map((list) => <ListExplanation key={list.name} list={list} itemId={item.id} />)
       )}
     </Dialog>
   );

@@ -1,13 +1,29 @@
 // Turns the playground's form into a request, and the request into a `curl` command.
 
 import type { RecommendRequest, Scenario } from "@docent/client";
+import type { PickedItem } from "@/catalog/ItemPicker";
+
+/** The kinds of lists, each with what it is for: a user, one item or a basket, and a window of time. */
+export const LIST_KINDS = {
+  user: { label: "For a user", inputs: ["user"] },
+  basket: { label: "For a basket", inputs: ["basket"] },
+  similar: { label: "Similar items", inputs: ["item"] },
+  bought_together: { label: "Bought together", inputs: ["basket"] },
+  buy_again: { label: "Buy again", inputs: ["user"] },
+  popular: { label: "Popular", inputs: ["window"] },
+  trending: { label: "Trending", inputs: ["window"] },
+  rows: { label: "Rows of a page", inputs: ["user", "item"] },
+  onboarding: { label: "To ask a new user about", inputs: [] as string[] },
+};
 
 /** Whom or what both lists are for. The fields of the other kinds are kept, so that switching back loses nothing. */
 export interface ListSubject {
-  kind: "user" | "item" | "basket";
+  kind: keyof typeof LIST_KINDS;
   userId: string;
-  itemId: string;
-  basket: string[];
+  /** A list for one item takes the last. */
+  items: PickedItem[];
+  /** Empty for the list's default. */
+  window: string;
   itemCount: number;
 }
 
@@ -33,16 +49,28 @@ export function withoutBlanks({ revision: _, ...rules }: Scenario): Scenario {
   };
 }
 
-/** Returns the request for a list, or undefined while the subject is incomplete. */
+/** Returns the request for a list, or undefined if the subject is incomplete or needs another call. */
 export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRequest | undefined {
   const options = { ...withoutBlanks(rules), n: subject.itemCount };
-  switch (subject.kind) {
+  const { kind, userId } = subject;
+  const itemIds = subject.items.map(({ id }) => id);
+  switch (kind) {
     case "user":
-      return subject.userId === "" ? undefined : { user_id: subject.userId, ...options };
-    case "item":
-      return subject.itemId === "" ? undefined : { list: "similar", item_ids: [subject.itemId], ...options };
+      return userId === "" ? undefined : { user_id: userId, ...options };
+    case "buy_again":
+      return userId === "" ? undefined : { list: kind, user_id: userId, ...options };
     case "basket":
-      return subject.basket.length === 0 ? undefined : { item_ids: subject.basket, ...options };
+      return itemIds.length === 0 ? undefined : { item_ids: itemIds, ...options };
+    case "similar":
+      return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds.slice(-1), ...options };
+    case "bought_together":
+      return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds, ...options };
+    case "popular":
+    case "trending":
+      return { list: kind, ...options, window: subject.window || options.window };
+    case "rows":
+    case "onboarding":
+      return undefined;
   }
 }
 

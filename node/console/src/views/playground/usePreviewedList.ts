@@ -16,9 +16,10 @@ export interface PreviewedList {
   response: Polled<RecommendResponse>;
 }
 
-export function usePreviewedList(name: string, subject: ListSubject, settings: ListSettings): PreviewedList {
+/** Without `settings`, the list is not shown, and nothing is fetched. */
+export function usePreviewedList(name: string, subject: ListSubject, settings?: ListSettings): PreviewedList {
   const current = useMemo(
-    () => ({ request: buildRequest(subject, settings.rules), version: settings.version }),
+    () => ({ request: settings && buildRequest(subject, settings.rules), version: settings?.version }),
     [subject, settings],
   );
   const { request, version } = useDebounced(current);
@@ -27,7 +28,7 @@ export function usePreviewedList(name: string, subject: ListSubject, settings: L
   const response = usePolled(
     ["preview", version, request, explain],
     (signal) => client.preview({ version, request: { ...request, explain } }, { signal }),
-    { intervalMs: false, isEnabled: request !== undefined, keepsPreviousData: true },
+    { intervalMs: false, isEnabled: request !== undefined, keepsPreviousData: request !== undefined },
   );
   return { name, request, version, response };
 }

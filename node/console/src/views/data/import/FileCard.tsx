@@ -5,6 +5,7 @@ import { useState } from "react";
 import { capitalize, formatBytes, formatCompact, pluralize } from "@/lib/format";
 import { Badge, ErrorNotice, IconButton, Notice, ApiText } from "@/ui";
 import { FilePreview } from "./FilePreview";
+import { UrgentNotes } from "./ImportMessages";
 import { canImport, changeOptions, isUploading, type QueuedFile, removeFile, selectFile } from "./importQueue";
 import { ReadingOptions } from "./ReadingOptions";
 import { UploadReport } from "./UploadReport";
@@ -55,10 +56,14 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
         {preview && isExpanded && (
           <>
             {preview.problem && (
-              <Notice tone="warning" title="This file cannot be imported yet">
+              <Notice
+                tone="warning"
+                title={preview.kind ? "This file cannot be imported yet" : "What does this file hold?"}
+              >
                 <ApiText text={preview.problem} />
               </Notice>
             )}
+            <UrgentNotes notes={preview.notes} />
             <fieldset className="stack" disabled={isUploading(entry)}>
               <ReadingOptions
                 preview={preview}
@@ -75,7 +80,7 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
 }
 
 function FileBadge({ entry, isSkipped }: { entry: QueuedFile; isSkipped: boolean }) {
-  const kind = entry.preview?.kind;
+  const content = entry.preview?.content;
   if (entry.previewError) {
     return <Badge tone="danger">Not readable</Badge>;
   }
@@ -85,8 +90,8 @@ function FileBadge({ entry, isSkipped }: { entry: QueuedFile; isSkipped: boolean
   if (isSkipped) {
     return <Badge>Skipped</Badge>;
   }
-  return kind && !entry.preview.problem ? (
-    <Badge tone="accent">{capitalize(kind)}</Badge>
+  return content && !entry.preview.problem ? (
+    <Badge tone="accent">{capitalize(content)}</Badge>
   ) : (
     <Badge tone="warning">Needs your input</Badge>
   );
@@ -95,7 +100,7 @@ function FileBadge({ entry, isSkipped }: { entry: QueuedFile; isSkipped: boolean
 function describeFile({ file, preview }: QueuedFile): string {
   const parts = [formatBytes(file.size)];
   if (preview !== undefined) {
-    parts.push(preview.format === "csv" ? "CSV" : "JSON Lines", preview.encoding);
+    parts.push(preview.encoding);
   }
   if (preview?.estimated_rows) {
     const rows = pluralize(preview.estimated_rows, "row");

@@ -2,7 +2,8 @@
 
 import type { Event, ImportPreview, Item, User } from "@docent/client";
 import { formatCount, formatList, NO_VALUE, pluralize } from "@/lib/format";
-import { Badge, type Column, Table } from "@/ui";
+import { nameControls } from "@/lib/hints";
+import { Badge, type Column, Notice, Table } from "@/ui";
 import { formatAttributes, formatTimestamp } from "../values";
 import { ImportMessages, RejectedLines } from "./ImportMessages";
 
@@ -19,6 +20,11 @@ const EVENT_COLUMNS: Column<Event>[] = [
     isSecondary: true,
     cell: (event) => <span className="data-text">{formatAttributes(event.context)}</span>,
   },
+];
+
+const ORDER_COLUMNS: Column<Event>[] = [
+  { header: "Order", cell: (event) => <code className="data-id">{event.session_id ?? NO_VALUE}</code> },
+  ...EVENT_COLUMNS,
 ];
 
 const ITEM_COLUMNS: Column<Item>[] = [
@@ -52,16 +58,18 @@ const RAW_COLUMNS: Column<ImportPreview["columns"][number]>[] = [
 
 export function FilePreview({ fileName, preview }: { fileName: string; preview: ImportPreview }) {
   const ignoredColumns = preview.columns.filter((column) => column.usage === "ignored").map((column) => column.name);
+  const hasNoteOnIgnored = preview.notes.some((note) => note.startsWith("not used:"));
   const sampledRows = pluralize(preview.sampled_rows, "sampled row");
   return (
     <>
       <div className="framed-table">
         <PreviewTable label={`First rows of ${fileName}`} preview={preview} />
       </div>
-      {!preview.problem && ignoredColumns.length > 0 && (
+      {!preview.problem && !hasNoteOnIgnored && ignoredColumns.length > 0 && (
         <p className="muted small data-text">Not imported: {formatList(ignoredColumns)}.</p>
       )}
       {preview.event_types.length > 0 && <EventTypeList types={preview.event_types} />}
+      {preview.kind === "users" && <Notice tone="warning">An import of users cannot be undone.</Notice>}
       <ImportMessages notes={preview.notes} warnings={preview.warnings} />
       {preview.rejected_rows > 0 && (
         <RejectedLines
@@ -77,7 +85,13 @@ export function FilePreview({ fileName, preview }: { fileName: string; preview: 
 /** Shows the rows as they would be stored. If none can be read, it shows the raw columns to help with the mapping. */
 function PreviewTable({ label, preview }: { label: string; preview: ImportPreview }) {
   if (preview.events.length > 0) {
-    return <FirstRows label={label} columns={EVENT_COLUMNS} rows={preview.events} />;
+    return (
+      <FirstRows
+        label={label}
+        columns={preview.content === "orders" ? ORDER_COLUMNS : EVENT_COLUMNS}
+        rows={preview.events}
+      />
+    );
   }
   if (preview.items.length > 0) {
     return <FirstRows label={label} columns={ITEM_COLUMNS} rows={preview.items} />;
@@ -103,7 +117,7 @@ function EventTypeList({ types }: { types: ImportPreview["event_types"] }) {
             {type.is_declared ? type.name : `${type.name}: not in the schema`}
           </Badge>
           <span className="muted">
-            {formatCount(type.count)} in the sample · {type.meaning}
+            {formatCount(type.count)} in the sample · {nameControls(type.meaning)}
           </span>
         </li>
       ))}

@@ -17,23 +17,44 @@ const REJECTED_COLUMNS: Column<RejectedLine>[] = [
   },
 ];
 
+/** The notes that ask a question, or say that the import would lose something. */
+const URGENT_NOTE =
+  /no timestamp found|(items|will) have no|look like orders|hold dates|give their format|needs the role|undo it by/;
+
+export function UrgentNotes({ notes }: { notes: string[] }) {
+  const urgentNotes = notes.filter((note) => URGENT_NOTE.test(note));
+  return urgentNotes.map((note) => (
+    <Notice key={note} tone="warning">
+      <ApiText text={note} />
+    </Notice>
+  ));
+}
+
+/** Shows the warnings, and the notes that `UrgentNotes` does not. */
 export function ImportMessages({ notes, warnings }: { notes: string[]; warnings: ImportWarning[] }) {
+  const otherNotes = notes.filter((note) => !URGENT_NOTE.test(note));
   return (
     <>
-      {notes.length > 0 && (
+      {otherNotes.length > 0 && (
         <ul className="import-notes muted small">
-          {notes.map((note) => (
+          {otherNotes.map((note) => (
             <li key={note}>
               <ApiText text={note} />
             </li>
           ))}
         </ul>
       )}
-      {warnings.map(({ message, count }) => (
-        <Notice key={message} tone="warning">
-          <ApiText text={message} /> ({pluralize(count, "row")})
+      {warnings.length > 0 && (
+        <Notice tone="warning" title="What Docent noticed">
+          <ul className="import-notes">
+            {warnings.map(({ message, count }) => (
+              <li key={message}>
+                <ApiText text={message} /> ({pluralize(count, "row")})
+              </li>
+            ))}
+          </ul>
         </Notice>
-      ))}
+      )}
     </>
   );
 }

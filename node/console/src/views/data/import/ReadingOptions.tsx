@@ -1,17 +1,12 @@
 // The form that corrects how a file is read: what it holds, which column is which, and its dialect.
 
-import type { UploadOptions, ImportPreview } from "@docent/client";
-import { useState } from "react";
-import { Checkbox, SelectField, TextField } from "@/ui";
+import type { UploadOptions } from "@docent/client";
+import { Checkbox, SelectField } from "@/ui";
+import { ColumnMapping, type ReadingProps } from "./ColumnMapping";
+import { TextOption } from "./TextOption";
 
 /** The value of a choice that leaves the decision to the server. */
 const DETECT = "";
-
-const KINDS = [
-  { value: "events", label: "Events" },
-  { value: "items", label: "Items" },
-  { value: "users", label: "Users" },
-] as const;
 
 const DELIMITERS = [
   { value: DETECT, label: "Detect" },
@@ -35,51 +30,10 @@ const TIMESTAMP_UNITS = [
   { value: "ns", label: "Nanoseconds" },
 ] as const;
 
-interface ReadingOptionsProps {
-  preview: ImportPreview;
-  options: UploadOptions;
-  onChange(options: UploadOptions): void;
-}
-
-export function ReadingOptions({ preview, options, onChange }: ReadingOptionsProps) {
-  const kindChoices = preview.kind ? KINDS : [{ value: DETECT, label: "Choose…" } as const, ...KINDS];
-  const columnChoices = preview.columns.map(({ name }) => ({ value: name, label: name }));
-
-  function changeKind(kind: UploadOptions["kind"]) {
-    // The other options name fields of the previous kind.
-    const { delimiter, encoding, has_header } = options;
-    onChange({ kind, delimiter, encoding, has_header });
-  }
-
-  function mapField(field: string, column: string) {
-    // A column fills one field, so an earlier choice of it is withdrawn.
-    const otherChoices = Object.entries(options.map ?? {}).filter(
-      (choice) => choice[0] !== field && choice[1] !== column,
-    );
-    const choices = column === DETECT ? otherChoices : [...otherChoices, [field, column]];
-    onChange({ ...options, map: Object.fromEntries(choices) });
-  }
-
+export function ReadingOptions({ preview, options, onChange }: ReadingProps) {
   return (
     <>
-      <div className="field-grid">
-        <SelectField
-          label="The file holds"
-          choices={kindChoices}
-          value={options.kind ?? preview.kind ?? DETECT}
-          onChange={(kind) => changeKind(kind || undefined)}
-        />
-        {preview.fields.map((field) => (
-          <SelectField
-            key={field.name}
-            label={field.name}
-            choices={[{ value: DETECT, label: field.column ? "Detect" : "No column" }, ...columnChoices]}
-            value={options.map?.[field.name] ?? field.column ?? DETECT}
-            error={field.is_required && !field.column ? "Choose a column." : undefined}
-            onChange={(column) => mapField(field.name, column)}
-          />
-        ))}
-      </div>
+      <ColumnMapping preview={preview} options={options} onChange={onChange} />
       <details>
         <summary>More options</summary>
         <DialectOptions preview={preview} options={options} onChange={onChange} />
@@ -88,7 +42,7 @@ export function ReadingOptions({ preview, options, onChange }: ReadingOptionsPro
   );
 }
 
-function DialectOptions({ preview, options, onChange }: ReadingOptionsProps) {
+function DialectOptions({ preview, options, onChange }: ReadingProps) {
   const isCsv = preview.format === "csv";
   const isEvents = preview.kind === "events";
   const change = (changed: UploadOptions) => onChange({ ...options, ...changed });
@@ -158,46 +112,15 @@ function DialectOptions({ preview, options, onChange }: ReadingOptionsProps) {
           onChange={(has_header) => change({ ...withoutColumnChoices, has_header })}
         />
       )}
-      {isCsv &&
-        isEvents &&
+      {((isCsv && isEvents) || preview.content === "orders") &&
         spareColumns.map(({ name }) => (
           <Checkbox
             key={name}
-            label={`Keep the column “${name}” as context`}
+            label={`Keep as context: ${name}`}
             isChecked={contextColumns.includes(name)}
             onChange={(isKept) => keepAsContext(name, isKept)}
           />
         ))}
     </div>
-  );
-}
-
-interface TextOptionProps {
-  label: string;
-  placeholder: string;
-  value: string | null | undefined;
-  onCommit(value: string | undefined): void;
-}
-
-/** A text field that applies its value on Enter or when it is left, because half a value would be an error. */
-function TextOption({ label, placeholder, value, onCommit }: TextOptionProps) {
-  const [draft, setDraft] = useState<string>();
-
-  function commit() {
-    if (draft !== undefined) {
-      onCommit(draft || undefined);
-      setDraft(undefined);
-    }
-  }
-
-  return (
-    <TextField
-      label={label}
-      placeholder={placeholder}
-      value={draft ?? value ?? ""}
-      onChange={setDraft}
-      onBlur={commit}
-      onKeyDown={(event) => event.key === "Enter" && commit()}
-    />
   );
 }

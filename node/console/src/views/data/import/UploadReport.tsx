@@ -3,7 +3,7 @@
 import type { UploadProgress } from "@docent/client";
 import { formatCount, formatPercent, pluralize } from "@/lib/format";
 import { ErrorNotice, Notice, ProgressBar, type Tone } from "@/ui";
-import { ImportMessages, RejectedLines } from "./ImportMessages";
+import { ImportMessages, RejectedLines, UrgentNotes } from "./ImportMessages";
 import type { FileUpload } from "./importQueue";
 
 const STATES: Record<FileUpload["state"], { label: string; tone: Tone }> = {
@@ -16,7 +16,7 @@ const STATES: Record<FileUpload["state"], { label: string; tone: Tone }> = {
 
 export function UploadReport({ file, upload }: { file: File; upload: FileUpload }) {
   const { state, progress } = upload;
-  const share = state === "done" ? 1 : (progress?.next?.offset ?? 0) / file.size;
+  const share = (progress?.percent_done ?? 0) / 100;
   const rejectedCount = progress?.counts.rejected ?? 0;
   return (
     <>
@@ -33,9 +33,11 @@ export function UploadReport({ file, upload }: { file: File; upload: FileUpload 
       {upload.error && <ErrorNotice error={upload.error} />}
       {(state === "stopped" || state === "failed") && progress && (
         <Notice tone="neutral">
-          What was stored stays. Import the file again to add the rest: nothing is doubled.
+          What was stored stays. Import the file again to add the rest: nothing is doubled. To remove it instead, choose
+          “Undo” under “Past imports”.
         </Notice>
       )}
+      <UrgentNotes notes={upload.notes} />
       <ImportMessages notes={upload.notes} warnings={progress?.warnings ?? []} />
       {rejectedCount > 0 && (
         <RejectedLines
@@ -50,7 +52,7 @@ export function UploadReport({ file, upload }: { file: File; upload: FileUpload 
 
 function describeCounts(counts: UploadProgress["counts"]): string {
   const notStored = [
-    { count: counts.duplicate, label: "already stored" },
+    { count: counts.duplicate, label: "repeated or already stored" },
     { count: counts.rejected, label: "rejected" },
     { count: counts.not_collected, label: "without consent" },
     { count: counts.deleted, label: "deleted earlier" },

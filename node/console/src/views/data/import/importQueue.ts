@@ -6,12 +6,16 @@ import { client } from "@/api/client";
 import { queryClient } from "@/api/queryClient";
 import { session } from "@/api/session";
 import { createStore } from "@/lib/store";
+import { showToast } from "@/ui";
+import { toTextFile } from "./toTextFile";
+
+const MAX_ADDED_FILES = 30;
 
 /** A file with millions of bad lines must not exhaust the browser's memory. The rest are only counted. */
 const MAX_KEPT_REJECTED_LINES = 1000;
 
-/** Items come first, so that events do not create items without metadata. */
-const IMPORT_ORDER = ["items", "users", "events"];
+/** Items come first, so that the other files find them in the catalog. */
+const IMPORT_ORDER = ["items", "stock", "users", "orders", "events"];
 
 export interface QueuedFile {
   id: number;
@@ -64,14 +68,18 @@ export function canImport(entry: QueuedFile): boolean {
 
 /** Adds files and previews them, one after the other so that a large folder does not flood the node. */
 export async function addFiles(files: File[]): Promise<void> {
-  const entries = files.map((file) => ({
+  if (files.length > MAX_ADDED_FILES) {
+    showToast(`Only the first ${MAX_ADDED_FILES} files were added. Add the others separately.`, "warning");
+  }
+  const sortedFiles = files.toSorted((first, second) => first.name.localeCompare(second.name));
+  const entries = sortedFiles.slice(0, MAX_ADDED_FILES).map((file) => ({
     id: nextFileId++,
     file,
     options: {},
     isSelected: false,
     isPreviewing: true,
   }));
-  importQueue.set([...importQueue.get(), ...entries]);
+  importQueue.set([...entries, ...importQueue.get()]);
   for (const { id, options } of entries) {
     await changeOptions(id, options);
   }
@@ -79,6 +87,14 @@ export async function addFiles(files: File[]): Promise<void> {
 
 export function removeFile(id: number): void {
   importQueue.set(importQueue.get().filter((entry) => entry.id !== id));
+}
+
+/** Lets the file of an import that is being undone be imported again. */
+export function forgetUpload(importNumber: number): void {
+  const entry = importQueue.get().find(({ upload }) => upload?.progress?.import === importNumber);
+  if (entry !== undefined) {
+    updateFile(entry.id, { upload: undefined, isSelected: false });
+  }
 }
 
 export function selectFile(id: number, isSelected: boolean): void {
@@ -94,7 +110,7 @@ export async function changeOptions(id: number, options: UploadOptions): Promise
   updateFile(id, { options, isPreviewing: true, upload: undefined });
   let outcome: Partial<QueuedFile>;
   try {
-    const preview = await client.imports.preview(entry.file, options);
+    const preview = await client.imports.preview(await toTextFile(entry.file), options);
     outcome = { preview, previewError: undefined };
     if (entry.preview === undefined) {
       outcome.skipReason = findSkipReason(entry.file, preview);
@@ -113,14 +129,14 @@ export async function changeOptions(id: number, options: UploadOptions): Promise
 
 /** A file that is named like a table is not skipped just because the names of its columns are unknown. */
 function findSkipReason(file: File, preview: ImportPreview): string | undefined {
-  const isUnknownTable = preview.kind == null && /\.(csv|tsv|jsonl|ndjson|json)$/i.test(file.name);
+  const isUnknownTable = preview.kind == null && /\.(csv|tsv|jsonl|ndjson|json|parquet)(\.gz|\.zst)?$/i.test(file.name);
   return isUnknownTable ? undefined : (preview.skip_reason ?? undefined);
 }
 
 /** Imports the selected files. It ends at the first file that fails, since later files may depend on it. */
 export async function startImport(): Promise<void> {
   const entries = importQueue.get().filter((entry) => entry.isSelected && canImport(entry));
-  entries.sort((first, second) => importRank(first) - importRank(second));
+  entries.sort((first, second) => importRank(first) - importRank(second) || first.id - second.id);
   for (const { id } of entries) {
     updateFile(id, { upload: { state: "waiting", rejectedLines: [], notes: [] } });
   }
@@ -147,7 +163,7 @@ async function uploadFile({ id, file, options }: QueuedFile, signal: AbortSignal
   let upload: FileUpload = { state: "running", rejectedLines: [], notes: [] };
   updateFile(id, { upload });
   try {
-    for await (const progress of client.imports.upload(file, options, { signal })) {
+    for await (const progress of client.imports.upload(await toTextFile(file), options, { signal })) {
       const rejectedLines = [...upload.rejectedLines, ...progress.rejected].slice(0, MAX_KEPT_REJECTED_LINES);
       const notes = [...new Set([...upload.notes, ...progress.notes])];
       upload = { state: "running", progress, rejectedLines, notes };
@@ -162,7 +178,7 @@ async function uploadFile({ id, file, options }: QueuedFile, signal: AbortSignal
 }
 
 function importRank(entry: QueuedFile): number {
-  return IMPORT_ORDER.indexOf(entry.preview?.kind ?? "");
+  return IMPORT_ORDER.indexOf(entry.preview?.content ?? "");
 }
 
 function findFile(id: number): QueuedFile | undefined {

@@ -19,6 +19,13 @@ const VERDICTS = {
   unclear: { label: "Not clear", tone: "neutral" },
 } as const;
 
+/** The headlines of two algorithms may be measured in different ways, but this is not. */
+const NEW_ITEMS_NDCG: MainMetric = {
+  name: "ndcg@20",
+  label: "NDCG@20 on new items",
+  meaning: "How near the top of a list of 20 the liked items are, among those that are new to the user",
+};
+
 export function MetricComparison({ candidate, reference }: ModelPair) {
   const columns: Column<MainMetric>[] = [
     { header: "Metric", cell: (metric) => <MetricName metric={metric} /> },
@@ -42,7 +49,12 @@ export function MetricComparison({ candidate, reference }: ModelPair) {
   ];
   return (
     <div className="metric-comparison">
-      <Table label="Metrics of both versions" columns={columns} rows={MAIN_METRICS} rowKey={({ name }) => name} />
+      <Table
+        label="Metrics of both versions"
+        columns={columns}
+        rows={[NEW_ITEMS_NDCG, ...MAIN_METRICS]}
+        rowKey={({ name }) => name}
+      />
     </div>
   );
 }

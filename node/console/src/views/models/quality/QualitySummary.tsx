@@ -1,15 +1,17 @@
-// A model's quality beside that of simple baselines.
+// A model's one headline figure, with its baseline and the interval of the difference.
 
-import type { Model } from "@docent/client";
-import { capitalize, formatPercent, pluralize } from "@/lib/format";
-import { type Bar, BarList } from "@/ui";
-import { formatMetric, gainOverBaselines, simpleBaselines } from "./metrics";
+import type { Model, ModelHeadline } from "@docent/client";
+import { capitalize, pluralize } from "@/lib/format";
+import { ApiText, Badge, type Bar, BarList, Notice } from "@/ui";
+import { formatMetric } from "./metrics";
 
-function bestFirst<Baseline extends { value: number }>(baselines: Baseline[]): Baseline[] {
-  return baselines.toSorted((a, b) => b.value - a.value);
-}
+const VERDICTS = {
+  better: { label: "Better than the baseline", tone: "good" },
+  worse: { label: "Worse than the baseline", tone: "danger" },
+  undecided: { label: "No clear difference", tone: "neutral" },
+} as const;
 
-/** With `isBrief`, it shows only the best baseline and no explanation. */
+/** With `isBrief`, it does not explain the figure. */
 export function QualitySummary({ model, isBrief = false }: { model: Model; isBrief?: boolean }) {
   const { quality } = model;
   if (quality == null) {
@@ -21,32 +23,40 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
     );
   }
 
-  const baselines = isBrief ? bestFirst(simpleBaselines(quality)).slice(0, 1) : bestFirst(quality.baselines);
-  const bars: Bar[] = [
-    { label: `Version ${model.version}`, value: quality.value, isHighlighted: true },
-    ...baselines.map(({ description, value }) => ({ label: capitalize(description), value })),
-  ];
-  const gain = gainOverBaselines(quality);
+  const { headline } = quality;
+  const bars: Bar[] = [{ label: `Version ${model.version}`, value: quality.value, isHighlighted: true }];
+  if (headline) {
+    bars.push({ label: capitalize(headline.baseline.description), value: headline.baseline.value });
+  }
   const users = quality.users == null ? "users" : pluralize(quality.users, "user");
   return (
     <div className="stack tight">
-      {gain !== undefined && (
-        <p>
-          <strong>
-            {formatPercent(Math.abs(gain))} {gain < 0 ? "worse" : "better"}
-          </strong>{" "}
-          than the best simple baseline
-        </p>
-      )}
+      <div className="row">
+        <strong>NDCG@20 is {formatMetric(quality.value)}</strong>
+        {headline && <VerdictBadge headline={headline} />}
+      </div>
       <BarList bars={bars} formatValue={formatMetric} />
+      {headline && <p className="small">Difference: {describeGain(headline)}</p>}
+      {headline?.warnings.map((warning) => (
+        <Notice key={warning} tone="warning">
+          <ApiText text={warning} />
+        </Notice>
+      ))}
       {!isBrief && (
         <p className="muted small">
-          The score, <code>{quality.metric}</code>, is from 0 to 1. It says how well each list predicted what {users}{" "}
-          went on to like, which training did not see.
-          {quality.metric.startsWith("replay.") &&
-            " It replays single requests, so it differs from the NDCG@20 on all held-out data."}
+          NDCG@20 is from 0 to 1. It says how well a list of 20 predicted what {users} went on to like, which training
+          did not see. The baseline is the best list that needs no training.
         </p>
       )}
     </div>
   );
+}
+
+export function VerdictBadge({ headline: { verdict } }: { headline: ModelHeadline }) {
+  return <Badge tone={VERDICTS[verdict].tone}>{VERDICTS[verdict].label}</Badge>;
+}
+
+export function describeGain({ gain, margin }: ModelHeadline): string {
+  const interval = margin == null ? "(too few users for an interval)" : `±${margin.toFixed(4)} (95% interval)`;
+  return `${gain < 0 ? "−" : "+"}${Math.abs(gain).toFixed(4)} ${interval}`;
 }

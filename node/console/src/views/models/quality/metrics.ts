@@ -1,6 +1,6 @@
 // Reads a model's metrics. `docs/reference.md` defines them under "What is measured".
 
-import type { Model, ModelQuality } from "@docent/client";
+import type { Model } from "@docent/client";
 import { formatCount } from "@/lib/format";
 
 export interface Measurement {
@@ -15,10 +15,8 @@ export interface MainMetric {
   meaning: string;
 }
 
-/** The metrics that are explained to the reader. For each, higher is better. */
+/** The metrics that are explained to the reader, besides the headline. For each, higher is better. */
 export const MAIN_METRICS: MainMetric[] = [
-  { name: "ndcg@20", label: "NDCG@20", meaning: "How near the top of a list of 20 the liked items are" },
-  { name: "ndcg@10", label: "NDCG@10", meaning: "The same for a list of 10" },
   { name: "recall@20", label: "Recall@20", meaning: "The share of the liked items that a list of 20 finds" },
   { name: "recall@10", label: "Recall@10", meaning: "The same for a list of 10" },
   { name: "hr@20", label: "Hit rate@20", meaning: "The share of users whose list has a liked item" },
@@ -46,17 +44,6 @@ export function listMetricNames({ metrics }: Model): string[] {
 /** Formats a count as a whole number, and anything else with four decimals. */
 export function formatMetric(value: number): string {
   return Number.isInteger(value) ? formatCount(value) : value.toFixed(4);
-}
-
-/** Returns the baselines that need no training, such as popular items. The others are parts of the model itself. */
-export function simpleBaselines({ baselines }: ModelQuality): ModelQuality["baselines"] {
-  return baselines.filter(({ metric }) => !metric.includes(".standalone."));
-}
-
-/** Returns the gain over the best simple baseline, where 0.25 is 25%, unless no baseline found anything. */
-export function gainOverBaselines(quality: ModelQuality): number | undefined {
-  const bestBaseline = Math.max(0, ...simpleBaselines(quality).map((baseline) => baseline.value));
-  return bestBaseline > 0 ? quality.value / bestBaseline - 1 : undefined;
 }
 
 /** Says how a measurement compares with a reference. A difference is called clear only if the intervals are apart. */

@@ -1,7 +1,7 @@
 // The quality of a job's model.
 
 import type { Model } from "@docent/client";
-import { Card, type Column, Table } from "@/ui";
+import { ApiText, Card, type Column, Table } from "@/ui";
 import { MetricName } from "../quality/MetricName";
 import { MAIN_METRICS, type MainMetric, readMetric } from "../quality/metrics";
 import { MetricValue } from "../quality/MetricValue";
@@ -17,23 +17,28 @@ export function QualitySection({ model }: { model: Model }) {
       cell: ({ name }) => <MetricValue measurement={readMetric(model, name)} />,
     },
   ];
+  const headline = model.quality?.headline;
+  const notes = model.comparison?.split("; ") ?? [];
+  const furtherNotes = notes.filter((note) => note !== headline?.text && !headline?.warnings.includes(note));
   return (
     <div className="columns">
-      <Card title="Compared with baselines">
+      <Card title="Quality">
         <QualitySummary model={model} />
-        {model.comparison && (
-          <div className="evaluation-notes">
-            <h3>Notes from the evaluation</h3>
+        {furtherNotes.length > 0 && (
+          <details className="evaluation-notes">
+            <summary>Notes from the evaluation</summary>
             <ul className="muted small">
-              {model.comparison.split("; ").map((note) => (
-                <li key={note}>{note}</li>
+              {furtherNotes.map((note) => (
+                <li key={note}>
+                  <ApiText text={note} />
+                </li>
               ))}
             </ul>
-          </div>
+          </details>
         )}
       </Card>
       {metrics.length > 0 && (
-        <Card title="On held-out data" isFlush>
+        <Card title="Other measurements" description="On held-out items that are new to the user." isFlush>
           <Table label="Main metrics" columns={columns} rows={metrics} rowKey={({ name }) => name} />
         </Card>
       )}

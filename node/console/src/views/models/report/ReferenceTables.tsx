@@ -5,7 +5,8 @@ import { Card, type Column, Table } from "@/ui";
 import { listMetricNames, readMetric } from "../quality/metrics";
 import { MetricValue } from "../quality/MetricValue";
 
-const PAGE_SIZE = 10;
+/** The tables are not divided into pages, so that the browser's search finds any row. */
+const PAGE_SIZE = 1000;
 
 const SETTING_COLUMNS: Column<[string, unknown]>[] = [
   { header: "Setting", cell: ([name]) => <code>{name}</code> },
@@ -14,18 +15,21 @@ const SETTING_COLUMNS: Column<[string, unknown]>[] = [
 
 export function ReferenceTables({ settings, model }: { settings: TrainSettings; model: Model | undefined }) {
   return (
-    <div className="columns reference-tables">
-      <Card title="Settings" isFlush>
-        <Table
-          label="Settings"
-          columns={SETTING_COLUMNS}
-          rows={Object.entries(settings)}
-          rowKey={([name]) => name}
-          pageSize={PAGE_SIZE}
-        />
-      </Card>
-      {model && <AllMetrics model={model} />}
-    </div>
+    <details>
+      <summary>All settings and metrics</summary>
+      <div className="columns reference-tables">
+        <Card title="Settings" isFlush>
+          <Table
+            label="Settings"
+            columns={SETTING_COLUMNS}
+            rows={Object.entries(settings)}
+            rowKey={([name]) => name}
+            pageSize={PAGE_SIZE}
+          />
+        </Card>
+        {model && <AllMetrics model={model} />}
+      </div>
+    </details>
   );
 }
 
@@ -35,7 +39,11 @@ function AllMetrics({ model }: { model: Model }) {
     { header: "Value", kind: "number", cell: (name) => <MetricValue measurement={readMetric(model, name)} /> },
   ];
   return (
-    <Card title="All metrics" isFlush>
+    <Card
+      title="All metrics"
+      description="Those that begin with “replay” come from replayed requests. The others rank only items that are new to the user."
+      isFlush
+    >
       <Table
         label="All metrics"
         columns={columns}

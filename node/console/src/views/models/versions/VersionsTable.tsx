@@ -3,11 +3,11 @@
 import type { Model } from "@docent/client";
 import { useState } from "react";
 import { useIsAllowed } from "@/api/queries";
-import { formatChange, NO_VALUE } from "@/lib/format";
+import { NO_VALUE } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { ApiText, Button, type Column, LinkButton, RelativeTime, Table } from "@/ui";
-import { gainOverBaselines, readMetric } from "../quality/metrics";
 import { MetricValue } from "../quality/MetricValue";
+import { describeGain, VerdictBadge } from "../quality/QualitySummary";
 import { ModelStateBadge } from "../StateBadges";
 import { ActivateDialog } from "./ActivationDialogs";
 
@@ -42,12 +42,12 @@ export function VersionsTable({ models }: { models: Model[] }) {
     { header: "State", cell: (model) => <VersionState model={model} /> },
     { header: "Trained", isSecondary: true, cell: (model) => <RelativeTime timeMs={model.created_ms} /> },
     {
-      header: "NDCG@20 on held-out data",
+      header: "NDCG@20",
       kind: "number",
       isSecondary: true,
-      cell: (model) => <MetricValue measurement={readMetric(model, "ndcg@20")} />,
+      cell: (model) => <MetricValue measurement={model.quality ?? undefined} />,
     },
-    { header: "Over simple baselines", kind: "number", isSecondary: true, cell: formatGain },
+    { header: "Against the baseline", kind: "number", isSecondary: true, cell: renderGain },
     { header: "Actions", kind: "actions", cell: renderActions },
   ];
   return (
@@ -83,7 +83,14 @@ function VersionState({ model }: { model: Model }) {
   );
 }
 
-function formatGain({ quality }: Model): string {
-  const gain = quality ? gainOverBaselines(quality) : undefined;
-  return gain === undefined ? NO_VALUE : formatChange(gain, 0);
+function renderGain({ quality }: Model) {
+  if (!quality?.headline) {
+    return NO_VALUE;
+  }
+  return (
+    <>
+      <VerdictBadge headline={quality.headline} />
+      <div className="muted metric-interval">{describeGain(quality.headline)}</div>
+    </>
+  );
 }

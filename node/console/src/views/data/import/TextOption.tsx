@@ -1,0 +1,34 @@
+// A text field for an option of reading a file.
+
+import { useState } from "react";
+import { TextField } from "@/ui";
+
+interface TextOptionProps {
+  label: string;
+  placeholder: string;
+  value: string | null | undefined;
+  onCommit(value: string | undefined): void;
+}
+
+/** A text field that applies its value on Enter or when it is left, because half a value would be an error. */
+export function TextOption({ label, placeholder, value, onCommit }: TextOptionProps) {
+  const [draft, setDraft] = useState<string>();
+
+  function commit() {
+    if (draft !== undefined) {
+      onCommit(draft || undefined);
+      setDraft(undefined);
+    }
+  }
+
+  return (
+    <TextField
+      label={label}
+      placeholder={placeholder}
+      value={draft ?? value ?? ""}
+      onChange={setDraft}
+      onBlur={commit}
+      onKeyDown={(event) => event.key === "Enter" && commit()}
+    />
+  );
+}

@@ -531,8 +531,7 @@ describe("a shop's files on one node", () => {
     await page.reload();
     await page.getByRole("row", { name: /long.csv Not finished Not counted/ }).waitFor();
 
-    await undoImport(3);
-    await page.getByText("10,000 events and 0 items deleted").waitFor();
+    await Promise.all([page.getByText("10,000 events and 0 items deleted").waitFor(), undoImport(3)]);
     assert.deepEqual((await client.users.events("visitor0")).events, []);
   });
 

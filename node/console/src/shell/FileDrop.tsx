@@ -68,12 +68,21 @@ async function readDroppedItem(item: DataTransferItem): Promise<File[]> {
     const file = item.getAsFile();
     return file === null ? [] : [file];
   }
-  // One call returns up to 100 entries, which is more than can be added.
-  const reader = (entry as FileSystemDirectoryEntry).createReader();
-  const children = await new Promise<FileSystemEntry[]>((resolve, reject) => reader.readEntries(resolve, reject));
+  const children = await listFolder(entry as FileSystemDirectoryEntry);
   if (children.some((child) => child.isDirectory && !child.name.startsWith("."))) {
     showToast(`The folders inside ${entry.name} were left out. Drop them separately.`, "warning");
   }
   const files = children.filter((child) => child.isFile && !child.name.startsWith(".")) as FileSystemFileEntry[];
   return Promise.all(files.map((file) => new Promise<File>((resolve, reject) => file.file(resolve, reject))));
+}
+
+async function listFolder(folder: FileSystemDirectoryEntry): Promise<FileSystemEntry[]> {
+  const reader = folder.createReader();
+  const entries = [];
+  let page: FileSystemEntry[];
+  do {
+    page = await new Promise<FileSystemEntry[]>((resolve, reject) => reader.readEntries(resolve, reject));
+    entries.push(...page);
+  } while (page.length > 0);
+  return entries;
 }

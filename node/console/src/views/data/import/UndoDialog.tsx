@@ -10,8 +10,9 @@ import { forgetUpload } from "./importQueue";
 export function UndoDialog({ run, allRuns, onClose }: { run: Import; allRuns: Import[]; onClose(): void }) {
   const [progress, setProgress] = useState<UndoCounts>();
   const runningUndo = useRef<AbortController>(undefined);
-  // An event records only its first import.
-  const overlapping = allRuns.filter((later) => later.number > run.number && later.duplicate > 0 && !later.undone_ms);
+  // An event records only its first import. The duplicates of an unfinished import have not been counted.
+  const laterRuns = allRuns.filter((later) => later.number > run.number && !later.undone_ms);
+  const overlapping = laterRuns.filter((later) => later.duplicate > 0 || later.finished_ms == null);
 
   async function undo(): Promise<string> {
     runningUndo.current = new AbortController();

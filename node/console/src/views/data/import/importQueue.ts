@@ -110,7 +110,12 @@ export async function changeOptions(id: number, options: UploadOptions): Promise
   updateFile(id, { options, isPreviewing: true, upload: undefined });
   let outcome: Partial<QueuedFile>;
   try {
-    const preview = await client.imports.preview(await toTextFile(entry.file), options);
+    const text = await toTextFile(entry.file);
+    // The file may have been removed during its conversion, as by signing out.
+    if (findFile(id) === undefined) {
+      return;
+    }
+    const preview = await client.imports.preview(text, options);
     outcome = { preview, previewError: undefined };
     if (entry.preview === undefined) {
       outcome.skipReason = findSkipReason(entry.file, preview);

@@ -18,7 +18,10 @@ import {
 
 /** A row group is decoded at once, and a tab that runs out of memory shows no error. */
 const MAX_GROUP_VALUES = 30_000_000;
-const ROWS_PER_PART = 1000;
+const MAX_GROUP_BYTES = 2 ** 30;
+const PART_CHARACTERS = 2 ** 20;
+/** The library turns a decimal into a double, of which this many digits are right. */
+const DECIMAL_DIGITS = 15;
 const DAY_MS = 86_400_000;
 
 /** Docent's own exports have these columns as times, but their JSON keys hold numbers. */
@@ -32,7 +35,21 @@ const compressors: Compressors = {
   ZSTD: (input) => decompressZstd(input),
 };
 
-const parsers = { dateFromDays: (days: number) => new Date(days * DAY_MS).toISOString().split("T")[0] };
+// Replacing invalid bytes would merge different binary ids.
+const strictDecoder = new TextDecoder("utf-8", { fatal: true });
+
+const parsers = {
+  dateFromDays: (days: number) => new Date(days * DAY_MS).toISOString().split("T")[0],
+  stringFromBytes: (bytes?: Uint8Array) => bytes && decodeText(bytes),
+};
+
+function decodeText(bytes: Uint8Array): string {
+  try {
+    return strictDecoder.decode(bytes);
+  } catch (cause) {
+    throw new Error("it has a binary column that is not text", { cause });
+  }
+}
 
 export async function* readAsJsonLines(blob: Blob): AsyncGenerator<Blob> {
   const file = asyncBufferFromBlob(blob);
@@ -41,15 +58,20 @@ export async function* readAsJsonLines(blob: Blob): AsyncGenerator<Blob> {
   let rowStart = 0;
   for (const group of metadata.row_groups) {
     const valueCount = group.columns.reduce((sum, column) => sum + Number(column.meta_data?.num_values ?? 0), 0);
-    if (valueCount > MAX_GROUP_VALUES) {
+    if (Math.max(valueCount, Number(group.num_rows)) > MAX_GROUP_VALUES || group.total_byte_size > MAX_GROUP_BYTES) {
       throw new Error("its row groups are too large");
     }
     const rowEnd = rowStart + Number(group.num_rows);
     const rows = await parquetReadObjects({ file, metadata, compressors, parsers, rowStart, rowEnd });
-    for (let start = 0; start < rows.length; start += ROWS_PER_PART) {
-      const lines = rows.slice(start, start + ROWS_PER_PART).map((row) => `${toJson(row, schema)}\n`);
-      yield new Blob([lines.join("")]);
+    let text = "";
+    for (const row of rows) {
+      text += `${toJson(row, schema)}\n`;
+      if (text.length >= PART_CHARACTERS) {
+        yield new Blob([text]);
+        text = "";
+      }
     }
+    yield new Blob([text]);
     rowStart = rowEnd;
   }
 }
@@ -65,6 +87,9 @@ function toJson(value: unknown, column: SchemaTree): string {
   if (value instanceof Date) {
     const isNumber = EXPORTED_TIME_COLUMNS.includes(column.element.name);
     return JSON.stringify(isNumber ? value.getTime() : value.toISOString().replace(/\.?0*Z$/, "Z"));
+  }
+  if (value instanceof Uint8Array) {
+    return JSON.stringify(decodeText(value));
   }
   if (Array.isArray(value)) {
     return `[${value.map((element) => toJson(element, column)).join(",")}]`;
@@ -84,8 +109,11 @@ function numberToJson(value: number, { element, children }: SchemaTree): string 
   if (children.length === 1) {
     return numberToJson(value, children[0]!);
   }
-  if (element.converted_type === "DECIMAL" && Math.abs(value) > Number.MAX_SAFE_INTEGER) {
-    throw new Error(`the decimals of the column ${element.name} have too many digits`);
+  if (element.converted_type === "DECIMAL") {
+    if (Math.abs(value) >= 10 ** DECIMAL_DIGITS) {
+      throw new Error(`the decimals of the column ${element.name} have too many digits`);
+    }
+    return JSON.stringify(Number(value.toPrecision(DECIMAL_DIGITS)));
   }
   // The shortest digits of a 32-bit number are 19.99, and not 19.989999771118164.
   for (let digits = 6; element.type === "FLOAT" && digits <= 9; digits++) {

@@ -5,7 +5,7 @@
 const MAX_TEXT_GIB = 2;
 
 /** A few bytes of zstd can stand for megabytes, so the limit is checked after small steps. */
-const ZSTD_STEP_BYTES = 32 << 10;
+const ZSTD_STEP_BYTES = 4 << 10;
 
 /** A file is previewed after each change of its options, but is converted only once. */
 const convertedFiles = new WeakMap<File, File>();

@@ -66,7 +66,7 @@ impl ColumnFormat {
             return ColumnFormat::Flag;
         }
         // Half of the values suffice, because some prices may be missing or say "on request".
-        let amount_count = values.iter().filter(|value| is_amount(value)).count();
+        let amount_count = values.iter().filter(|value| is_amount(name, value)).count();
         if amount_count * 2 >= values.len() {
             return ColumnFormat::Amount;
         }
@@ -101,12 +101,18 @@ fn is_flag_column(name: &str, values: &[&str]) -> bool {
 }
 
 /// Returns true for `yes` or `f`, but not for `1` or `0`, which may just as well be numbers.
-fn is_flag_word(value: &str) -> bool {
+pub(crate) fn is_flag_word(value: &str) -> bool {
     attribute::parse_number(value).is_none() && cells::parse_flag(value).is_some()
 }
 
-fn is_amount(value: &str) -> bool {
-    attribute::parse_number(value).is_some() || cells::parse_price(value).is_some()
+/// Returns true for a number or a price. `9,47` could also be a place or a list, so it needs a fitting name.
+fn is_amount(name: &str, value: &str) -> bool {
+    if attribute::parse_number(value).is_some() || cells::parse_price(value).is_some() {
+        return true;
+    }
+    let name = name.to_lowercase();
+    let has_price_name = ["price", "cost", "preis", "prix", "precio", "prezzo"].iter().any(|word| name.contains(word));
+    has_price_name && cells::parse_amount(value, "").is_some()
 }
 
 /// Returns true for an object, and for a list that holds one at any depth.
@@ -238,7 +244,7 @@ impl AttributeConverter {
                         *value = price.amount;
                         None
                     }
-                    None if declared.is_some() => cells::parse_amount(value, ""),
+                    None if declared.is_some() || is_amount(name, value) => cells::parse_amount(value, ""),
                     None => {
                         self.warn_unreadable_price(name);
                         None
@@ -347,7 +353,8 @@ mod tests {
 
     #[test]
     fn a_column_whose_values_agree_is_converted_unless_it_is_verbatim_or_declared_as_text() {
-        let converted: [(&str, &[&str], &[&str]); 6] = [
+        let converted: [(&str, &[&str], &[&str]); 7] = [
+            ("Cost Price", &["9,47"], &["9.47"]),
             ("x", &["True", "FALSE"], &["true", "false"]),
             ("x", &["t", "f"], &["true", "false"]),
             ("in_stock", &["No"], &["false"]),

@@ -5,6 +5,7 @@ use super::sample::TableSample;
 use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, PROPERTY_FIELDS};
 use crate::error::{IngestError, Result};
 use crate::json::JsonObject;
+use crate::messages::shorten_quote;
 use crate::orders::{OrderStatus, is_order_field};
 use crate::{feeds, ga4};
 use docent_api::uploads::{FileContent, UploadFormat};
@@ -56,7 +57,8 @@ impl TableSample {
 
         let plain_id = self.named("id");
         if !has_user && !has_item && plain_id.is_empty() {
-            return Err(ask_for_kind("no column has a usual name for the id of a user or an item"));
+            let header = shorten_quote(&self.names.join(", "));
+            return Err(ask_for_kind(&format!("no column has a usual name for the id of a user or an item: {header}")));
         }
         if has_user || (!has_item && self.is_named_after_users()) {
             if self.given.column_of("user_id").is_none() {

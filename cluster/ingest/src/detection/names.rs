@@ -2,19 +2,22 @@
 //!
 //! Each list is in order of preference, separated by spaces, and in the form of [`crate::table::simplify`].
 
+use crate::table::simplify;
+
 pub(super) const USER: &str = "customeruniqueid userid customerid idcustomer customeruserid customeruser customerno \
     customernumber customer# customercode customerkey custid clientid memberid membernumber accountid buyerid \
     shopperid householdkey householdid visitorid uid kundennummer kundennr customeremail email emailaddress \
-    billingemail emailbilling billingemailaddress buyeremail useremail username buyerusername user customer";
+    billingemail emailbilling billingemailaddress buyeremail useremail username buyerusername user customer \
+    loyaltyid loyaltynumber loyaltycard loyaltycardnumber clientnumber";
 /// Several customers may have one name, so it is used only for orders, which would otherwise all be those of guests.
 pub(super) const CUSTOMER_NAME: &str = "customername buyer buyername";
 
 /// `itemid` is late, because in Magento's orders it numbers the lines.
 pub(super) const ITEM: &str = "productid idproduct lineitemproductid stockcode productcode productno productnumber \
     productkey prodid articleid articleno articlenumber artikelnummer artikelnr listingid itemid itemcode itemno \
-    itemnumber bookid asin isbn isbn13";
-pub(super) const SKU: &str =
-    "sku lineitemsku productsku itemsku variantsku skuid skucode sellersku productreference barcode ean gtin upc";
+    itemnumber articlecode bookid asin isbn isbn13";
+pub(super) const SKU: &str = "sku lineitemsku productsku itemsku variantsku skuid skucode sellersku productreference \
+    barcode ean gtin upc plu partnumber";
 pub(super) const TITLE: &str = "lineitemname lineitemtitle productname producttitle itemname itemtitle orderitemname \
     articlename displayname artikelname artikelbezeichnung bezeichnung produktname titel titre nom titulo título";
 /// These name the product only in an order.
@@ -24,7 +27,8 @@ pub(super) const CATEGORY: &str = "productcategory productcategories productcate
 
 pub(super) const TIME: &str = "orderdate orderdatetime invoicedate orderpurchasetimestamp purchasedate purchasedat \
     orderedat ordercreatedat transactiondate transactiondt saledate salesdate bestelldatum timestamp createdat \
-    datecreated eventtime datetime date datum dateadded dateadd reviewdate ratedat viewedat watchedat paidat";
+    datecreated eventtime datetime date datum dateadded dateadd reviewdate ratedat viewedat watchedat paidat \
+    soldat placedat";
 /// Parts of the names of dates that are not the time of an event.
 pub(super) const OTHER_DATES: &str = "birth dob signup regist join since releas publi expir cancel refund return";
 
@@ -43,7 +47,44 @@ pub(super) const LINE_TOTAL: &str = "linetotal lineitemtotal rowtotal itemtotal 
     netsales salesvalue salesamount productnetrevenue revenue totalprice totalamount total gesamtpreis";
 pub(super) const STATUS: &str = "financialstatus orderstatus status paymentstatus transactiontype bestellstatus type";
 pub(super) const CANCELLED: &str = "cancelledat canceledat refundedat returnedat returndate cancelled canceled \
-    returned refunded iscancelled iscanceled isreturned isreturn isrefunded returnstatus";
+    returned refunded iscancelled iscanceled isreturned isreturn isrefunded returnstatus void voided isvoid isvoided";
 
 pub(super) const STOCK: &str =
     "stock instock isinstock stockquantity stocklevel inventory onhand available availability quantity qty bestand";
+pub(super) const STOCK_COUNT: &str = "quantity stock stockquantity stocklevel inventory onhand quantityonhand bestand";
+pub(super) const STORE: &str = "storecode storeid storenumber store storename branchcode branchid branchnumber branch \
+    warehousecode warehouseid warehouse filiale";
+pub(super) const IS_ON_SALE: &str = "active isactive enabled isenabled visible isvisible aktiv actif";
+
+/// Returns a name in the form of these lists, with its abbreviations spelled out and without a remark in parentheses.
+/// `Cust. No.` and `custNr` both become `customernumber`.
+pub(super) fn spell_out(name: &str) -> String {
+    let mut spaced = String::new();
+    for character in name.chars().take_while(|character| *character != '(') {
+        if character.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(character);
+    }
+    let mut spelled = String::new();
+    for word in spaced.split([' ', '_', '-', '.']).map(simplify) {
+        spelled += match word.as_str() {
+            "art" => "article",
+            "cust" => "customer",
+            "desc" | "descr" => "description",
+            "dt" => "date",
+            "no" | "nr" | "num" | "nbr" => "number",
+            // A customer's reference is often the number of their purchase order.
+            "ref" if spelled != "customer" => "number",
+            "ord" => "order",
+            "prod" => "product",
+            "qty" => "quantity",
+            "txn" | "trx" => "transaction",
+            "on" if spelled.ends_with('d') => "at",
+            // Any other state is part of an address.
+            "state" if spelled == "order" => "status",
+            other => other,
+        };
+    }
+    spelled
+}

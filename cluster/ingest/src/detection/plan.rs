@@ -2,18 +2,24 @@
 
 use super::names;
 use super::sample::TableSample;
+use crate::cells::parse_flag;
 use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS, USER_FIELDS};
+use crate::convert::is_flag_word;
 use crate::csv::CsvDialect;
 use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::file::{InputFile, PartitionColumn};
+use crate::item_fields::CONTENT_FIELDS;
 use crate::multi_item::MultiItemFormat;
-use crate::orders::is_order_field;
+use crate::orders::{OrderStatus, is_order_field};
+use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
 
 /// An id column gives way to a flawless one if it serves fewer than this percentage of the sampled rows. A few bad
 /// rows must not change which ids a nightly import uses.
 const MIN_USABLE_ID_PERCENT: usize = 90;
+/// A column with more different values than this is not the status of orders.
+const MAX_STATUS_VALUES: usize = 12;
 
 /// How a file is read: the user's map, completed by what its sample shows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,7 +121,49 @@ impl TableSample {
         self.choose_id(&mut plan, &ITEM_FIELDS, "item_id", &[names::ITEM, names::SKU], true);
         self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "title", names::TITLE);
         self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", names::CATEGORY);
+        self.choose_store(&mut plan);
+        self.note_inactive_items(&mut plan);
         plan
+    }
+
+    /// Keeps the stores of a stock table apart, whose rows would otherwise overwrite each other.
+    fn choose_store(&self, plan: &mut ReadingPlan) {
+        let has_content =
+            CONTENT_FIELDS.iter().any(|field| plan.column_of(field).is_some() || self.has_field(&ITEM_FIELDS, field));
+        if has_content || !self.has_named(names::STOCK) || self.index_of(STORE_CODE).is_some() {
+            return;
+        }
+        let mut stores = self.named(names::STORE);
+        stores.retain(|column| !self.has_flag_words(*column) && !self.may_have_counts(*column));
+        self.choose(plan, "attributes.store_code", stores);
+        if let Some(column) = plan.column_of("attributes.store_code") {
+            plan.notes.push(format!("a row sets the stock of one {column}, which only requests for that store see"));
+            self.choose(plan, "attributes.quantity", self.named(names::STOCK_COUNT));
+        }
+    }
+
+    /// Returns true for a column of `Yes` and `No`, which says whether there is a loyalty card or a store, not which.
+    fn has_flag_words(&self, column: usize) -> bool {
+        self.distinct_count(column) > 0 && self.values(column).all(is_flag_word)
+    }
+
+    /// Returns true for numbers under a name such as `warehouse`, which may be the quantity that is there.
+    fn may_have_counts(&self, column: usize) -> bool {
+        let name = names::spell_out(&self.names[column]);
+        let is_named_as_id = ["id", "code", "number"].iter().any(|suffix| name.ends_with(suffix));
+        !is_named_as_id && self.values(column).all(|cell| cell.parse::<f64>().is_ok())
+    }
+
+    fn note_inactive_items(&self, plan: &mut ReadingPlan) {
+        for column in self.named(names::IS_ON_SALE) {
+            if self.is_available(plan, column) && self.values(column).any(|cell| parse_flag(cell) == Some(false)) {
+                let name = &self.names[column];
+                plan.notes.push(format!(
+                    "items for which {name} is false are still recommended, unless a request or its scenario filters \
+                     by that attribute"
+                ));
+            }
+        }
     }
 
     /// Plans the import of the file as users.
@@ -157,7 +205,9 @@ impl TableSample {
         }
         let customers =
             [self.named(names::USER), self.synonyms_of(&EVENT_FIELDS, "user_id"), self.named(names::CUSTOMER_NAME)];
-        self.choose(&mut plan, "user_id", customers.concat());
+        let mut customers = customers.concat();
+        customers.retain(|column| !self.has_flag_words(*column));
+        self.choose(&mut plan, "user_id", customers);
         for (field, names) in [
             ("item_id", names::ITEM),
             ("sku", names::SKU),
@@ -184,7 +234,14 @@ impl TableSample {
         if plan.column_of("price").is_none() {
             self.choose(&mut plan, "total", self.named(names::LINE_TOTAL));
         }
+        self.choose(&mut plan, "status", (0..self.names.len()).filter(|column| self.has_statuses(*column)).collect());
         plan
+    }
+
+    /// Returns true if a column has a few different values, of which one takes a purchase back.
+    fn has_statuses(&self, column: usize) -> bool {
+        (2..=MAX_STATUS_VALUES).contains(&self.distinct_count(column))
+            && self.values(column).any(|cell| OrderStatus::parse(cell) == OrderStatus::Returned)
     }
 
     /// Maps a field that has no column yet to the first unused candidate that has values, or else to the first unused.

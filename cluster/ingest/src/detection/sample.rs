@@ -1,5 +1,6 @@
 //! Reads the first rows of a file, and finds columns in them by name and by content.
 
+use super::names::spell_out;
 use super::plan::ReadingPlan;
 use crate::columns::{self, FieldSynonyms};
 use crate::csv::CsvDialect;
@@ -22,6 +23,7 @@ pub struct TableSample {
     pub(super) given: ReadingPlan,
     pub(super) names: Vec<String>,
     pub(super) simple_names: Vec<String>,
+    spelled_names: Vec<String>,
     pub(super) rows: Vec<Vec<String>>,
 }
 
@@ -59,7 +61,17 @@ impl TableSample {
             names.push(name.clone());
         }
         let simple_names = names.iter().map(|name| simplify(columns::strip_type_suffix(name))).collect();
-        Ok(TableSample { input: input.clone(), dialect: dialect.clone(), format, given, names, simple_names, rows })
+        let spelled_names = names.iter().map(|name| spell_out(columns::strip_type_suffix(name))).collect();
+        Ok(TableSample {
+            input: input.clone(),
+            dialect: dialect.clone(),
+            format,
+            given,
+            names,
+            simple_names,
+            spelled_names,
+            rows,
+        })
     }
 
     /// Returns the names of the columns.
@@ -75,7 +87,15 @@ impl TableSample {
 
     /// Returns the columns that have one of the names in a list of [`super::names`], the best first.
     pub(super) fn named(&self, names: &str) -> Vec<usize> {
-        names.split(' ').filter_map(|wanted| self.simple_names.iter().position(|name| name == wanted)).collect()
+        let mut columns = Vec::new();
+        for forms in [&self.simple_names, &self.spelled_names] {
+            for column in names.split(' ').filter_map(|wanted| forms.iter().position(|name| name == wanted)) {
+                if !columns.contains(&column) {
+                    columns.push(column);
+                }
+            }
+        }
+        columns
     }
 
     pub(super) fn has_named(&self, names: &str) -> bool {

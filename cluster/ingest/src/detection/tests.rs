@@ -46,6 +46,7 @@ fn the_content_is_told_by_the_header_and_the_rows_or_else_left_to_the_user() {
         ("Customer No,Product Code\n1,a", Some(Events)),
         ("Product Code,Product Title,Quantity,Order\na,Lamp,3,1", Some(Items)),
         ("sku,title,quantity,email\na,Lamp,3,seller@example.com", Some(Items)),
+        ("Art. No.,Article Name\n1,Lamp", Some(Items)),
         ("sku,qty\na,3", Some(Stock)),
         ("Email,City\nann@example.com,Ulm", Some(Users)),
         ("CustomerID,Thing\n7,a\n7,b\n7,c", None),
@@ -118,4 +119,13 @@ fn orders_that_are_mapped_as_events_stay_events_and_keep_their_guests() {
     let (rows, plan) = read_events("InvoiceNo,StockCode,CustomerID\n5,a,\n", &[("session_id", "InvoiceNo")]);
     assert!(!plan.has_orders() && plan.notes[0].contains("look like orders"), "{plan:?}");
     assert_eq!(rows[0].record.as_ref().unwrap().user_id, "session:5");
+}
+
+#[test]
+fn a_stock_table_with_its_own_names_keeps_its_stores_apart() {
+    let (_dir, input) = temp_input("Branch,Art. No.,On Hand,Reserved\nLeeds,1,0,0\nYork,1,3,1\n");
+    let mut source = open_items(input, UploadFormat::Csv, &EntityReadOptions::default()).unwrap();
+    let update = read_rows(&mut source).remove(1).record.unwrap();
+    assert_eq!(update.store_code.as_deref(), Some("York"));
+    assert_eq!(update.record.attributes["in_stock"], "true");
 }

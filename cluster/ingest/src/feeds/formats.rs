@@ -7,7 +7,7 @@ mod prestashop;
 mod stock;
 
 pub(super) use prestashop::{PRESTASHOP, prestashop_names};
-pub(super) use stock::{QUANTITY_NAMES, SHOPIFY_INVENTORY};
+pub(super) use stock::{QUANTITY_NAMES, SHOPIFY_INVENTORY, STORE_STOCK};
 
 use FeedField::{
     Availability, Barcode, Categories, CompareAtPrice, Description, ExpiresAt, Group, Id, Image, InventoryTracker,
@@ -190,7 +190,7 @@ pub static FEED_FORMATS: [&FeedFormat; 8] = [
     &WOOCOMMERCE,
     &magento::MAGENTO,
     &PRESTASHOP,
-    &stock::STORE_STOCK,
+    &STORE_STOCK,
     &MERCHANT,
     &stock::STOCK,
 ];

@@ -3,7 +3,7 @@
 use super::FeedContext;
 use super::formats::{
     DIMENSION, ESSENTIAL_FIELDS, FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, PRESTASHOP, SHOPIFY_INVENTORY,
-    WOOCOMMERCE, WOOCOMMERCE_ADDITIONS, WOOCOMMERCE_ORDER, prestashop_names,
+    STORE_STOCK, WOOCOMMERCE, WOOCOMMERCE_ADDITIONS, WOOCOMMERCE_ORDER, prestashop_names,
 };
 use crate::columns::{self, ColumnMapping};
 use crate::error::{IngestError, Result};
@@ -202,6 +202,10 @@ impl FeedColumns {
         let mut columns =
             FeedColumns { header, fields, attributes: Vec::new(), options, has_variant_ids, store_quantities };
         columns.check_has_id(context)?;
+        if format.name == STORE_STOCK.name && !columns.has(FeedField::Store) && !columns.has(FeedField::Market) {
+            return Err(IngestError::invalid_options(format!("no column of {} names a store", context.name))
+                .with_hint("choose no format, and map the column to attributes.store_code"));
+        }
         for (attribute, names) in format.attribute_columns {
             let index = names.iter().find_map(|name| indexes.get(name));
             columns.attributes.extend(index.map(|index| ((*attribute).to_owned(), index)));

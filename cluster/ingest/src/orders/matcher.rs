@@ -34,6 +34,8 @@ enum LookupKey {
     Id(String),
     Sku(String),
     Title(String),
+    /// A numeric id without its leading zeros, which spreadsheets and tills drop.
+    Number(String),
 }
 
 impl LookupKey {
@@ -41,8 +43,14 @@ impl LookupKey {
         LookupKey::Title(title.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
     }
 
+    /// The key is empty for an id that is not a number.
+    fn for_number(id: &str) -> LookupKey {
+        let is_number = id.bytes().all(|byte| byte.is_ascii_digit());
+        LookupKey::Number(if is_number { id.trim_start_matches('0').to_owned() } else { String::new() })
+    }
+
     fn text(&self) -> &str {
-        let (LookupKey::Id(text) | LookupKey::Sku(text) | LookupKey::Title(text)) = self;
+        let (LookupKey::Id(text) | LookupKey::Sku(text) | LookupKey::Title(text) | LookupKey::Number(text)) = self;
         text
     }
 }
@@ -61,6 +69,7 @@ fn lookup_keys(product: &ProductReference) -> Vec<LookupKey> {
     for (end, _) in product.title.rmatch_indices(" - ").take(MAX_VARIANT_SUFFIXES) {
         keys.push(LookupKey::for_title(&product.title[..end]));
     }
+    keys.push(LookupKey::for_number(product.own_id()));
     keys.retain(|key| !key.text().is_empty());
     keys
 }
@@ -139,7 +148,7 @@ impl CatalogMatcher {
         };
         self.has_catalog |= is_described;
 
-        let mut keys = vec![LookupKey::Id(item_id.to_owned())];
+        let mut keys = vec![LookupKey::Id(item_id.to_owned()), LookupKey::for_number(item_id)];
         for (name, value) in &item.attributes {
             if CODE_ATTRIBUTES.iter().any(|code| name.eq_ignore_ascii_case(code)) {
                 keys.push(LookupKey::Sku(value.clone()));
@@ -202,9 +211,14 @@ impl CatalogMatcher {
         }
         let products = pluralize(all_ids.len() as u64, "product");
         let mut notes = vec![format!("the catalog has {} of {products}", format_count(found_ids.len() as u64))];
+        let advice = if self.has_catalog {
+            "check the columns of item_id, sku and title"
+        } else {
+            "if you have a catalog, import it first"
+        };
         for (field, ids) in [("title", titled_ids), ("category", categorized_ids)] {
             if 2 * ids.len() < all_ids.len() {
-                notes.push(format!("most products will have no {field}; if you have a catalog, import it first"));
+                notes.push(format!("most products will have no {field}; {advice}"));
             }
         }
         notes
@@ -253,6 +267,7 @@ impl CatalogMatcher {
                 match key {
                     LookupKey::Id(_) => {}
                     LookupKey::Sku(_) => warnings.record("the catalog's item was found by its SKU"),
+                    LookupKey::Number(_) => warnings.record("the catalog's item has that id with other leading zeros"),
                     LookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
                 }
                 item_id.clone_into(&mut event.item_id);

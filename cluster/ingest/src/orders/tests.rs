@@ -182,3 +182,14 @@ fn the_exports_of_other_systems_need_no_options() {
         assert_eq!(cluster.events[0].timestamp_ms, parse_date("2024-05-20").ok(), "{text}");
     }
 }
+
+#[test]
+fn abbreviated_names_an_unnamed_status_and_ids_without_their_zeros_need_no_mapping() {
+    for header in ["Order No.,Cust. No.,Art. No.,Ordered On,Stage", "receipt_ref,loyalty_card,plu,sold_at,txnType"] {
+        let mut cluster = FakeCluster::default();
+        cluster.add_item(v1::Item { item_id: "007".into(), title: "Soap".into(), ..v1::Item::default() });
+        let cluster = cluster.import(&format!("{header}\n1,kim,7,2026-05-11,Sale\n2,kim,7,2026-05-12,Cancelled\n"));
+        assert!(cluster.events.iter().all(|event| event.user_id == "kim" && event.item_id == "007"), "{header}");
+        assert_eq!(cluster.events.last().unwrap().r#type, "return", "{header}");
+    }
+}

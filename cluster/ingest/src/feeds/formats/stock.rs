@@ -24,7 +24,7 @@ pub(super) static STOCK: FeedFormat = FeedFormat {
     ..FeedFormat::BASE
 };
 
-pub(super) static STORE_STOCK: FeedFormat = FeedFormat {
+pub(in crate::feeds) static STORE_STOCK: FeedFormat = FeedFormat {
     name: "store-stock",
     title: "stock file of several stores",
     signatures: &[
@@ -38,7 +38,10 @@ pub(super) static STORE_STOCK: FeedFormat = FeedFormat {
     columns: &[
         (Id, &["item_id", "id", "product_id", "sku", "reference"]),
         (Market, &["store_code", "region_id", "market"]),
-        (Store, &["source_code", "store_id", "store", "warehouse", "warehouse_id", "location", "location_id"]),
+        (
+            Store,
+            &["source_code", "store_id", "store", "branch", "warehouse", "warehouse_id", "location", "location_id"],
+        ),
         (Quantity, QUANTITY_NAMES),
         (Availability, &["availability", "is_in_stock", "in_stock", "stock_status", "status"]),
         (Price, &["price"]),

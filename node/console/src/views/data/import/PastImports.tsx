@@ -15,7 +15,7 @@ import { UndoDialog } from "./UndoDialog";
 type ImportRow = Import & { upload?: FileUpload };
 
 const COLUMNS: Column<ImportRow>[] = [
-  { header: "No.", cell: (run) => run.number },
+  { header: "No.", isSecondary: true, cell: (run) => run.number },
   { header: "Source", cell: (run) => <span className="data-text">{run.source}</span> },
   { header: "State", cell: (run) => <ImportStateBadge run={run} /> },
   { header: "Stored", kind: "number", cell: (run) => formatRows(run, "accepted") ?? "Not counted" },

@@ -73,8 +73,8 @@ function JobFacts({ job, model }: { job: Job | undefined; model: Model | undefin
         { label: "Nodes", value: job?.progress_history?.at(-1)?.workers },
         { label: "Exchanged", value: progress && formatBytes(progress.bytes) },
         { label: "Model size", value: model && formatBytes(modelBytes(model)) },
-        { label: "Users", value: users && formatCount(users) },
-        { label: "Items", value: items && formatCount(items) },
+        { label: "Trained users", value: users && formatCount(users) },
+        { label: "Trained items", value: items && formatCount(items) },
         { label: "Likes", value: positives && formatCount(positives) },
       ]}
     />

@@ -43,8 +43,8 @@ function LiveModel({ model }: { model: Model }) {
             { label: "Algorithm", value: model.settings.algorithm },
             { label: "Trained", value: <RelativeTime timeMs={model.created_ms} /> },
             { label: "Size", value: formatBytes(modelBytes(model)) },
-            { label: "Users", value: users && formatCount(users) },
-            { label: "Items", value: items && formatCount(items) },
+            { label: "Trained users", value: users && formatCount(users) },
+            { label: "Trained items", value: items && formatCount(items) },
             { label: "Likes", value: positives && formatCount(positives) },
           ]}
         />

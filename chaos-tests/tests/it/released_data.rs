@@ -74,6 +74,8 @@ fn assert_includes(actual: &Value, expected: &Value, location: &str) {
                 assert_includes(&actual[index], element, &format!("{location}[{index}]"));
             }
         }
+        // This sentence for people has been reworded. The metrics from which it is made are still compared.
+        (Value::String(_), Value::String(_)) if location.ends_with(".comparison") => {}
         _ => assert_eq!(actual, expected, "{location}"),
     }
 }

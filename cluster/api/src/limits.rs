@@ -21,6 +21,7 @@ use docent_types::limits::{
     MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
     MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
 };
+use docent_types::listing::MAX_TITLE_QUERY_BYTES;
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
@@ -270,6 +271,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_ATTRIBUTES), Each(&LABEL)])),
     ("UploadRequest", "data", FILE_CHUNK),
     ("UploadChunkRequest", "data", FILE_CHUNK),
+    ("UndoImportRequest", "number", Integer(0, u32::MAX)),
     ("UploadedFile", "name", All(&[Text(1, MAX_FILE_NAME_BYTES), Pattern(patterns::FILE_NAME)])),
     ("UploadedFile", "size_bytes", AtLeast(1)),
     ("UploadedFile", "modified_ms", Keywords(|| json!({"minimum": i64::MIN, "maximum": i64::MAX}))),
@@ -290,6 +292,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         ("get_audience", "scan_ms") => Integer(1, MAX_AUDIENCE_SCAN_MS),
         ("get_recommendation_history", "n") => Integer(1, MAX_STORED_RECOMMENDATIONS),
         (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
+        (_, "title") => Text(1, MAX_TITLE_QUERY_BYTES),
         (_, "event_id" | "after") => Text(1, MAX_EVENT_ID_BYTES),
         (_, "session_id") => SESSION_ID,
         // The length of the query string limits their number long before `MAX_EXCLUDED_ITEMS` does.

@@ -20,7 +20,7 @@ use crate::row::{
     EntityUpdate, ImportEntity, ImportSource, RejectReason, SourceRow, check_item, check_user, warn_if_float_id,
 };
 use crate::time::{self, TimestampParser};
-use crate::typed_header::SequenceColumns;
+use crate::typed_header::SpaceSeparatedColumns;
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::{Consent, Item, User};
@@ -46,7 +46,7 @@ enum EntityReader<T> {
         records: DelimitedReader,
         columns: ColumnMapping,
         attribute_columns: Vec<(String, usize)>,
-        sequences: SequenceColumns,
+        sequences: SpaceSeparatedColumns,
         id_field: &'static str,
         parse: CsvEntityParser<T>,
     },
@@ -200,7 +200,7 @@ fn open_csv<T: ImportEntity>(
     let mut records = options.dialect.open_records(&input)?;
     let columns = options.dialect.read_columns(&input, &mut records, fields, &[id_field])?;
     let attribute_columns = columns.unmapped_columns();
-    let sequences = SequenceColumns::find(&columns);
+    let sequences = SpaceSeparatedColumns::find(&columns);
     let reader = EntityReader::Csv { records, columns, attribute_columns, sequences, id_field, parse };
     Ok(EntitySource::new(input, reader, validate, options))
 }

@@ -6,18 +6,18 @@ use crate::cells;
 use crate::columns::ColumnMapping;
 
 /// The columns whose cells are lists with spaces between their elements.
-pub(crate) struct SequenceColumns {
+pub(crate) struct SpaceSeparatedColumns {
     token_indexes: Vec<usize>,
     number_indexes: Vec<usize>,
 }
 
-impl SequenceColumns {
+impl SpaceSeparatedColumns {
     /// Finds the lists among the categories and the attributes. A title has the same type, but stays a text.
-    pub(crate) fn find(columns: &ColumnMapping) -> SequenceColumns {
+    pub(crate) fn find(columns: &ColumnMapping) -> SpaceSeparatedColumns {
         let header = columns.header();
         let mut indexes: Vec<usize> = columns.unmapped_columns().into_iter().map(|(_, index)| index).collect();
         indexes.extend(header.iter().position(|name| Some(name.as_str()) == columns.column_name("categories")));
-        let mut sequences = SequenceColumns { token_indexes: Vec::new(), number_indexes: Vec::new() };
+        let mut sequences = SpaceSeparatedColumns { token_indexes: Vec::new(), number_indexes: Vec::new() };
         for index in indexes {
             match header.get(index).and_then(|name| name.rsplit_once(':')) {
                 Some((_, "token_seq")) => sequences.token_indexes.push(index),

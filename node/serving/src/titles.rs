@@ -25,7 +25,7 @@ const MAX_IDLE_MS: i64 = 3_600_000;
 pub struct TitleIndex {
     /// `None` while there is no index, and none is being built. Writes wait for this lock, so it is only held briefly.
     state: Mutex<Option<IndexState>>,
-    recent: Arc<tokio::sync::Mutex<RecentTitles>>,
+    recent: Arc<tokio::sync::Mutex<ChangedTitlesIndex>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -39,14 +39,14 @@ struct IndexState {
 
 /// The changes that the last look-up saw, and their index.
 #[derive(Debug, Default)]
-struct RecentTitles {
+struct ChangedTitlesIndex {
     changes: Arc<BTreeMap<ItemId, Arc<str>>>,
     segment: TitleSegment,
 }
 
 /// The right to search a [`TitleIndex`]. Each has only one, so that it is never built twice at the same time.
 #[derive(Debug)]
-pub struct TitleSearchPermit(tokio::sync::OwnedMutexGuard<RecentTitles>);
+pub struct TitleSearchPermit(tokio::sync::OwnedMutexGuard<ChangedTitlesIndex>);
 
 impl TitleIndex {
     /// Waits until the earlier look-ups have ended.

@@ -183,7 +183,8 @@ impl TableSample {
         plan
     }
 
-    /// Returns true if the options say how to make plain events of the rows. Such an import must keep its event ids.
+    /// Returns true if the options describe the rows as plain events. They are then not read as orders, whose event ids
+    /// differ, so that repeating an earlier import stores nothing twice.
     fn is_described_as_events(&self, defaults: &EventDefaults) -> bool {
         if self.is_mapped_as_orders() {
             return false;

@@ -23,7 +23,8 @@ const COMPOSITE_TYPES: [&str; 3] = ["configurable", "grouped", "bundle"];
 /// The root of the category tree, unless the shop has renamed it.
 const DEFAULT_ROOT: &str = "Default Category";
 
-/// The row that describes a product: its first one without a store view, or else its first one.
+/// The row from which a product's item is made. It is the product's first row for the default store view or, if all
+/// are for other languages or sites, the first of those.
 struct MainRow {
     line: u64,
     has_store_view: bool,

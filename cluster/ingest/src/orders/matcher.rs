@@ -30,7 +30,7 @@ const ENTRY_BYTES: usize = 128;
 
 /// A text by which an item can be found.
 #[derive(Debug, PartialEq, Eq, Hash)]
-enum LookupKey {
+enum ProductLookupKey {
     Id(String),
     Sku(String),
     Title(String),
@@ -38,38 +38,41 @@ enum LookupKey {
     Number(String),
 }
 
-impl LookupKey {
-    fn for_title(title: &str) -> LookupKey {
-        LookupKey::Title(title.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
+impl ProductLookupKey {
+    fn for_title(title: &str) -> ProductLookupKey {
+        ProductLookupKey::Title(title.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
     }
 
     /// The key is empty for an id that is not a number.
-    fn for_number(id: &str) -> LookupKey {
+    fn for_number(id: &str) -> ProductLookupKey {
         let is_number = id.bytes().all(|byte| byte.is_ascii_digit());
-        LookupKey::Number(if is_number { id.trim_start_matches('0').to_owned() } else { String::new() })
+        ProductLookupKey::Number(if is_number { id.trim_start_matches('0').to_owned() } else { String::new() })
     }
 
     fn text(&self) -> &str {
-        let (LookupKey::Id(text) | LookupKey::Sku(text) | LookupKey::Title(text) | LookupKey::Number(text)) = self;
+        let (ProductLookupKey::Id(text)
+        | ProductLookupKey::Sku(text)
+        | ProductLookupKey::Title(text)
+        | ProductLookupKey::Number(text)) = self;
         text
     }
 }
 
 /// Returns the keys by which a product is looked up, the most reliable first.
-fn lookup_keys(product: &ProductReference) -> Vec<LookupKey> {
+fn lookup_keys(product: &ProductReference) -> Vec<ProductLookupKey> {
     let mut keys = vec![
-        LookupKey::Id(product.id.clone()),
-        LookupKey::Sku(product.sku.clone()),
-        LookupKey::Id(product.sku.clone()),
+        ProductLookupKey::Id(product.id.clone()),
+        ProductLookupKey::Sku(product.sku.clone()),
+        ProductLookupKey::Id(product.sku.clone()),
         // A column with a name such as `product` may hold ids, SKUs or titles.
-        LookupKey::Id(product.own_id().to_owned()),
-        LookupKey::Sku(product.own_id().to_owned()),
-        LookupKey::for_title(&product.title),
+        ProductLookupKey::Id(product.own_id().to_owned()),
+        ProductLookupKey::Sku(product.own_id().to_owned()),
+        ProductLookupKey::for_title(&product.title),
     ];
     for (end, _) in product.title.rmatch_indices(" - ").take(MAX_VARIANT_SUFFIXES) {
-        keys.push(LookupKey::for_title(&product.title[..end]));
+        keys.push(ProductLookupKey::for_title(&product.title[..end]));
     }
-    keys.push(LookupKey::for_number(product.own_id()));
+    keys.push(ProductLookupKey::for_number(product.own_id()));
     keys.retain(|key| !key.text().is_empty());
     keys
 }
@@ -84,7 +87,7 @@ enum KeyOwners {
 
 /// The result of looking a product up.
 enum ProductMatch<'a> {
-    Found { item_id: &'a str, key: &'a LookupKey },
+    Found { item_id: &'a str, key: &'a ProductLookupKey },
     Ambiguous,
     Missing,
 }
@@ -100,7 +103,7 @@ struct FirstLine {
 #[derive(Debug, Default)]
 pub struct CatalogMatcher {
     products: HashMap<ProductReference, FirstLine>,
-    owners_by_key: HashMap<LookupKey, KeyOwners>,
+    owners_by_key: HashMap<ProductLookupKey, KeyOwners>,
     /// The items that lines may refer to and that must not be given a title.
     protected_ids: HashSet<String>,
     /// Whether any item was described by something other than orders. If not, finding nothing is no news.
@@ -148,14 +151,14 @@ impl CatalogMatcher {
         };
         self.has_catalog |= is_described;
 
-        let mut keys = vec![LookupKey::Id(item_id.to_owned()), LookupKey::for_number(item_id)];
+        let mut keys = vec![ProductLookupKey::Id(item_id.to_owned()), ProductLookupKey::for_number(item_id)];
         for (name, value) in &item.attributes {
             if CODE_ATTRIBUTES.iter().any(|code| name.eq_ignore_ascii_case(code)) {
-                keys.push(LookupKey::Sku(value.clone()));
+                keys.push(ProductLookupKey::Sku(value.clone()));
             }
         }
         if !is_titled_by_orders {
-            keys.extend(item.title.as_deref().map(LookupKey::for_title));
+            keys.extend(item.title.as_deref().map(ProductLookupKey::for_title));
         }
         // A title would bring back an item that has left the catalog.
         let is_protected = item.title.is_some() || item.expires_ms.is_some();
@@ -181,7 +184,7 @@ impl CatalogMatcher {
             match self.owners_by_key.get_key_value(&key) {
                 Some((key, KeyOwners::One(item_id))) => return ProductMatch::Found { item_id, key },
                 // A shorter title would be that of another product.
-                Some((LookupKey::Title(_), KeyOwners::Several)) => return ProductMatch::Ambiguous,
+                Some((ProductLookupKey::Title(_), KeyOwners::Several)) => return ProductMatch::Ambiguous,
                 Some((_, KeyOwners::Several)) => result = ProductMatch::Ambiguous,
                 _ => {}
             }
@@ -265,10 +268,12 @@ impl CatalogMatcher {
         let problem = match self.find(&product) {
             ProductMatch::Found { item_id, key } => {
                 match key {
-                    LookupKey::Id(_) => {}
-                    LookupKey::Sku(_) => warnings.record("the catalog's item was found by its SKU"),
-                    LookupKey::Number(_) => warnings.record("the catalog's item has that id with other leading zeros"),
-                    LookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
+                    ProductLookupKey::Id(_) => {}
+                    ProductLookupKey::Sku(_) => warnings.record("the catalog's item was found by its SKU"),
+                    ProductLookupKey::Number(_) => {
+                        warnings.record("the catalog's item has that id with other leading zeros")
+                    }
+                    ProductLookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
                 }
                 item_id.clone_into(&mut event.item_id);
                 return event;

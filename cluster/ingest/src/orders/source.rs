@@ -35,7 +35,7 @@ pub(crate) struct CurrentOrder {
     cancelled: String,
     /// Whether a row after the first had a status, which shows that each line has its own.
     has_line_statuses: bool,
-    /// The number of lines so far that had each derived event id.
+    /// How often each event id has been derived in this order, so that identical lines can be given different ids.
     uses_by_event_id: BTreeMap<String, usize>,
 }
 

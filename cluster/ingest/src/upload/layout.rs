@@ -76,7 +76,7 @@ impl MovieLensFile {
 pub(super) struct UploadLayout {
     /// The size is that of the text, also if the file is compressed.
     pub(super) file: UploadedFile,
-    /// The size of a compressed file as it is sent.
+    /// The file's size before the node decompresses it, or `None` if the client sends plain text.
     pub(super) compressed_bytes: Option<u64>,
     /// Whether an item may need rows from anywhere in the file, so that each batch is read from its start.
     pub(super) is_read_whole: bool,

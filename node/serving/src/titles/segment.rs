@@ -113,7 +113,7 @@ impl TitleSegment {
         Ok(ranks)
     }
 
-    /// Returns for each item the penalty of the term that matches a word best.
+    /// Returns how badly each item's title matches a word of the query, from 0 for an exact match to [`NO_MATCH`].
     fn penalties(&self, word: &QueryWord) -> Vec<u8> {
         let mut penalties = vec![NO_MATCH; self.title_chars.len()];
         for (terms, penalty) in self.matching_terms(word) {

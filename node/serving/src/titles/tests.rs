@@ -4,7 +4,7 @@ use super::*;
 use docent_types::item::{Item, ItemState};
 use futures::executor::block_on;
 
-/// Returns the ids that match. If the index must be built, each of the `stored` titles is its item's id too.
+/// Returns the ids of the matches. `stored` supplies the titles for building the index, which also serve as item ids.
 fn search<'a>(index: &TitleIndex, text: &str, stored: impl FnOnce() -> Vec<&'a str>) -> Vec<String> {
     let read_titles = || Ok(stored().into_iter().map(|title| (ItemId::new(title).unwrap(), title.into())).collect());
     let ranks = index.search(block_on(index.acquire_permit()), text, None, 10, read_titles).unwrap();

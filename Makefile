@@ -257,7 +257,7 @@ chaos: programs ## 200 simulated clusters and every scenario on real processes: 
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
 
 # What a machine does not allow (network namespaces without root) is reported here, and fails only `make chaos`.
-chaos-smoke: programs ## A dozen simulated clusters and four short scenarios on real processes
+chaos-smoke: programs ## A dozen simulated clusters and five short scenarios on real processes
 	target/release/docent-chaos suite --profile smoke --may-skip --time-limit 900 --regressions chaos-tests/sim/regressions.txt
 
 .PHONY: proof

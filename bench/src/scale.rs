@@ -62,6 +62,9 @@ pub(crate) struct ScaleArgs {
     /// runs without them
     #[arg(long)]
     secure: bool,
+    /// Send the load to a new collection of this name, instead of the default one
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
     /// Number of training jobs in a row. With 0, the queries return popular items
     #[arg(long, default_value_t = 1)]
     jobs: u64,
@@ -208,6 +211,7 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
         coordinators: 1,
         replication: args.replication(),
         is_secure,
+        collection: args.collection.clone(),
         binary: Some(program.to_owned()),
         cli_binary: Some(program.to_owned()),
         ..TestClusterOptions::default()

@@ -4,6 +4,7 @@
 
 use crate::credentials::{self, ClientCredentials, TlsTrust};
 use anyhow::{Context, Result, ensure};
+use docent_types::collection::COLLECTION_HEADER;
 use serde_json::{Value, json};
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -14,6 +15,7 @@ pub struct NodeClient {
     base: String,
     agent: ureq::Agent,
     key: Option<String>,
+    collection: Option<String>,
 }
 
 /// The number of idle connections that a client keeps open for reuse.
@@ -43,7 +45,12 @@ impl NodeClient {
             .max_idle_connections(MAX_IDLE_CONNECTIONS)
             .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
             .build();
-        NodeClient { base: credentials.url(addr), agent: config.into(), key: credentials.key.clone() }
+        NodeClient {
+            base: credentials.url(addr),
+            agent: config.into(),
+            key: credentials.key.clone(),
+            collection: credentials.collection.clone(),
+        }
     }
 
     /// Returns a client that shares this one's connections, and presents another key or none.
@@ -52,15 +59,24 @@ impl NodeClient {
         NodeClient { key: key.map(str::to_owned), ..self.clone() }
     }
 
+    /// Returns a client that shares this one's connections, and names a collection in every request.
+    #[must_use]
+    pub fn with_collection(&self, name: &str) -> NodeClient {
+        NodeClient { collection: Some(name.to_owned()), ..self.clone() }
+    }
+
     fn url(&self, path: &str) -> String {
         format!("{}{path}", self.base)
     }
 
-    fn authorize<B>(&self, request: ureq::RequestBuilder<B>) -> ureq::RequestBuilder<B> {
-        match &self.key {
-            Some(key) => request.header("authorization", format!("Bearer {key}")),
-            None => request,
+    fn authorize<B>(&self, mut request: ureq::RequestBuilder<B>) -> ureq::RequestBuilder<B> {
+        if let Some(key) = &self.key {
+            request = request.header("authorization", format!("Bearer {key}"));
         }
+        if let Some(name) = &self.collection {
+            request = request.header(COLLECTION_HEADER, name);
+        }
+        request
     }
 
     pub fn get(&self, path: &str) -> Result<HttpResponse> {

@@ -1,4 +1,4 @@
-//! The CA and the API key with which the harness's clients call each address.
+//! The CA, the API key and the collection with which the harness's clients call each address.
 //!
 //! Clients are created from bare addresses throughout the harness, often on threads that have no access to their
 //! cluster. A test cluster or a drill therefore registers its credentials here for each of its members. Any other
@@ -18,6 +18,7 @@ use std::sync::Arc;
 /// The environment variable from which the CLI takes its key.
 pub const KEY_VARIABLE: &str = "DOCENT_KEY";
 const CA_FILE_VARIABLE: &str = "DOCENT_CA_FILE";
+const COLLECTION_VARIABLE: &str = "DOCENT_COLLECTION";
 const NODES_VARIABLE: &str = "DOCENT_NODES";
 
 static CREDENTIALS_BY_ADDRESS: RwLock<BTreeMap<String, ClientCredentials>> = RwLock::new(BTreeMap::new());
@@ -28,6 +29,8 @@ pub struct ClientCredentials {
     /// `None` for plaintext.
     pub trust: Option<TlsTrust>,
     pub key: Option<String>,
+    /// The collection that requests name, if any.
+    pub collection: Option<String>,
 }
 
 /// The CAs that a TLS client trusts.
@@ -90,7 +93,7 @@ pub fn for_address(addr: &str) -> ClientCredentials {
 
 /// Keeps the profiles and variables of whoever runs the harness from the CLI, or from a script that runs it.
 pub fn isolate_cli(command: &mut Command) -> &mut Command {
-    for variable in [NODES_VARIABLE, CA_FILE_VARIABLE, KEY_VARIABLE, "DOCENT_PROFILE"] {
+    for variable in [NODES_VARIABLE, CA_FILE_VARIABLE, KEY_VARIABLE, COLLECTION_VARIABLE, "DOCENT_PROFILE"] {
         command.env_remove(variable);
     }
     // No profile can be found or created under a device. A test of profiles sets its own directory afterwards.
@@ -112,6 +115,9 @@ pub fn direct_cli_to<'a>(command: &'a mut Command, nodes: &[String]) -> &'a mut 
     }
     if let Some(key) = &credentials.key {
         command.env(KEY_VARIABLE, key);
+    }
+    if let Some(name) = &credentials.collection {
+        command.env(COLLECTION_VARIABLE, name);
     }
     command
 }

@@ -3,6 +3,7 @@
 use crate::credentials;
 use anyhow::{Context, Result, anyhow};
 use docent_client::{AddressError, ClientOptions, ClusterClient, GrpcClient, GrpcMethod, v1};
+use docent_types::CollectionName;
 use std::fmt;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +34,8 @@ impl BlockingClient {
         let urls: Vec<String> = addresses.iter().map(|addr| credentials.url(addr)).collect();
         let options = ClientOptions::new(timeout)
             .with_ca(credentials.trust.map(|trust| trust.certificates))
-            .with_key(credentials.key.and_then(|key| key.parse().ok()));
+            .with_key(credentials.key.and_then(|key| key.parse().ok()))
+            .with_collection(credentials.collection.and_then(|name| CollectionName::new(name).ok()));
         let clients = (0..CONNECTIONS_PER_NODE).map(|_| ClusterClient::with_options(&urls, options.clone())).collect();
         BlockingClient { clients, call_count: AtomicUsize::new(0) }
     }

@@ -2,6 +2,7 @@
 
 use crate::client::NodeClient;
 use anyhow::Result;
+use docent_types::ShardId;
 use std::collections::BTreeMap;
 
 /// The state of one replica, as reported by its node's gauges.
@@ -41,19 +42,12 @@ fn parse_gauges(text: &str) -> GaugesByGroup {
 
 /// Returns the shard name for a Raft group id, such as `users/3` or `items/0`, as it appears in log positions.
 pub fn shard_name(group: u64) -> String {
-    let keyspace = match group >> 16 {
-        1 => "users",
-        2 => "items",
-        _ => "other",
-    };
-    format!("{keyspace}/{}", group & 0xffff)
+    ShardId::from_group(group).map_or_else(|| format!("other/{group}"), |shard| shard.to_string())
 }
 
 /// Parses a shard name into its Raft group id.
 fn group_number(shard: &str) -> Option<u64> {
-    let (keyspace, index) = shard.split_once('/')?;
-    let keyspace = ["users", "items"].iter().position(|name| *name == keyspace)? as u64 + 1;
-    Some((keyspace << 16) + index.parse::<u64>().ok()?)
+    shard.parse().ok().map(ShardId::group)
 }
 
 /// Returns the Raft groups that a node leads.

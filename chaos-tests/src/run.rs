@@ -11,10 +11,12 @@
 //! | [`history_writer`] | recording the history during the run |
 //! | [`topology`], [`monitor`] | fetching the cluster's topology, and polling it continuously |
 //! | [`phases`] | executing the schedule, healing, and waiting for recovery |
+//! | `collections` | the further collections that a scenario can ask for |
 //! | [`audit`] | reading the cluster's final state |
 //! | [`metrics`] | the durations, rates and time series that a report shows |
 
 pub mod audit;
+mod collections;
 pub mod gateway_tracker;
 pub mod history_writer;
 pub mod metrics;
@@ -23,13 +25,15 @@ mod phases;
 pub mod process_backend;
 pub mod topology;
 
+use crate::test_cluster::in_collection;
 use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, bail, ensure};
 use docent_checker::check::{CheckResults, run_checker};
+use docent_checker::collections::{IDLE_COLLECTION, own_item_events};
 use docent_checker::history::{HISTORY_FORMAT_VERSION, HistoryHeader, Observation};
 use docent_checker::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget, GroupName, History, RunPhase};
 use gateway_tracker::GatewayTracker;
-use history_writer::HistoryWriter;
+use history_writer::RunCollection;
 use metrics::RunMetrics;
 use monitor::ClusterMonitor;
 use phases::PhaseRunner;
@@ -38,6 +42,7 @@ use serde::Serialize;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use topology::ClusterTopology;
 
 /// The number of events written for each user before the baseline phase.
@@ -121,34 +126,57 @@ fn record_history(
 ) -> Result<History> {
     let schedule = scenario.schedule(options.seed)?;
     let gateways = backend.gateways();
-    let topology_snapshot = topology::fetch_from_any(gateways.iter().map(|(_, addr)| addr.as_str()))?;
+    let addrs: Vec<String> = gateways.iter().map(|(_, addr)| addr.clone()).collect();
+    let topology_snapshot = topology::fetch_from_any(addrs.iter().map(String::as_str), RunCollection::DEFAULT)?;
     let gateway_tracker = Arc::new(GatewayTracker::new(&gateways));
     let header = build_header(backend, scenario, options, &topology_snapshot, schedule.to_string());
-    let (history_writer, recorder) = history_writer::start_recording(header, gateway_tracker.clone(), options.history)?;
-    let clients =
-        WorkloadRunner::new(&history_writer, &gateway_tracker, &scenario.workload, options.seed, options.prefix);
+    let (history_writer, recorder) =
+        history_writer::start_recording(header.clone(), gateway_tracker.clone(), options.history)?;
+    let mut history_writers = vec![history_writer.clone()];
+    if scenario.cluster.has_collections {
+        history_writers.extend(collections::create(&addrs, &header, &history_writer)?);
+    }
+    let idle_workload = collections::idle_workload();
+    let mut clients = Vec::new();
+    for (number, writer) in (0..).zip(&history_writers) {
+        let workload = if writer.collection.name == IDLE_COLLECTION { &idle_workload } else { &scenario.workload };
+        // With different seeds, the collections hold different data under the same ids.
+        let seed = options.seed.wrapping_add(number);
+        clients.push(WorkloadRunner::new(writer, &gateway_tracker, workload, seed, options.prefix));
+    }
     if options.is_verbose {
         eprintln!("writing the first events, and training a model if one is needed");
     }
-    prepare(backend, scenario, &clients, &history_writer, &topology_snapshot)?;
+    for clients in &clients {
+        prepare(backend, scenario, clients, &topology_snapshot)?;
+    }
 
     let is_finished = AtomicBool::new(false);
-    let monitor =
-        ClusterMonitor { history_writer: &history_writer, gateway_tracker: &gateway_tracker, is_stopped: &is_finished };
+    let monitor = ClusterMonitor {
+        history_writers: &history_writers,
+        gateway_tracker: &gateway_tracker,
+        is_stopped: &is_finished,
+    };
     let mut phase_runner = PhaseRunner::new(backend, scenario, *options, &history_writer, &gateway_tracker, &clients);
     let outcome = std::thread::scope(|scope| {
         monitor.spawn(scope);
-        let load_thread = scope.spawn(|| clients.run());
+        let load_threads: Vec<_> = clients.iter().map(|clients| scope.spawn(move || clients.run())).collect();
+        if scenario.cluster.has_collections {
+            let duration = Duration::from_millis(scenario.phases.baseline_ms + scenario.phases.chaos_ms);
+            collections::spawn_lifecycles(scope, &gateway_tracker, &history_writer, duration);
+        }
         // The scope waits for its threads even after a panic, and they run until they are stopped below.
-        let phases_outcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| phase_runner.run_phases(schedule)))
-                .unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked")));
+        let mut outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| phase_runner.run_phases(schedule)))
+            .unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked")));
 
         phase_runner.print_progress("stopping the clients");
-        clients.stop();
-        let load_outcome = load_thread.join().map_err(|_| anyhow::anyhow!("a workload client panicked"));
+        clients.iter().for_each(WorkloadRunner::stop);
+        for load_thread in load_threads {
+            let load_outcome = load_thread.join().map_err(|_| anyhow::anyhow!("a workload client panicked"));
+            outcome = outcome.and(load_outcome.flatten());
+        }
         is_finished.store(true, Ordering::SeqCst);
-        phases_outcome.and(load_outcome.flatten())
+        outcome
     });
     let outcome = outcome.and_then(|()| phase_runner.audit());
 
@@ -192,22 +220,27 @@ fn prepare(
     backend: &dyn ProcessBackend,
     scenario: &ChaosScenario,
     clients: &WorkloadRunner<'_>,
-    history_writer: &HistoryWriter,
     topology_snapshot: &ClusterTopology,
 ) -> Result<()> {
+    let collection = clients.history_writer.collection.name;
     clients.seed_events(SEED_EVENTS_PER_USER)?;
+    if scenario.cluster.has_collections {
+        clients.send_until_acked(&own_item_events(collection))?;
+    }
     if !scenario.cluster.has_model || topology_snapshot.live_version > 0 {
         return Ok(());
     }
 
     if backend.kind() == BackendKind::Drill {
         let text = "no model is live and a drill never trains one, so no response is personalized".to_owned();
-        history_writer.record_observation(Observation::Note { text });
-    } else if scenario.workload.user_list_percent > 0 {
+        clients.history_writer.record_observation(Observation::Note { text });
+    } else if clients.workload.user_list_percent > 0 {
         // Only the hybrid learns from orders. The generated events need not let it beat popularity.
-        audit::cli_stdout(backend, &["train", "--algorithm", "hybrid", "--dim", "8", "--force", "--wait"])?;
+        let arguments = ["train", "--algorithm", "hybrid", "--dim", "8", "--force", "--wait"];
+        audit::cli_stdout(backend, &in_collection(collection, &arguments))?;
     } else {
-        audit::cli_stdout(backend, &["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"])?;
+        let arguments = ["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"];
+        audit::cli_stdout(backend, &in_collection(collection, &arguments))?;
     }
     Ok(())
 }

@@ -50,12 +50,12 @@ struct WorkloadClient {
     session: Option<String>,
 }
 
-/// Generates the load of a run and owns all of its clients.
+/// Generates the load of one collection and owns all of its clients.
 #[derive(Debug)]
 pub struct WorkloadRunner<'a> {
-    history_writer: &'a HistoryWriter,
+    pub(crate) history_writer: &'a HistoryWriter,
     gateway_tracker: &'a GatewayTracker,
-    workload: &'a Workload,
+    pub(crate) workload: &'a Workload,
     seed: u64,
     /// The prefix of every user, item and event id, which keeps a drill from touching real data.
     prefix: String,
@@ -136,12 +136,17 @@ impl<'a> WorkloadRunner<'a> {
         let user_events = (0..self.workload.users * events_per_user).map(|number| self.seed_event(number));
         let calls: Vec<ClientCall> =
             user_events.chain((0..crawled_item_count).map(|number| self.crawler_event(number))).collect();
+        self.send_until_acked(&calls)
+    }
+
+    /// Sends events in batches, and repeats each batch until it is acknowledged.
+    pub(crate) fn send_until_acked(&self, calls: &[ClientCall]) -> Result<()> {
         for (number, batch) in calls.chunks(SEED_BATCH_SIZE).enumerate() {
             let start = Instant::now();
             while !self.send(number, batch, None).iter().all(is_acked) {
                 anyhow::ensure!(
                     start.elapsed() < RETRY_TIMEOUT,
-                    "the first events were not acked in {RETRY_TIMEOUT:?}"
+                    "a batch of events was not acked in {RETRY_TIMEOUT:?}"
                 );
                 std::thread::sleep(RETRY_PAUSE);
             }
@@ -337,7 +342,7 @@ impl<'a> WorkloadRunner<'a> {
         let mut client = self.acquire_client();
         let calls: Vec<ClientCall> = calls.iter().map(|call| with_session(call, number, &client)).collect();
         let called_us = self.history_writer.now_us();
-        let outcomes = execute(&gateway.client, &calls);
+        let outcomes = execute(&self.history_writer.collection.client(&gateway.client), &calls);
         for (call, outcome) in calls.into_iter().zip(&outcomes) {
             self.record_outcome(outcome, &mut client);
             self.history_writer.record_operation(client.id, member, call, called_us, outcome.clone());

@@ -41,7 +41,7 @@ fn due_change(
         let error = Some("the node went down or lost its backup_dir during the backup".to_owned());
         return Some(BackupActivityChange::FinishAttempt { number: attempt.number, error, now_ms });
     }
-    if metadata.collection.shards.is_empty() || !is_attempt_due(schedule, activity, now_ms) {
+    if metadata.shards().next().is_none() || !is_attempt_due(schedule, activity, now_ms) {
         return None;
     }
     let node = choose_node(metadata)?;
@@ -87,6 +87,7 @@ pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthPro
             "the scheduled backup failed on node {} ({} in a row) and will be tried again: {}",
             failure.node, failure.count, failure.message
         ),
+        collection: None,
     });
     failed.into_iter().chain(overdue_problem(metadata, now_ms)).collect()
 }
@@ -109,7 +110,7 @@ fn overdue_problem(metadata: &ClusterMetadata, now_ms: i64) -> Option<HealthProb
     };
     let message =
         format!("no backup has succeeded for {waited_s} s, although one is due every {interval_s} s: {cause}");
-    Some(HealthProblem { kind: HealthProblemKind::BackupOverdue, shard: None, member: None, message })
+    Some(HealthProblem { kind: HealthProblemKind::BackupOverdue, shard: None, member: None, message, collection: None })
 }
 
 #[cfg(test)]

@@ -4,25 +4,50 @@
 
 use crate::planner_policy::PlannerPolicy;
 use docent_runtime::telemetry::GaugePage;
+use docent_types::CollectionId;
+use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, TrainingJob};
 use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay};
+use std::collections::BTreeMap;
 
-/// Adds the number of problems of every kind, including the kinds that have none.
-pub(crate) fn add_problems(page: &mut GaugePage, problems: &[HealthProblem]) {
+/// Returns the label that names a collection. There is none while the default collection is the only one.
+pub(crate) fn collection_label(metadata: &ClusterMetadata, id: CollectionId) -> Option<(&str, &str)> {
+    if metadata.collections.has_only_default() {
+        return None;
+    }
+    Some(("collection", metadata.collections.get(id)?.name.as_str()))
+}
+
+/// Adds the number of problems of every kind, including the kinds that have none, and that of each affected collection.
+pub(crate) fn add_problems(page: &mut GaugePage, metadata: &ClusterMetadata, problems: &[HealthProblem]) {
     for kind in HealthProblemKind::all() {
         let count = problems.iter().filter(|problem| problem.kind == kind).count();
         page.set("docent_health_problems", &[("kind", kind.name())], count as f64);
+    }
+
+    // These have a gauge of their own, so that one failed node does not raise an alert for every collection.
+    let mut counts = BTreeMap::<_, u32>::new();
+    for problem in problems {
+        if let Some(label) = problem.collection.and_then(|id| collection_label(metadata, id)) {
+            *counts.entry([label, ("kind", problem.kind.name())]).or_default() += 1;
+        }
+    }
+    for (labels, count) in counts {
+        page.set("docent_collection_health_problems", &labels, count.into());
     }
 }
 
 /// Adds the gauges that follow from the cluster metadata.
 pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata) {
-    page.set("docent_cluster_splits", &[], metadata.collection.shard_splits.len() as f64);
     add_members(page, metadata);
-    add_models(page, metadata);
-    add_jobs(page, metadata);
-    add_schedules(page, metadata);
+    for collection in metadata.collections.active() {
+        let labels = Vec::from_iter(collection_label(metadata, collection.id));
+        page.set("docent_cluster_splits", &labels, collection.shard_splits.len() as f64);
+        add_models(page, collection, &labels);
+        add_jobs(page, collection, &labels);
+        add_schedules(page, collection, &labels);
+    }
     add_purges(page, policy, metadata);
     add_backups(page, metadata);
 }
@@ -50,12 +75,12 @@ fn add_members(page: &mut GaugePage, metadata: &ClusterMetadata) {
     }
 }
 
-fn add_models(page: &mut GaugePage, metadata: &ClusterMetadata) {
-    page.set("docent_cluster_models", &[], metadata.collection.models.len() as f64);
-    page.set("docent_cluster_live_version", &[], metadata.collection.live.map_or(0, |live| live.version) as f64);
+fn add_models(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str, &str)]) {
+    page.set("docent_cluster_models", labels, collection.models.len() as f64);
+    page.set("docent_cluster_live_version", labels, collection.live.map_or(0, |live| live.version) as f64);
 
-    let Some(model) = metadata.live_model() else { return };
-    page.set_timestamp("docent_model_trained_timestamp_seconds", &[], model.created_ms);
+    let Some(model) = collection.live_model() else { return };
+    page.set_timestamp("docent_model_trained_timestamp_seconds", labels, model.created_ms);
     // These are the figures by which a version is compared with the baselines before it goes live.
     let (model_metric, baseline_metric) = if model.metrics.contains_key(replay::NDCG) {
         (replay::NDCG, replay::BASELINE_NDCG)
@@ -63,33 +88,37 @@ fn add_models(page: &mut GaugePage, metadata: &ClusterMetadata) {
         (COMPARISON_METRIC, BASELINE_METRICS[1])
     };
     if let Some(ndcg) = model.metrics.get(model_metric) {
-        page.set("docent_model_ndcg", &[], *ndcg);
+        page.set("docent_model_ndcg", labels, *ndcg);
     }
     if let Some(ndcg) = model.metrics.get(baseline_metric) {
-        page.set("docent_model_baseline_ndcg", &[], *ndcg);
+        page.set("docent_model_baseline_ndcg", labels, *ndcg);
     }
 }
 
-fn add_jobs(page: &mut GaugePage, metadata: &ClusterMetadata) {
+fn add_jobs(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str, &str)]) {
     for (name, state) in [("queued", JobState::Queued), ("running", JobState::Running)] {
-        let count = metadata.jobs.values().filter(|job| job.state == state).count();
-        page.set("docent_training_jobs", &[("state", name)], count as f64);
+        let count = collection.jobs.values().filter(|job| job.state == state).count();
+        page.set("docent_training_jobs", &[labels, &[("state", name)]].concat(), count as f64);
     }
-    if let Some(oldest) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
-        page.set_timestamp("docent_training_oldest_job_timestamp_seconds", &[], oldest.created_ms);
+    if let Some(oldest) = collection.jobs.values().find(|job| !job.state.is_finished()) {
+        page.set_timestamp("docent_training_oldest_job_timestamp_seconds", labels, oldest.created_ms);
     }
 
     // A study explores settings, some of which are expected to fail.
-    let mut jobs = metadata.jobs.values().filter(|job| !is_study_trial(metadata, job));
+    let mut jobs = collection.jobs.values().filter(|job| !is_study_trial(collection, job));
     let last_finished = jobs.rfind(|job| matches!(job.state, JobState::Succeeded | JobState::Failed));
-    page.set_flag("docent_training_last_job_failed", &[], last_finished.is_some_and(|job| has_failed(metadata, job)));
+    page.set_flag(
+        "docent_training_last_job_failed",
+        labels,
+        last_finished.is_some_and(|job| has_failed(collection, job)),
+    );
 }
 
-fn add_schedules(page: &mut GaugePage, metadata: &ClusterMetadata) {
-    for (name, state) in &metadata.collection.schedules {
-        let labels = [("schedule", name.as_str())];
-        let last_job = state.last_job.and_then(|id| metadata.jobs.get(&id));
-        let is_failing = last_job.is_some_and(|job| has_failed(metadata, job));
+fn add_schedules(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str, &str)]) {
+    for (name, state) in &collection.schedules {
+        let labels = [labels, &[("schedule", name.as_str())]].concat();
+        let last_job = state.last_job.and_then(|id| collection.jobs.get(&id));
+        let is_failing = last_job.is_some_and(|job| has_failed(collection, job));
         page.set_flag("docent_training_schedule_failed", &labels, is_failing);
         if let Some(every_ms) = state.schedule.every_ms {
             let due_ms = state.since_ms.saturating_add_unsigned(every_ms);
@@ -112,14 +141,14 @@ fn add_purges(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMe
     }
 }
 
-fn is_study_trial(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
-    let mut trials = metadata.collection.studies.values().flat_map(|study| &study.trials);
+fn is_study_trial(collection: &CollectionState, job: &TrainingJob) -> bool {
+    let mut trials = collection.studies.values().flat_map(|study| &study.trials);
     trials.any(|trial| trial.job == job.id)
 }
 
 /// Returns true if the job failed, or produced a version that the nodes could not load.
-fn has_failed(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
-    let model = job.version.and_then(|version| metadata.collection.models.get(&version));
+fn has_failed(collection: &CollectionState, job: &TrainingJob) -> bool {
+    let model = job.version.and_then(|version| collection.models.get(&version));
     job.state == JobState::Failed || model.is_some_and(|model| model.state == ModelState::Failed)
 }
 
@@ -146,9 +175,13 @@ mod tests {
         let mut log = MetadataFixture::with_nodes(1);
         log.train(TrainSettings::default());
         let mut metadata = ClusterMetadata::clone(log.state.metadata());
-        let template = metadata.jobs[&1].clone();
+        let template = metadata.collections.default_collection().jobs[&1].clone();
         for (id, state) in (1..).zip(states) {
-            metadata.jobs.insert(id, TrainingJob { id, state: *state, ..template.clone() });
+            metadata
+                .collections
+                .default_collection_mut()
+                .jobs
+                .insert(id, TrainingJob { id, state: *state, ..template.clone() });
         }
         metadata
     }
@@ -164,7 +197,7 @@ mod tests {
     #[test]
     fn a_version_that_cannot_be_loaded_counts_as_a_failed_job() {
         let mut metadata = metadata_with_jobs(&[JobState::Succeeded]);
-        metadata.collection.models.get_mut(&1).unwrap().state = ModelState::Failed;
+        metadata.collections.default_collection_mut().models.get_mut(&1).unwrap().state = ModelState::Failed;
         assert_eq!(gauge(&metadata, "docent_training_last_job_failed"), Some(1.0));
     }
 
@@ -175,7 +208,7 @@ mod tests {
         let settings = TrainSettings::default();
         let schedule = TrainingSchedule { name: name.clone(), settings, every_ms: Some(60_000), after_events: None };
         let state = ScheduleState { schedule, runs: 1, since_ms: 5_000, since_events: 0, last_job: Some(1) };
-        metadata.collection.schedules.insert(name, state);
+        metadata.collections.default_collection_mut().schedules.insert(name, state);
 
         assert_eq!(gauge(&metadata, "docent_training_schedule_failed"), Some(1.0));
         assert_eq!(gauge(&metadata, "docent_training_schedule_due_timestamp_seconds"), Some(65.0));

@@ -26,7 +26,7 @@ use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, Supervisor, entropy};
 use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result, codec};
+use docent_types::{ClusterId, CollectionId, Error, ErrorKind, NodeId, Result, codec};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -265,6 +265,7 @@ impl Coordinator {
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
         let rotation = SecretRotation::new(policy.local_id, &issuer.secret);
         let request_handler = Arc::new(CoordinatorHandler {
+            collection: CollectionId::DEFAULT,
             policy: policy.clone(),
             proposer: proposer.clone(),
             leader_view: leader_view.clone(),

@@ -14,37 +14,42 @@ use crate::replacement;
 use crate::secret_rotation::SecretRotation;
 use bytes::Bytes;
 use docent_proto::internal::coordinator::{
-    CoordinatorRequest, CoordinatorResponse, HandshakeRequest, HandshakeResponse, Heartbeat, JobReport, JobUpdate,
-    JoinRequest, RenewalRequest, UNKNOWN_MEMBER_FIELD,
+    CollectionReport, CoordinatorRequest, CoordinatorResponse, HandshakeRequest, HandshakeResponse, Heartbeat,
+    JobReport, JobUpdate, JoinRequest, RenewalRequest, UNKNOWN_MEMBER_FIELD,
 };
 use docent_raft::RaftMember;
 use docent_rpc::Caller;
 use docent_runtime::net::parse_host;
 use docent_runtime::{Clock, Deadline, traces};
 use docent_types::admission::{CertificateRequest, IssuedCertificates, check_node_name};
-use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
+use docent_types::api_key::{ApiKeyId, MAX_API_KEYS, MAX_COLLECTION_API_KEYS};
 use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::BackupActivityChange;
+use docent_types::collection::{CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS};
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
-use docent_types::metadata::{ClusterMetadata, reloading_version};
+use docent_types::metadata::{ClusterMetadata, ModelState, reloading_version};
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::purge::PurgeReport;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The longest address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
 /// The maximum number of model versions in one heartbeat, far more than a node holds.
-const MAX_HEARTBEAT_VERSIONS: usize = 1_000;
-/// The maximum number of replicas in one heartbeat. Each keyspace has at most 64 shards, and a node has few pending
-/// deletions.
-const MAX_HEARTBEAT_REPLICAS: usize = 1_000;
+const MAX_HEARTBEAT_VERSIONS: usize = 64 * MAX_COLLECTIONS;
+/// The maximum number of replicas in one heartbeat. It leaves room for splits and for pending deletions.
+const MAX_HEARTBEAT_REPLICAS: usize = 4 * MAX_CLUSTER_SHARDS;
+/// The maximum number of keys in one heartbeat, which is all that a cluster can have.
+const MAX_HEARTBEAT_KEYS: usize = MAX_API_KEYS + MAX_COLLECTIONS * MAX_COLLECTION_API_KEYS;
+/// The most changes that one heartbeat proposes, so that the next is not late. That one reports the others again.
+const MAX_HEARTBEAT_CHANGES: usize = 128;
 /// The maximum number of reached limits in one heartbeat.
 const MAX_HEARTBEAT_LIMITS: usize = 100;
-/// The most undeclared event types in one heartbeat.
+/// The most undeclared event types of one collection in one heartbeat.
 const MAX_HEARTBEAT_UNDECLARED_TYPES: usize = 100;
 
 /// Serves `ServiceId::Coordinator`. Clones share their state.
@@ -56,6 +61,8 @@ pub struct CoordinatorHandler {
     pub(crate) issuer: Arc<CertificateIssuer>,
     pub(crate) rotation: SecretRotation,
     pub(crate) clock: Arc<dyn Clock>,
+    /// The collection in which commands are proposed. Each request sets it in its own clone.
+    pub(crate) collection: CollectionId,
 }
 
 impl docent_rpc::RpcHandler for CoordinatorHandler {
@@ -67,6 +74,8 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
         let handler = self.clone();
         async move {
             let request = handler.decode_request(caller, &body, deadline).await?;
+            let (collection, request) = request.into_collection_and_request()?;
+            let handler = CoordinatorHandler { collection, ..handler };
             let name = request_name(&request);
             traces::name_handler_span(name);
             let response = handler.handle(caller, request, deadline).await;
@@ -101,6 +110,9 @@ impl CoordinatorHandler {
         deadline: Deadline,
     ) -> Result<CoordinatorResponse> {
         check_caller(caller, &request)?;
+        if request.is_about_cluster() && !self.collection.is_default() {
+            return Err(Error::invalid("collection", "a request about the whole cluster cannot name a collection"));
+        }
         match request {
             CoordinatorRequest::Join(join) => self.join(join, deadline).await,
             CoordinatorRequest::RenewCertificates(renewal) => self.renew_certificates(&renewal),
@@ -157,8 +169,13 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::GetTimeAndSchemaRevision => {
                 self.proposer.check_leader()?;
-                let schema_revision = self.leader_view.with_state(|state| state.metadata().collection.schema.revision);
+                let metadata = self.leader_view.with_state(|state| state.metadata().clone());
+                let schema_revision = metadata.collections.require(self.collection)?.schema.revision;
                 Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: self.clock.now_ms(), schema_revision })
+            }
+            CoordinatorRequest::ChangeCollections(change) => {
+                let now_ms = self.clock.now_ms();
+                self.propose_update(CoordinatorCommand::ChangeCollections { change, now_ms }, deadline).await
             }
             CoordinatorRequest::ChangeScenarios(changes) => {
                 self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
@@ -193,7 +210,9 @@ impl CoordinatorHandler {
             CoordinatorRequest::RestoreServingRecord(record) => {
                 self.propose_update(CoordinatorCommand::RestoreServingRecord(record), deadline).await
             }
-            CoordinatorRequest::AtPosition { .. } | CoordinatorRequest::OfferMetadata { .. } => {
+            CoordinatorRequest::AtPosition { .. }
+            | CoordinatorRequest::InCollection { .. }
+            | CoordinatorRequest::OfferMetadata { .. } => {
                 Err(Error::new(ErrorKind::Invalid, "the request is wrapped twice, or is meant for a recovery"))
             }
             CoordinatorRequest::ReportPurge { node, mut report } => {
@@ -218,7 +237,8 @@ impl CoordinatorHandler {
         let (command, moves, mut output) = self.leader_view.with_state_and_liveness(|state, liveness| {
             let command = placement_command(state.metadata(), change)?;
             let mut trial_state = state.clone();
-            let output = trial_state.apply(state.metadata().index + 1, command.clone())?;
+            let output =
+                trial_state.apply(state.metadata().index + 1, command.clone().in_collection(self.collection))?;
             let planned = match change {
                 PlacementChange::Move { shard, from, to } => {
                     vec![PlannedMove { shard, from: Some(from), to, cause: MoveCause::Command }]
@@ -389,31 +409,43 @@ impl CoordinatorHandler {
                 return Err(Error { field, ..Error::new(ErrorKind::NotFound, message) });
             }
             let mut commands = heartbeat_changes(state, &heartbeat)?;
+            commands.truncate(MAX_HEARTBEAT_CHANGES);
             commands.extend(key_use_command(state.metadata(), &heartbeat.key_uses, self.clock.now_ms()));
             Ok(commands)
         })?;
         self.record_heartbeat(heartbeat.node);
+        let reports = heartbeat.all_collection_reports().into_iter();
+        let undeclared_types = reports.map(|(collection, report)| (collection, report.undeclared_types)).collect();
         self.leader_view.with_liveness(|liveness| {
             if let Some(status) = heartbeat.certificate {
                 liveness.record_certificate(heartbeat.node, status);
             }
             liveness.record_replica_reports(heartbeat.node, heartbeat.replicas);
             liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
-            liveness.record_undeclared_types(heartbeat.node, heartbeat.undeclared_types);
+            liveness.record_undeclared_types(heartbeat.node, undeclared_types);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
+            liveness.record_stored_bytes(heartbeat.stored_bytes);
         });
-        for command in commands {
-            let ended_split = match command {
-                CoordinatorCommand::FinishSplit { parent, .. } => Some((parent, "completed")),
-                CoordinatorCommand::AbandonSplit { parent, .. } => Some((parent, "cancelled")),
-                _ => None,
-            };
-            self.propose(command, deadline).await?;
-            if let Some((shard, result)) = ended_split {
-                tracing::info!(%shard, result, "a shard split has ended");
-            }
+        // The first proposal may have to begin a timeline. The others go together, to share their disk writes.
+        let mut proposals = commands.into_iter().map(|command| self.propose_reported_change(command, deadline));
+        if let Some(first) = proposals.next() {
+            first.await?;
         }
+        try_join_all(proposals).await?;
         Ok(self.metadata_index_response())
+    }
+
+    async fn propose_reported_change(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<()> {
+        let ended_split = match command {
+            CoordinatorCommand::FinishSplit { parent, .. } => Some((parent, "completed")),
+            CoordinatorCommand::AbandonSplit { parent, .. } => Some((parent, "cancelled")),
+            _ => None,
+        };
+        self.propose(command, deadline).await?;
+        if let Some((shard, result)) = ended_split {
+            tracing::info!(%shard, result, "a shard split has ended");
+        }
+        Ok(())
     }
 
     /// Records the event counts of user shards. They are not replicated: a new leader gets them within one heartbeat.
@@ -484,7 +516,7 @@ impl CoordinatorHandler {
     }
 
     async fn propose(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<CommandOutput> {
-        self.proposer.propose(&command, deadline.remaining()).await
+        self.proposer.propose(&command.in_collection(self.collection), deadline.remaining()).await
     }
 
     fn record_heartbeat(&self, member: NodeId) {
@@ -558,12 +590,12 @@ fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Res
         PlacementChange::Resume(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Active },
         PlacementChange::Remove(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Removed },
         PlacementChange::Split(target) => CoordinatorCommand::QueueSplits(target),
-        PlacementChange::Cancel(shard) if metadata.collection.shard_splits.contains_key(&shard) => {
+        PlacementChange::Cancel(shard) if metadata.shard_split(shard).is_some() => {
             CoordinatorCommand::CancelSplit(shard)
         }
         PlacementChange::Cancel(shard) => CoordinatorCommand::CancelMove(shard),
         PlacementChange::Move { shard, from, to } => {
-            let placement = metadata.collection.shards.get(&shard);
+            let placement = metadata.shard(shard);
             let placement =
                 placement.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no shard {shard}")))?;
             let old = placement.replicas.iter().find(|replica| replica.node == from).ok_or_else(|| {
@@ -581,8 +613,9 @@ fn hosts_shard(metadata: &ClusterMetadata, node: NodeId, shard: ShardId) -> bool
 }
 
 /// Rejects a heartbeat that is larger than any node would send.
-fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
-    if heartbeat.staged_versions.len() + heartbeat.failed_versions.len() > MAX_HEARTBEAT_VERSIONS {
+fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, CollectionReport>) -> Result<()> {
+    let failed_count: usize = reports.values().map(|report| report.failed_versions.len()).sum();
+    if heartbeat.staged_versions.len() + failed_count > MAX_HEARTBEAT_VERSIONS {
         return Err(Error::invalid(
             "staged",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_VERSIONS} versions"),
@@ -590,6 +623,7 @@ fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
     }
     if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.splits.len() + heartbeat.shard_sizes.len() > MAX_HEARTBEAT_REPLICAS
+        || heartbeat.stored_bytes.len() > MAX_HEARTBEAT_REPLICAS
     {
         return Err(Error::invalid(
             "replicas",
@@ -601,12 +635,13 @@ fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
     {
         return Err(Error::invalid("limits", format!("a heartbeat may name at most {MAX_HEARTBEAT_LIMITS} settings")));
     }
-    if heartbeat.key_uses.len() > MAX_API_KEYS {
-        return Err(Error::invalid("key_uses", format!("a heartbeat may name at most {MAX_API_KEYS} keys")));
+    if heartbeat.key_uses.len() > MAX_HEARTBEAT_KEYS {
+        return Err(Error::invalid("key_uses", format!("a heartbeat may name at most {MAX_HEARTBEAT_KEYS} keys")));
     }
-    if heartbeat.undeclared_types.len() > MAX_HEARTBEAT_UNDECLARED_TYPES
-        || heartbeat.undeclared_types.iter().any(|name| name.len() > MAX_NAME_BYTES)
-    {
+    let mut type_lists = reports.values().map(|report| &report.undeclared_types);
+    if type_lists.any(|types| {
+        types.len() > MAX_HEARTBEAT_UNDECLARED_TYPES || types.iter().any(|name| name.len() > MAX_NAME_BYTES)
+    }) {
         return Err(Error::invalid(
             "undeclared",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_UNDECLARED_TYPES} types"),
@@ -617,7 +652,8 @@ fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
 
 /// Returns commands for the facts in a heartbeat that the state does not have yet. Unknown versions are ignored.
 fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<Vec<CoordinatorCommand>> {
-    check_heartbeat_size(heartbeat)?;
+    let reports = heartbeat.all_collection_reports();
+    check_heartbeat_size(heartbeat, &reports)?;
     let node = heartbeat.node;
     let metadata = state.metadata();
     let mut commands = Vec::new();
@@ -625,37 +661,6 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     if let Some(build) = &heartbeat.build {
         build.validate()?;
         commands.extend(crate::upgrades::build_change(metadata, node, build));
-    }
-
-    // A heartbeat lists everything that the node has staged, so whatever it omits has been unloaded.
-    for model in metadata.collection.models.values() {
-        let shards: Vec<ShardId> = model
-            .staged
-            .iter()
-            .filter(|(shard, holder)| *holder == node && !reports_staged(heartbeat, model.version, shard))
-            .map(|(shard, _)| *shard)
-            .collect();
-        if !shards.is_empty() {
-            commands.push(CoordinatorCommand::Unstage { node, version: model.version, shards });
-        }
-    }
-
-    for (version, staged_shards) in &heartbeat.staged_versions {
-        let Some(model) = metadata.collection.models.get(version) else { continue };
-        let mut shards = staged_shards.clone();
-        shards.retain(|&shard| hosts_shard(metadata, node, shard) && !model.staged.contains(&(shard, node)));
-        if !shards.is_empty() {
-            commands.push(CoordinatorCommand::MarkStaged { node, version: *version, shards });
-        }
-    }
-
-    for (version, error) in &heartbeat.failed_versions {
-        let is_recorded = state.version_rejections(*version).any(|(rejecting_node, _)| rejecting_node == node);
-        if metadata.collection.models.contains_key(version) && !is_recorded {
-            let mut error = error.clone();
-            truncate_utf8(&mut error, MAX_TEXT_BYTES);
-            commands.push(CoordinatorCommand::RejectVersion { node, version: *version, error });
-        }
     }
 
     for (parent, report) in &heartbeat.splits {
@@ -667,7 +672,52 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     if !replicas.is_empty() {
         commands.push(CoordinatorCommand::ReplicasDeleted { node, replicas });
     }
+
+    let mut staged = Vec::new();
+    for (version, shards) in &heartbeat.staged_versions {
+        staged.extend(shards.iter().map(|shard| (*shard, *version)));
+    }
+    staged.sort_unstable();
+    for collection in metadata.collections.iter() {
+        let first = staged.partition_point(|(shard, _)| shard.collection < collection.id);
+        let end = staged.partition_point(|(shard, _)| shard.collection <= collection.id);
+        let mut changes = staging_changes(collection, node, &staged[first..end]);
+        for (version, error) in reports.get(&collection.id).into_iter().flat_map(|report| &report.failed_versions) {
+            let is_recorded = state.version_rejections(collection.id, *version).any(|(other, _)| other == node);
+            if collection.models.contains_key(version) && !is_recorded {
+                let mut error = error.clone();
+                truncate_utf8(&mut error, MAX_TEXT_BYTES);
+                changes.push(CoordinatorCommand::RejectVersion { node, version: *version, error });
+            }
+        }
+        commands.extend(changes.into_iter().map(|command| command.in_collection(collection.id)));
+    }
     Ok(commands)
+}
+
+/// Returns the commands that record what a node has staged in a collection. `reported` has all its pairs of a shard and
+/// a version, sorted, so whatever it omits has been unloaded.
+fn staging_changes(collection: &CollectionState, node: NodeId, reported: &[(ShardId, u64)]) -> Vec<CoordinatorCommand> {
+    let mut commands = Vec::new();
+    for (&version, model) in &collection.models {
+        let recorded = model.staged.iter().filter(|(_, holder)| *holder == node).map(|(shard, _)| *shard);
+        let unloaded: Vec<_> = recorded.filter(|shard| reported.binary_search(&(*shard, version)).is_err()).collect();
+        if !unloaded.is_empty() {
+            commands.push(CoordinatorCommand::Unstage { node, version, shards: unloaded });
+        }
+
+        let mut loaded = Vec::new();
+        for &(shard, _) in reported.iter().filter(|(_, reported_version)| *reported_version == version) {
+            let is_new = !model.staged.contains(&(shard, node));
+            if is_new && collection.hosted_shard(shard).is_some_and(|placement| placement.is_on_node(node)) {
+                loaded.push(shard);
+            }
+        }
+        if !loaded.is_empty() && model.state != ModelState::Failed {
+            commands.push(CoordinatorCommand::MarkStaged { node, version, shards: loaded });
+        }
+    }
+    commands
 }
 
 /// Returns the command that records the reported uses of keys, unless none of them is late enough to count.
@@ -685,13 +735,6 @@ fn key_use_command(
         }
     }
     (!uses.is_empty()).then_some(CoordinatorCommand::RecordApiKeyUses(uses))
-}
-
-fn reports_staged(heartbeat: &Heartbeat, version: u64, shard: &ShardId) -> bool {
-    heartbeat
-        .staged_versions
-        .iter()
-        .any(|(staged_version, shards)| *staged_version == version && shards.contains(shard))
 }
 
 fn check_join(join: &JoinRequest) -> Result<()> {
@@ -767,7 +810,10 @@ request_names! {
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
-    CoordinatorRequest::AtPosition { .. } | CoordinatorRequest::OfferMetadata { .. } => "unexpected",
+    CoordinatorRequest::ChangeCollections(_) => "change_collections",
+    CoordinatorRequest::AtPosition { .. }
+    | CoordinatorRequest::InCollection { .. }
+    | CoordinatorRequest::OfferMetadata { .. } => "unexpected",
 }
 
 #[cfg(test)]
@@ -780,7 +826,7 @@ mod tests {
     fn a_heartbeat_without_changes_adds_no_log_entry() {
         let mut log = MetadataFixture::with_nodes(2);
         let version = log.train(TrainSettings::default());
-        let shards: Vec<_> = log.state.metadata().collection.shards.keys().copied().collect();
+        let shards: Vec<_> = log.collection().shards.keys().copied().collect();
         let beat = Heartbeat {
             node: NodeId(101),
             staged_versions: vec![(version, shards), (99, vec![])],
@@ -799,10 +845,28 @@ mod tests {
         for command in gone {
             log.expect_ok(command);
         }
-        assert!(log.state.metadata().collection.models[&version].staged.is_empty());
+        assert!(log.collection().models[&version].staged.is_empty());
         assert_eq!(heartbeat_changes(&log.state, &restarted).unwrap(), []);
         let flood = Heartbeat { staged_versions: vec![(1, vec![]); MAX_HEARTBEAT_VERSIONS + 1], ..beat };
         assert_eq!(heartbeat_changes(&log.state, &flood).unwrap_err().kind, ErrorKind::Invalid);
+    }
+
+    #[test]
+    fn a_reported_version_counts_only_in_its_own_collection() {
+        let mut log = MetadataFixture::with_collections(2, 2);
+        for id in 0..3 {
+            log.train_in(CollectionId(id), TrainSettings::default(), &[]);
+        }
+        let node = NodeId(101);
+        let shards = vec![ShardId { collection: CollectionId(1), keyspace: Keyspace::Items, index: 0 }];
+        let mut beat = Heartbeat { node, staged_versions: vec![(1, shards.clone())], ..Heartbeat::default() };
+        let report = CollectionReport { failed_versions: vec![(1, String::new())], ..CollectionReport::default() };
+        beat.set_collection_report(CollectionId(2), report);
+        let expected = [
+            CoordinatorCommand::MarkStaged { node, version: 1, shards }.in_collection(CollectionId(1)),
+            CoordinatorCommand::RejectVersion { node, version: 1, error: String::new() }.in_collection(CollectionId(2)),
+        ];
+        assert_eq!(heartbeat_changes(&log.state, &beat).unwrap(), expected);
     }
 
     #[test]

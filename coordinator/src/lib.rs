@@ -63,6 +63,7 @@ mod settings_check;
 mod splits;
 mod state_file;
 pub mod state_machine;
+mod storage_limits;
 mod upgrades;
 
 pub use coordinator::Coordinator;

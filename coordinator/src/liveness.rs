@@ -3,11 +3,13 @@
 //!
 //! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 
+use crate::moves::MovePlanCache;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::admission::CertificateStatus;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
 use docent_types::split::{SplitProgress, SplitReport};
-use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
+use docent_types::{CollectionId, Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ pub struct LivenessTracker {
     last_running: Duration,
     last_seen: BTreeMap<NodeId, Duration>,
     job_progress: BTreeMap<u64, (ObservedJobProgress, Duration)>,
-    validated_since: BTreeMap<u64, Duration>,
+    validated_since: BTreeMap<(CollectionId, u64), Duration>,
     dead_since: BTreeMap<NodeId, Duration>,
     moving_since: BTreeMap<ReplicaId, Duration>,
     /// The highest committed log index that each replica has acknowledged.
@@ -30,17 +32,43 @@ pub struct LivenessTracker {
     non_voters: BTreeMap<NodeId, Duration>,
     /// For each lagging replica, the committed index that it is missing and since when.
     lagging_replicas: BTreeMap<ReplicaId, (u64, Duration)>,
-    replica_reports: BTreeMap<NodeId, Vec<ReplicaReport>>,
+    replica_reports: BTreeMap<NodeId, NodeReplicas>,
     certificates: BTreeMap<NodeId, CertificateStatus>,
     event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
-    undeclared_types: BTreeMap<NodeId, Vec<String>>,
+    undeclared_types: BTreeMap<NodeId, BTreeMap<CollectionId, Vec<String>>>,
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
-    /// Whether any shard has reported events or items to this leader.
-    has_seen_data: bool,
-    catalog_empty_since: Option<Duration>,
+    /// The bytes of each shard whose collection has a limit on them.
+    stored_bytes: BTreeMap<ShardId, u64>,
+    /// The collections of which any shard has reported events or items to this leader.
+    collections_with_data: BTreeSet<CollectionId>,
+    catalog_empty_since: BTreeMap<CollectionId, Duration>,
+    /// When this leader first saw each collection other than the default one.
+    known_since: BTreeMap<CollectionId, Duration>,
+    pub(crate) move_plan_cache: MovePlanCache,
+}
+
+/// A node's last report on its replicas, arranged so that a lookup does not scan thousands of them.
+#[derive(Clone, Debug)]
+struct NodeReplicas {
+    /// Sorted by shard.
+    reports: Vec<ReplicaReport>,
+    lost: BTreeSet<ReplicaId>,
+}
+
+impl NodeReplicas {
+    fn new(mut reports: Vec<ReplicaReport>) -> NodeReplicas {
+        reports.sort_by_key(|report| report.shard);
+        let lost = reports.iter().filter(|report| matches!(report.condition, ReplicaCondition::Lost(_)));
+        NodeReplicas { lost: lost.map(|report| report.replica).collect(), reports }
+    }
+
+    fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = &ReplicaReport> {
+        let first = self.reports.partition_point(|report| report.shard < shard);
+        self.reports[first..].iter().take_while(move |report| report.shard == shard)
+    }
 }
 
 /// The job fields watched for progress; a job is stuck if none of them changes.
@@ -114,12 +142,12 @@ impl LivenessTracker {
             let highest = self.acknowledged_indexes.entry(*replica).or_default();
             *highest = (*index).max(*highest);
         }
-        self.replica_reports.insert(node, replicas);
+        self.replica_reports.insert(node, NodeReplicas::new(replicas));
     }
 
     /// Returns a node's last report on its replicas.
     pub(crate) fn reported_replicas(&self, node: NodeId) -> &[ReplicaReport] {
-        self.replica_reports.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.replica_reports.get(&node).map(|replicas| replicas.reports.as_slice()).unwrap_or_default()
     }
 
     /// Records the limits that a node reached recently, by setting name.
@@ -138,13 +166,18 @@ impl LivenessTracker {
     }
 
     /// Records the undeclared event types that a node received.
-    pub fn record_undeclared_types(&mut self, node: NodeId, types: Vec<String>) {
+    pub fn record_undeclared_types(&mut self, node: NodeId, types: BTreeMap<CollectionId, Vec<String>>) {
         self.undeclared_types.insert(node, types);
     }
 
     /// Returns the undeclared event types that any node received.
-    pub(crate) fn undeclared_types(&self) -> BTreeSet<&str> {
-        self.undeclared_types.values().flatten().map(String::as_str).collect()
+    pub(crate) fn undeclared_types(&self, collection: CollectionId) -> BTreeSet<&str> {
+        self.undeclared_types
+            .values()
+            .filter_map(|types| types.get(&collection))
+            .flatten()
+            .map(String::as_str)
+            .collect()
     }
 
     /// Records a node's reports on splits, and the sizes of the shards that it leads.
@@ -174,6 +207,15 @@ impl LivenessTracker {
         self.shard_sizes.get(&shard).copied()
     }
 
+    pub(crate) fn record_stored_bytes(&mut self, sizes: Vec<(ShardId, u64)>) {
+        self.stored_bytes.extend(sizes);
+    }
+
+    /// Returns the bytes of a shard, if its leader has reported them.
+    pub(crate) fn stored_bytes(&self, shard: ShardId) -> Option<u64> {
+        self.stored_bytes.get(&shard).copied()
+    }
+
     /// Records a user shard's event count, as reported by its leader.
     pub fn record_event_count(&mut self, shard: ShardId, events: u64) {
         self.event_counts.insert(shard, events);
@@ -182,10 +224,11 @@ impl LivenessTracker {
     /// Starts timers for whatever is new in the metadata, and drops observations that no longer apply.
     pub fn observe_metadata(&mut self, metadata: &ClusterMetadata, now: Duration) {
         self.observe_members(metadata, now);
+        self.observe_collections(metadata, now);
         self.observe_replicas(metadata, now);
         self.observe_jobs(metadata, now);
         self.observe_models(metadata, now);
-        self.observe_catalog(metadata, now);
+        self.observe_catalogs(metadata, now);
     }
 
     fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
@@ -201,9 +244,16 @@ impl LivenessTracker {
         }
     }
 
+    fn observe_collections(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.known_since.retain(|id, _| metadata.collections.get(*id).is_some());
+        for collection in metadata.collections.iter().filter(|collection| !collection.id.is_default()) {
+            self.known_since.entry(collection.id).or_insert(now);
+        }
+    }
+
     fn observe_replicas(&mut self, metadata: &ClusterMetadata, now: Duration) {
         let incoming: BTreeSet<ReplicaId> =
-            metadata.collection.shards.values().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
+            metadata.shards().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
         self.moving_since.retain(|replica, _| incoming.contains(replica));
         for replica in incoming {
             self.moving_since.entry(replica).or_insert(now);
@@ -214,47 +264,53 @@ impl LivenessTracker {
         self.acknowledged_indexes.retain(|replica, _| existing.contains(replica));
         self.stale_replicas.retain(|replica| existing.contains(replica));
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
-        self.shard_sizes.retain(|shard, _| metadata.collection.shards.contains_key(shard));
-        for shard in metadata.collection.shards.keys() {
-            self.update_lagging_replicas(*shard, now);
+        self.stored_bytes.retain(|shard, _| metadata.shard(*shard).is_some());
+        self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
+        self.event_counts.retain(|shard, _| metadata.hosted_shard(*shard).is_some());
+        for shard in metadata.shards() {
+            self.update_lagging_replicas(shard.id, now);
         }
     }
 
     fn observe_jobs(&mut self, metadata: &ClusterMetadata, now: Duration) {
-        self.job_progress.retain(|id, _| metadata.jobs.contains_key(id));
-        for job in metadata.jobs.values().filter(|job| matches!(job.state, JobState::Queued | JobState::Running)) {
+        let mut earlier = std::mem::take(&mut self.job_progress);
+        for (_, job) in metadata.jobs().filter(|(_, job)| !job.state.is_finished()) {
             let current = ObservedJobProgress { state: job.state, epoch: job.epoch, progress: job.progress.clone() };
-            if self.job_progress.get(&job.id).is_none_or(|(previous, _)| *previous != current) {
-                self.job_progress.insert(job.id, (current, now));
-            }
+            let unchanged = earlier.remove(&job.id).filter(|(previous, _)| *previous == current);
+            self.job_progress.insert(job.id, unchanged.unwrap_or((current, now)));
         }
     }
 
     fn observe_models(&mut self, metadata: &ClusterMetadata, now: Duration) {
-        let is_validated = |version: &u64| {
-            metadata.collection.models.get(version).is_some_and(|model| model.state == ModelState::Validated)
-        };
-        self.validated_since.retain(|version, _| is_validated(version));
-        for version in metadata.collection.models.keys().filter(|version| is_validated(version)) {
-            self.validated_since.entry(*version).or_insert(now);
+        let earlier = std::mem::take(&mut self.validated_since);
+        for collection in metadata.collections.active() {
+            for model in collection.models.values().filter(|model| model.state == ModelState::Validated) {
+                let key = (collection.id, model.version);
+                self.validated_since.insert(key, earlier.get(&key).copied().unwrap_or(now));
+            }
         }
     }
 
-    fn observe_catalog(&mut self, metadata: &ClusterMetadata, now: Duration) {
-        self.has_seen_data |= self.shard_sizes.values().any(|size| *size > 0);
-        let collection = &metadata.collection;
-        let is_in_use = self.has_seen_data || collection.live.is_some() || !collection.imports.is_empty();
-        let is_empty = metadata.shards_in_keyspace(Keyspace::Items).all(|shard| self.shard_size(shard.id) == Some(0));
-        if is_in_use && is_empty {
-            self.catalog_empty_since.get_or_insert(now);
-        } else {
-            self.catalog_empty_since = None;
+    fn observe_catalogs(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        let filled_shards = self.shard_sizes.iter().filter(|(_, size)| **size > 0);
+        self.collections_with_data.extend(filled_shards.map(|(shard, _)| shard.collection));
+        self.collections_with_data.retain(|id| metadata.collections.get(*id).is_some());
+
+        let earlier = std::mem::take(&mut self.catalog_empty_since);
+        for collection in metadata.collections.active() {
+            let id = collection.id;
+            let is_in_use =
+                collection.live.is_some() || !collection.imports.is_empty() || self.collections_with_data.contains(&id);
+            let mut item_shards = collection.shards_in_keyspace(Keyspace::Items);
+            if is_in_use && item_shards.all(|shard| self.shard_size(shard.id) == Some(0)) {
+                self.catalog_empty_since.insert(id, earlier.get(&id).copied().unwrap_or(now));
+            }
         }
     }
 
-    /// Returns how long every item shard has reported no visible item. It is zero for a cluster that was never used.
-    pub(crate) fn time_with_empty_catalog(&self, now: Duration) -> Duration {
-        self.catalog_empty_since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+    /// Returns how long every item shard has reported no visible item. It is zero for a catalog that was never used.
+    pub(crate) fn time_with_empty_catalog(&self, collection: CollectionId, now: Duration) -> Duration {
+        self.catalog_empty_since.get(&collection).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
     /// Records which voters of a shard are missing committed entries. A voter's timer restarts whenever it reaches the
@@ -293,12 +349,13 @@ impl LivenessTracker {
         node: NodeId,
         logs: &[(ShardId, u64)],
     ) -> (Vec<(ShardId, ReplicaId, u64)>, bool) {
+        let last_indexes: BTreeMap<ShardId, u64> = logs.iter().copied().collect();
         let mut stale = Vec::new();
         let mut may_have_more = false;
         for shard in metadata.hosted_shards() {
             let Some(replica) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
             let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
-            let last_index = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);
+            let last_index = last_indexes.get(&shard.id).copied();
             let is_healthy_peer = |other: &&ReplicaPlacement| {
                 other.id != replica.id && metadata.is_node_alive(other.node) && !self.is_lost(other.id)
             };
@@ -316,9 +373,10 @@ impl LivenessTracker {
         (stale, may_have_more)
     }
 
-    /// Returns the time since this coordinator became leader.
-    pub(crate) fn time_as_leader(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.leading_since)
+    /// Returns for how long this coordinator has known a collection as the leader.
+    pub(crate) fn time_observed(&self, collection: CollectionId, now: Duration) -> Duration {
+        let since = if collection.is_default() { Some(&self.leading_since) } else { self.known_since.get(&collection) };
+        since.map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
     /// Returns the time since a member was last heard from or, if it never was, since this leader's election.
@@ -343,25 +401,20 @@ impl LivenessTracker {
 
     /// Returns a shard's membership as its leader reported it. If two replicas claim to lead, the higher term wins.
     pub(crate) fn reported_membership(&self, shard: ShardId) -> Option<&GroupMembership> {
-        let memberships = self
-            .replica_reports
-            .values()
-            .flatten()
-            .filter(|report| report.shard == shard)
-            .filter_map(leader_membership);
+        let memberships =
+            self.replica_reports.values().flat_map(|replicas| replicas.of_shard(shard)).filter_map(leader_membership);
         memberships.max_by_key(|membership| (membership.term, membership.index))
     }
 
     /// Returns the number of events ever accepted, or `None` until every user shard has reported its count.
-    pub(crate) fn total_event_count(&self, metadata: &ClusterMetadata) -> Option<u64> {
-        metadata.shards_in_keyspace(Keyspace::Users).map(|shard| self.event_counts.get(&shard.id)).sum()
+    pub(crate) fn total_event_count(&self, collection: &CollectionState) -> Option<u64> {
+        collection.shards_in_keyspace(Keyspace::Users).map(|shard| self.event_counts.get(&shard.id)).sum()
     }
 
     /// Returns true if a replica was reported as lost, or has lost acknowledged entries.
     pub(crate) fn is_lost(&self, replica: ReplicaId) -> bool {
-        let is_lost =
-            |report: &ReplicaReport| report.replica == replica && matches!(report.condition, ReplicaCondition::Lost(_));
-        self.stale_replicas.contains(&replica) || self.replica_reports.values().flatten().any(is_lost)
+        self.stale_replicas.contains(&replica)
+            || self.replica_reports.values().any(|replicas| replicas.lost.contains(&replica))
     }
 
     /// Returns the time since a job last made progress.
@@ -370,8 +423,8 @@ impl LivenessTracker {
     }
 
     /// Returns how long a version has been waiting to be staged.
-    pub(crate) fn time_since_validated(&self, version: u64, now: Duration) -> Duration {
-        self.validated_since.get(&version).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
+    pub(crate) fn time_since_validated(&self, collection: CollectionId, version: u64, now: Duration) -> Duration {
+        self.validated_since.get(&(collection, version)).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use docent_proto::internal::coordinator::WatchRequest;
-use docent_proto::internal::encoding::encode_metadata;
+use docent_proto::internal::metadata_stream::encode_changes;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_types::metadata::ClusterMetadata;
@@ -40,15 +40,18 @@ impl docent_rpc::RpcHandler for MetadataWatchHandler {
 /// Streams the metadata from index `after_index` on, waiting first if this coordinator is behind the watcher.
 ///
 /// The version that the watcher already has is sent too, so that it knows the stream works. A slow reader skips
-/// intermediate versions.
+/// intermediate versions. After the first version, only what has changed is sent.
 fn metadata_stream(metadata: watch::Receiver<Arc<ClusterMetadata>>, after_index: u64) -> ChunkStream {
-    let stream = futures::stream::unfold((metadata, after_index), |(mut metadata, min_index)| async move {
+    let stream = futures::stream::unfold((metadata, None), move |(mut metadata, sent)| async move {
+        let sent: Option<Arc<ClusterMetadata>> = sent;
+        let min_index = sent.as_ref().map_or(after_index, |sent| sent.index + 1);
         let next = metadata.wait_for(|metadata| metadata.index >= min_index).await.map(|metadata| (*metadata).clone());
         // The sender is dropped only at shutdown.
         let next = next.ok()?;
-        Some((Ok(encode_metadata(&next)), (metadata, next.index + 1)))
+        let chunks = encode_changes(sent.as_deref(), &next);
+        Some((futures::stream::iter(chunks), (metadata, Some(next))))
     });
-    stream.boxed()
+    stream.flatten().map(Ok).boxed()
 }
 
 #[cfg(test)]

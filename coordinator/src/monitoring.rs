@@ -39,16 +39,18 @@ pub(crate) fn render_gauges(cluster: ClusterId, handler: &CoordinatorHandler) ->
         return page.render();
     };
 
-    cluster_gauges::add_problems(&mut page, &report.problems);
     let now = handler.clock.monotonic();
     handler.leader_view.with_state_and_liveness(|state, liveness| {
         let metadata = state.metadata();
+        cluster_gauges::add_problems(&mut page, metadata, &report.problems);
         cluster_gauges::add_metadata(&mut page, policy, metadata);
-        for shard in metadata.collection.shards.values() {
+        for shard in metadata.shards() {
             let name = shard.id.to_string();
+            let mut labels = vec![("shard", name.as_str())];
+            labels.extend(cluster_gauges::collection_label(metadata, shard.id.collection));
             let healthy_count = problems::healthy_replica_count(policy, metadata, shard, liveness, now);
-            page.set("docent_cluster_shard_replicas", &[("shard", &name)], shard.replicas.len() as f64);
-            page.set("docent_cluster_shard_healthy_replicas", &[("shard", &name)], healthy_count as f64);
+            page.set("docent_cluster_shard_replicas", &labels, shard.replicas.len() as f64);
+            page.set("docent_cluster_shard_healthy_replicas", &labels, healthy_count as f64);
         }
     });
     page.render()

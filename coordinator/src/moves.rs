@@ -5,10 +5,12 @@ use crate::liveness::LivenessTracker;
 use crate::metadata::{CoordinatorCommand, shards_on_node};
 use crate::planner_policy::PlannerPolicy;
 use docent_placement::initial::CandidateNode;
-use docent_placement::moves::{self, ShardAssignment};
+use docent_placement::moves::{self, MoveStep, ShardAssignment};
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMember, ClusterMetadata, JobState, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, NodeState, PlannedMove};
 use docent_types::{NodeId, ReplicaId};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -17,6 +19,28 @@ use std::time::Duration;
 pub(crate) struct DesiredMove {
     pub(crate) planned: PlannedMove,
     pub(crate) replaced_replica: Option<ReplicaId>,
+}
+
+/// Remembers the last plan of moves. Its inputs seldom change, and planning would be most of an idle leader's work.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MovePlanCache(RefCell<(MovePlanInputs, Vec<MoveStep>)>);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct MovePlanInputs {
+    assignments: Vec<ShardAssignment>,
+    candidates: Vec<CandidateNode>,
+    replication: u8,
+}
+
+impl MovePlanCache {
+    fn plan(&self, inputs: MovePlanInputs) -> Vec<MoveStep> {
+        let (cached_inputs, steps) = &mut *self.0.borrow_mut();
+        if *cached_inputs != inputs {
+            *steps = moves::plan(&inputs.assignments, &inputs.candidates, inputs.replication);
+            *cached_inputs = inputs;
+        }
+        steps.clone()
+    }
 }
 
 /// Returns the placement commands that are due at `now`.
@@ -29,16 +53,15 @@ pub(crate) fn due_commands(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    if metadata.collection.shards.is_empty() {
+    if metadata.shards().next().is_none() {
         return Vec::new();
     }
     let observed: Vec<CoordinatorCommand> =
-        metadata.collection.shards.values().filter_map(|shard| membership_update(metadata, shard, liveness)).collect();
+        metadata.shards().filter_map(|shard| membership_update(metadata, shard, liveness)).collect();
     if !observed.is_empty() {
         return observed;
     }
-    let cancellations =
-        metadata.collection.shards.values().filter(|shard| should_cancel_move(metadata, shard, liveness));
+    let cancellations = metadata.shards().filter(|shard| should_cancel_move(metadata, shard, liveness));
     let cancellations = cancellations.map(|shard| CoordinatorCommand::CancelMove(shard.id));
     let removals = metadata.nodes.values().filter(|node| node.state == NodeState::Removed);
     let removals = removals
@@ -58,11 +81,14 @@ fn membership_update(
     liveness: &LivenessTracker,
 ) -> Option<CoordinatorCommand> {
     let membership = liveness.reported_membership(shard.id).filter(|membership| membership.is_stable)?;
+    if membership.index <= shard.membership_index {
+        return None;
+    }
     // An unchanged set of voters matters too after a cancelled move: it proves that the new replica was not promoted.
     let awaits_confirmation =
         metadata.pending_deletions.values().any(|deletion| deletion.may_vote && deletion.shard == shard.id);
     let should_record = awaits_confirmation || replica_ids(&membership.voters) != replica_ids(&shard.replicas);
-    (should_record && membership.index > shard.membership_index).then(|| CoordinatorCommand::ObserveMembership {
+    should_record.then(|| CoordinatorCommand::ObserveMembership {
         shard: shard.id,
         index: membership.index,
         replicas: membership.voters.clone(),
@@ -88,22 +114,18 @@ fn moves_to_start(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    let in_flight = metadata
-        .collection
-        .shards
-        .values()
-        .filter(|shard| counts_toward_move_limit(policy, shard, liveness, now))
-        .count();
+    let in_flight = metadata.shards().filter(|shard| counts_toward_move_limit(policy, shard, liveness, now)).count();
     let max_new_moves = policy.moves_in_flight_max.saturating_sub(in_flight);
+    if max_new_moves == 0 {
+        return Vec::new();
+    }
 
-    // Balancing is optional, so it waits for jobs, for splits, and for a node that is down and may return.
+    // Balancing is optional, so it waits for its collection's jobs and splits, and for a node that may return.
     let are_nodes_stable = metadata
         .nodes
         .values()
         .all(|node| node.is_alive || is_excluded_from_placement(policy, metadata, liveness, now, node.id));
-    let is_training = metadata.jobs.values().any(|job| job.state == JobState::Running);
-    let may_balance =
-        policy.auto_balance && are_nodes_stable && !is_training && metadata.collection.shard_splits.is_empty();
+    let may_balance = policy.auto_balance && are_nodes_stable;
 
     let mut commands = Vec::new();
     let mut started_shards = BTreeSet::new();
@@ -115,21 +137,25 @@ fn moves_to_start(
         let PlannedMove { shard, to, cause, .. } = planned;
         let is_target_alive = metadata.is_node_alive(to);
         let is_allowed = match cause {
-            MoveCause::Balance => may_balance,
+            MoveCause::Balance => {
+                may_balance && metadata.collections.get(shard.collection).is_some_and(|collection| !is_busy(collection))
+            }
             MoveCause::Repair => true,
             // The shard is about to be deleted, and its children are moved instead.
-            MoveCause::Drain | MoveCause::Command => !metadata.collection.shard_splits.contains_key(&shard),
+            MoveCause::Drain | MoveCause::Command => metadata.shard_split(shard).is_none(),
         };
         let is_shard_ready = metadata
-            .collection
-            .shards
-            .get(&shard)
+            .shard(shard)
             .is_some_and(|placement| placement.active_move.is_none() && has_stable_leader(placement, liveness));
         if is_target_alive && is_allowed && is_shard_ready && started_shards.insert(shard) {
             commands.push(CoordinatorCommand::BeginMove { shard, old: replaced_replica, to, cause });
         }
     }
     commands
+}
+
+fn is_busy(collection: &CollectionState) -> bool {
+    !collection.shard_splits.is_empty() || collection.jobs.values().any(|job| job.state == JobState::Running)
 }
 
 /// Redirects a repair or drain whose target is down to the least loaded node that is alive.
@@ -143,7 +169,7 @@ fn redirect_to_alive_node(metadata: &ClusterMetadata, desired: DesiredMove) -> D
     if !needs_redirect {
         return desired;
     }
-    let Some(shard) = metadata.collection.shards.get(&planned.shard) else { return desired };
+    let Some(shard) = metadata.shard(planned.shard) else { return desired };
     let candidates =
         metadata.nodes.values().filter(|node| can_host(node) && !shard.is_on_node(node.id)).map(|node| node.id);
     let to = candidates.min_by_key(|node| (shards_on_node(metadata, *node).count(), *node)).unwrap_or(planned.to);
@@ -201,15 +227,15 @@ pub(crate) fn desired_moves(
         .map(|node| CandidateNode { node: node.id, zone: node.zone.clone() })
         .collect();
     let mut assignments = Vec::new();
-    for shard in metadata.collection.shards.values() {
+    for shard in metadata.shards() {
         let intact_replicas = shard.target_replicas().into_iter().filter(|replica| !liveness.is_lost(replica.id));
         assignments
             .push(ShardAssignment { shard: shard.id, nodes: intact_replicas.map(|replica| replica.node).collect() });
     }
 
     let mut desired = Vec::new();
-    for step in moves::plan(&assignments, &candidates, replication) {
-        let Some(shard) = metadata.collection.shards.get(&step.shard) else { continue };
+    for step in liveness.move_plan_cache.plan(MovePlanInputs { assignments, candidates, replication }) {
+        let Some(shard) = metadata.shard(step.shard) else { continue };
         let replaced = match step.from {
             Some(from) => shard.replicas.iter().find(|replica| replica.node == from),
             None => shard.replicas.iter().find(|replica| liveness.is_lost(replica.id)),

@@ -6,11 +6,12 @@
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
     CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_live_version,
-    expired_versions, is_job_finished,
+    expired_versions, history_limit, is_deletion_due, is_job_finished,
 };
 use crate::moves;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::schedule::ScheduleState;
 use docent_types::study::StudyState;
@@ -46,19 +47,40 @@ pub fn next_commands(
     due.extend(plan_liveness_changes(policy, metadata, liveness, now));
     due.extend(plan_initial_placement(metadata));
     due.extend(moves::due_commands(policy, metadata, liveness, now));
-    due.extend(splits::splits_to_start(policy, metadata, liveness));
-    if expired_live_version(metadata, time.wall_ms).is_some() {
-        due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
-    }
     due.extend(crate::purges::due_command(policy, metadata, time.wall_ms));
     due.extend(crate::backups::due_command(policy, metadata, time.wall_ms));
-    due.extend(plan_scheduled_jobs(metadata, liveness, time.wall_ms));
-    due.extend(plan_study_trials(metadata, time.wall_ms));
-    due.extend(plan_job_assignment(policy, metadata, liveness, now));
-    due.extend(plan_model_rollout(policy, state, liveness, now));
-    if !expired_versions(metadata, policy.staged_models_max, policy.model_records_max).is_empty() {
-        let staged_max = policy.staged_models_max;
-        let records_max = policy.model_records_max;
+    due.extend(plan_job_assignment(policy, state, liveness, now));
+    for collection in metadata.collections.iter() {
+        if collection.dropped.is_none() {
+            due.extend(splits::splits_to_start(policy, collection, liveness));
+            due.extend(crate::storage_limits::due_command(collection, liveness));
+            let commands = plan_training(policy, state, collection, liveness, time);
+            due.extend(commands.into_iter().map(|command| command.in_collection(collection.id)));
+        } else if is_deletion_due(collection, time.wall_ms) {
+            due.push(CoordinatorCommand::DeleteCollection { id: collection.id, now_ms: time.wall_ms });
+        }
+    }
+    due
+}
+
+/// Plans the jobs that one collection queues, and the lifecycle of its versions.
+fn plan_training(
+    policy: &PlannerPolicy,
+    state: &CoordinatorState,
+    collection: &CollectionState,
+    liveness: &LivenessTracker,
+    time: PlanTime,
+) -> Vec<CoordinatorCommand> {
+    let mut due = Vec::new();
+    if expired_live_version(collection, time.wall_ms).is_some() {
+        due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
+    }
+    due.extend(plan_scheduled_jobs(collection, liveness, time.wall_ms));
+    due.extend(plan_study_trials(collection, time.wall_ms));
+    due.extend(plan_model_rollout(policy, state, collection, liveness, time.monotonic));
+    let staged_max = policy.staged_models_max;
+    let records_max = history_limit(state.metadata(), policy.model_records_max as usize) as u32;
+    if !expired_versions(collection, staged_max, records_max).is_empty() {
         due.push(CoordinatorCommand::RetireOldVersions { staged_max, records_max });
     }
     due
@@ -91,7 +113,7 @@ fn plan_liveness_changes(
 
 fn plan_initial_placement(metadata: &ClusterMetadata) -> Option<CoordinatorCommand> {
     let expected_nodes = metadata.cluster.as_ref().map_or(0, |cluster| usize::from(cluster.expect_nodes.max(1)));
-    (metadata.collection.shards.is_empty() && alive_nodes(metadata).count() >= expected_nodes)
+    (metadata.shards().next().is_none() && alive_nodes(metadata).count() >= expected_nodes)
         .then_some(CoordinatorCommand::PlaceShards)
 }
 
@@ -101,15 +123,15 @@ fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ 
 
 /// Plans a job for every schedule that is due and whose previous job has finished.
 fn plan_scheduled_jobs(
-    metadata: &ClusterMetadata,
+    collection: &CollectionState,
     liveness: &LivenessTracker,
     now_ms: i64,
 ) -> impl Iterator<Item = CoordinatorCommand> {
-    let events = liveness.total_event_count(metadata);
+    let events = liveness.total_event_count(collection);
     let is_due = move |scheduled: &&ScheduleState| {
-        can_queue_scheduled_job(metadata, scheduled) && scheduled.is_due(now_ms, events)
+        can_queue_scheduled_job(collection, scheduled) && scheduled.is_due(now_ms, events)
     };
-    metadata.collection.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
+    collection.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
         name: scheduled.schedule.name.clone(),
         run: scheduled.runs + 1,
         now_ms,
@@ -117,79 +139,113 @@ fn plan_scheduled_jobs(
     })
 }
 
-fn plan_study_trials(metadata: &ClusterMetadata, now_ms: i64) -> impl Iterator<Item = CoordinatorCommand> {
-    metadata.collection.studies.values().filter_map(move |state| plan_study_step(metadata, state, now_ms))
+fn plan_study_trials(collection: &CollectionState, now_ms: i64) -> impl Iterator<Item = CoordinatorCommand> {
+    collection.studies.values().filter_map(move |state| plan_study_step(collection, state, now_ms))
 }
 
 /// Plans a study's next step: finish the trial whose job has ended, start another, or queue the job with the best
 /// settings.
-fn plan_study_step(metadata: &ClusterMetadata, state: &StudyState, now_ms: i64) -> Option<CoordinatorCommand> {
+fn plan_study_step(collection: &CollectionState, state: &StudyState, now_ms: i64) -> Option<CoordinatorCommand> {
     let name = state.study.name.clone();
     if let Some(running) = state.trials.iter().position(|trial| !trial.is_finished) {
-        let has_job_finished = is_job_finished(metadata, state.trials[running].job);
+        let has_job_finished = is_job_finished(collection, state.trials[running].job);
         return has_job_finished.then_some(CoordinatorCommand::FinishTrial { name, trial: running as u32 });
     }
 
     let has_trials_left = state.trials.len() < state.study.trials as usize;
     let values = if has_trials_left { state.sample_next_trial() } else { state.best_trial()?.values.clone() };
-    if !can_queue_job(metadata) || state.is_finished() {
+    if !can_queue_job(collection) || state.is_finished() {
         return None;
     }
     Some(CoordinatorCommand::StartTrial { name, trial: state.trials.len() as u32, values, now_ms })
 }
 
 /// Reassigns the running job if its driver is down, or fails its attempt if it has stalled. If no job is running,
-/// starts the oldest one that is due, unless shards are waiting to be split or the nodes are being upgraded.
+/// starts one of the next collection in turn, unless the nodes are being upgraded.
 fn plan_job_assignment(
     policy: &PlannerPolicy,
-    metadata: &ClusterMetadata,
+    state: &CoordinatorState,
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<CoordinatorCommand> {
-    let assign = |job: &TrainingJob| {
-        let driver = alive_nodes(metadata).next()?;
-        Some(CoordinatorCommand::AssignJob { job: job.id, epoch: job.epoch + 1, driver })
-    };
-    if let Some(job) = metadata.jobs.values().find(|job| job.state == JobState::Running) {
-        let driver = job.driver.filter(|&driver| metadata.is_node_alive(driver));
-        let Some(driver) = driver else {
-            return if metadata.has_nodes_of_different_formats() { None } else { assign(job) };
+    let metadata = state.metadata();
+    if let Some((collection, job)) = metadata.jobs().find(|(_, job)| job.state == JobState::Running) {
+        let Some(driver) = job.driver.filter(|&driver| metadata.is_node_alive(driver)) else {
+            return assign_job(metadata, collection, job);
         };
         let stalled_for = liveness.time_without_progress(job, now);
-        return (stalled_for > policy.job_stall_timeout).then(|| CoordinatorCommand::FailJobAttempt {
+        if stalled_for <= policy.job_stall_timeout {
+            return None;
+        }
+        let failure = CoordinatorCommand::FailJobAttempt {
             attempt: JobAttempt { job: job.id, epoch: job.epoch, driver },
             error: format!("no progress for {} s", stalled_for.as_secs()),
             is_retryable: true,
-        });
+        };
+        return Some(failure.in_collection(collection.id));
     }
-    if !metadata.collection.shard_splits.is_empty() || metadata.has_nodes_of_different_formats() {
+    let ready = metadata
+        .collections
+        .active()
+        .filter_map(|collection| Some((collection, next_job(policy, collection, liveness, now)?)));
+    let (collection, job) = ready.min_by_key(|(collection, _)| {
+        // A job that cannot read its shards would only keep the others waiting until it fails.
+        let lacks_quorum = collection.shards.values().any(|shard| !has_alive_majority(metadata, shard));
+        let has_had_turn = collection.id <= state.last_training_turn();
+        (lacks_quorum, has_had_turn, collection.id)
+    })?;
+    assign_job(metadata, collection, job)
+}
+
+/// Returns a collection's oldest job that is due, unless its shards are waiting to be split.
+fn next_job<'a>(
+    policy: &PlannerPolicy,
+    collection: &'a CollectionState,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> Option<&'a TrainingJob> {
+    if !collection.shard_splits.is_empty() {
         return None;
     }
     let is_due =
         |job: &&TrainingJob| job.epoch == 0 || liveness.time_without_progress(job, now) >= policy.job_retry_delay;
-    let waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued);
-    waiting.filter(|job| metadata.version_awaited_by(job).is_none()).find(is_due).and_then(assign)
+    let waiting = collection.jobs.values().filter(|job| job.state == JobState::Queued);
+    waiting.filter(|job| collection.version_awaited_by(job).is_none()).find(is_due)
+}
+
+fn assign_job(
+    metadata: &ClusterMetadata,
+    collection: &CollectionState,
+    job: &TrainingJob,
+) -> Option<CoordinatorCommand> {
+    if metadata.has_nodes_of_different_formats() {
+        return None;
+    }
+    let driver = alive_nodes(metadata).next()?;
+    Some(CoordinatorCommand::AssignJob { job: job.id, epoch: job.epoch + 1, driver }.in_collection(collection.id))
+}
+
+fn has_alive_majority(metadata: &ClusterMetadata, shard: &ShardPlacement) -> bool {
+    2 * shard.replicas.iter().filter(|replica| metadata.is_node_alive(replica.node)).count() > shard.replicas.len()
 }
 
 fn plan_model_rollout(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
+    collection: &CollectionState,
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    let metadata = state.metadata();
-    let validated = metadata.collection.models.values().filter(|model| model.state == ModelState::Validated);
-    let staged = validated
-        .filter_map(|model| plan_staging(policy, state, model, liveness.time_since_validated(model.version, now)));
+    let validated = collection.models.values().filter(|model| model.state == ModelState::Validated);
+    let staged = validated.filter_map(|model| {
+        let waited = liveness.time_since_validated(collection.id, model.version, now);
+        plan_staging(policy, state, collection, model, waited)
+    });
     let should_activate = |model: &&RegisteredModel| {
-        model.state == ModelState::Staged && model.activate && metadata.held_back_reason(model).is_none()
+        model.state == ModelState::Staged && model.activate && collection.held_back_reason(model).is_none()
     };
-    let activate = metadata
-        .collection
-        .models
-        .values()
-        .rfind(should_activate)
-        .map(|model| CoordinatorCommand::AutoActivate(model.version));
+    let activate =
+        collection.models.values().rfind(should_activate).map(|model| CoordinatorCommand::AutoActivate(model.version));
     staged.chain(activate).collect()
 }
 
@@ -200,18 +256,19 @@ fn plan_model_rollout(
 fn plan_staging(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
+    collection: &CollectionState,
     model: &RegisteredModel,
     waited: Duration,
 ) -> Option<CoordinatorCommand> {
     let metadata = state.metadata();
-    if metadata.collection.shards.is_empty() {
+    if collection.shards.is_empty() {
         return None;
     }
-    let rejections: Vec<(NodeId, &str)> = state.version_rejections(model.version).collect();
+    let rejections: Vec<(NodeId, &str)> = state.version_rejections(collection.id, model.version).collect();
     let find_rejection = |node: NodeId| rejections.iter().find(|(other, _)| *other == node);
     let mut is_everywhere = true;
     let mut is_enough = true;
-    for shard in metadata.collection.shards.values() {
+    for shard in collection.shards.values() {
         let min_staged = shard.replicas.len().min(2);
         let not_rejected = shard.replicas.iter().filter(|replica| find_rejection(replica.node).is_none()).count();
         if not_rejected < min_staged {
@@ -259,5 +316,7 @@ fn fail_rejected_model(
     }
 }
 
+#[cfg(test)]
+mod collection_tests;
 #[cfg(test)]
 pub(crate) mod tests;

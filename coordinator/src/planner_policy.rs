@@ -26,7 +26,8 @@ pub struct PlannerPolicy {
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// The maximum number of shards that may move a replica concurrently, and of those that may be split concurrently.
+    /// The maximum number of shards that may move a replica concurrently, and of those that may be split concurrently
+    /// in one collection.
     pub moves_in_flight_max: usize,
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after: Duration,

@@ -6,6 +6,7 @@ use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits::split_advice;
 use docent_types::codec::NUMBERED_FIELDS_FORMAT;
+use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState};
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -25,11 +26,9 @@ pub(crate) fn detect(
 ) -> Vec<HealthProblem> {
     let metadata = state.metadata();
     let mut problems: Vec<HealthProblem> = Vec::new();
-    for shard in metadata.collection.shards.values() {
-        problems.extend(write_availability_problem(policy, metadata, shard, liveness, now));
-        problems.extend(lagging_replica_problems(policy, metadata, shard, liveness, now));
-        problems.extend(slow_move_problem(policy, shard, liveness, now));
-        problems.extend(stalled_split_problem(metadata, shard, liveness));
+    for collection in metadata.collections.iter() {
+        let found = collection_problems(policy, state, collection, liveness, now);
+        problems.extend(found.into_iter().map(|problem| name_collection(problem, metadata, collection)));
     }
     problems.extend(coordinator_problem(policy, metadata, liveness, now));
     problems.extend(
@@ -40,9 +39,7 @@ pub(crate) fn detect(
             .map(|node| node_down_problem(policy, node, liveness, now)),
     );
     problems.extend(metadata.nodes.keys().filter_map(|node| liveness.certificate(*node)?.problem(*node)));
-    problems.extend(empty_catalog_problem(policy, metadata, liveness, now));
     problems.extend(metadata.nodes.keys().filter_map(|node| unknown_replica_problem(metadata, liveness, *node)));
-    problems.extend(model_problems(state));
     problems.extend(
         liveness
             .limits_reached()
@@ -50,12 +47,58 @@ pub(crate) fn detect(
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
     problems.extend(crate::upgrades::problem(metadata));
-    problems.extend(undeclared_types_problem(metadata, liveness));
-    for keyspace in [Keyspace::Users, Keyspace::Items] {
-        problems.extend(split_advice(policy, metadata, liveness, keyspace));
-    }
     problems.sort();
     problems
+}
+
+/// Returns the problems of one collection. Of a dropped one, only the replicas matter.
+fn collection_problems(
+    policy: &PlannerPolicy,
+    state: &CoordinatorState,
+    collection: &CollectionState,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> Vec<HealthProblem> {
+    let metadata = state.metadata();
+    let mut problems = Vec::new();
+    for shard in collection.shards.values() {
+        problems.extend(write_availability_problem(policy, metadata, shard, liveness, now));
+        problems.extend(lagging_replica_problems(policy, metadata, shard, liveness, now));
+        problems.extend(slow_move_problem(policy, shard, liveness, now));
+        problems.extend(stalled_split_problem(metadata, shard, liveness));
+    }
+    if collection.dropped.is_some() {
+        return problems;
+    }
+    problems.extend(empty_catalog_problem(policy, metadata, liveness.time_with_empty_catalog(collection.id, now)));
+    problems.extend(model_problems(state, collection));
+    problems.extend(crate::storage_limits::full_collection_problem(collection));
+    problems.extend(undeclared_types_problem(collection, liveness));
+    for keyspace in [Keyspace::Users, Keyspace::Items] {
+        problems.extend(split_advice(policy, collection, liveness, keyspace));
+    }
+    problems
+}
+
+/// Names the collection in a problem's field, in its message, and in the commands that the message suggests.
+fn name_collection(
+    mut problem: HealthProblem,
+    metadata: &ClusterMetadata,
+    collection: &CollectionState,
+) -> HealthProblem {
+    if metadata.format() >= COLLECTIONS_FORMAT {
+        problem.collection = Some(collection.id);
+    }
+    if !metadata.collections.has_only_default() {
+        let name = &collection.name;
+        let mut message = problem.message;
+        // Commands about the whole cluster would refuse the flag.
+        for command in ["models", "schema", "shards"] {
+            message = message.replace(&format!("`docent {command}"), &format!("`docent --collection {name} {command}"));
+        }
+        problem.message = format!("collection {name}: {message}");
+    }
+    problem
 }
 
 /// Returns the age of the last heartbeat of each member that is down, unless this leader has never had one from it.
@@ -121,7 +164,8 @@ fn write_availability_problem(
     let healthy = total - causes.len();
     let majority = total / 2 + 1;
     let id = shard.id;
-    let problem = |kind, message| Some(HealthProblem { kind, shard: Some(id), member: None, message });
+    let problem =
+        |kind, message| Some(HealthProblem { kind, shard: Some(id), member: None, message, collection: None });
 
     if healthy < majority {
         let has_full_disk = shard.replicas.iter().any(|replica| liveness.has_full_disk(replica.node));
@@ -134,8 +178,8 @@ fn write_availability_problem(
         return problem(HealthProblemKind::NoWrites, message);
     }
     if liveness.reported_membership(id).is_none() {
-        // A newly elected coordinator has not received the shard leaders' reports yet.
-        if liveness.time_as_leader(now) <= policy.node_timeout {
+        // The leader's report has not arrived yet if this coordinator is newly elected, or the collection is new.
+        if liveness.time_observed(id.collection, now) <= policy.node_timeout {
             return None;
         }
         return problem(HealthProblemKind::NoWrites, format!("shard {id} cannot accept writes: it has no leader"));
@@ -177,6 +221,7 @@ fn lagging_replica_problems<'a>(
             shard: Some(shard.id),
             member: Some(replica.node),
             message,
+            collection: None,
         })
     })
 }
@@ -201,6 +246,7 @@ fn slow_move_problem(
         shard: Some(shard.id),
         member: Some(replica_move.new.node),
         message,
+        collection: None,
     };
     (elapsed > policy.repair_after).then_some(problem)
 }
@@ -212,7 +258,7 @@ fn stalled_split_problem(
     shard: &ShardPlacement,
     liveness: &LivenessTracker,
 ) -> Option<HealthProblem> {
-    let split = metadata.collection.shard_splits.get(&shard.id).filter(|split| split.has_started())?;
+    let split = metadata.shard_split(shard.id).filter(|split| split.has_started())?;
     let is_working =
         |replica: &&ReplicaPlacement| metadata.is_node_alive(replica.node) && !liveness.is_lost(replica.id);
     let child = split
@@ -225,7 +271,13 @@ fn stalled_split_problem(
          its nodes, or run `docent shards cancel {id}` and split again",
         child.id
     );
-    Some(HealthProblem { kind: HealthProblemKind::SplitStalled, shard: Some(id), member: None, message })
+    Some(HealthProblem {
+        kind: HealthProblemKind::SplitStalled,
+        shard: Some(id),
+        member: None,
+        message,
+        collection: None,
+    })
 }
 
 fn coordinator_problem(
@@ -256,7 +308,13 @@ fn coordinator_problem(
     } else {
         (HealthProblemKind::MemberDown, "the others are still working")
     };
-    Some(HealthProblem { kind, shard: None, member: Some(member), message: format!("{}: {effect}", causes.join(", ")) })
+    Some(HealthProblem {
+        kind,
+        shard: None,
+        member: Some(member),
+        message: format!("{}: {effect}", causes.join(", ")),
+        collection: None,
+    })
 }
 
 /// Describes a member that is down, including when it was last seen if this leader has ever had a heartbeat from it.
@@ -281,18 +339,17 @@ fn node_down_problem(
         format!("in {} s, its replicas will be rebuilt on other nodes where possible", time_until_repair.as_secs())
     };
     let message = format!("node {} {}; {next_step}", node.id, describe_down(node.id, liveness, now));
-    HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node.id), message }
+    HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node.id), message, collection: None }
 }
 
 /// Reports a catalog that stays empty. The delay lets the item shards report what the first events or import created.
 fn empty_catalog_problem(
     policy: &PlannerPolicy,
     metadata: &ClusterMetadata,
-    liveness: &LivenessTracker,
-    now: Duration,
+    empty_for: Duration,
 ) -> Option<HealthProblem> {
     // A node of the previous release could not decode a report with this kind.
-    if metadata.format() < NUMBERED_FIELDS_FORMAT || liveness.time_with_empty_catalog(now) <= policy.node_timeout {
+    if metadata.format() < NUMBERED_FIELDS_FORMAT || empty_for <= policy.node_timeout {
         return None;
     }
     let message = "the catalog is empty, and so is every list: all items are missing, deleted, hidden or expired";
@@ -301,6 +358,7 @@ fn empty_catalog_problem(
         shard: None,
         member: None,
         message: message.to_owned(),
+        collection: None,
     })
 }
 
@@ -320,7 +378,13 @@ fn unknown_replica_problem(
          remain on its disk; if no data is missing from the cluster, drain, remove and wipe that node",
         unknown.shard
     );
-    Some(HealthProblem { kind: HealthProblemKind::PurgeStalled, shard: None, member: Some(node), message })
+    Some(HealthProblem {
+        kind: HealthProblemKind::PurgeStalled,
+        shard: None,
+        member: Some(node),
+        message,
+        collection: None,
+    })
 }
 
 fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {
@@ -328,15 +392,15 @@ fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {
         "node {node} has reached {} within the last minute; see Bounds in docs/reference.md for the effect",
         limits.join(", ")
     );
-    HealthProblem { kind: HealthProblemKind::AtLimit, shard: None, member: Some(node), message }
+    HealthProblem { kind: HealthProblemKind::AtLimit, shard: None, member: Some(node), message, collection: None }
 }
 
 /// Reports event types that were received within the last day and are still not declared.
-fn undeclared_types_problem(metadata: &ClusterMetadata, liveness: &LivenessTracker) -> Option<HealthProblem> {
+fn undeclared_types_problem(collection: &CollectionState, liveness: &LivenessTracker) -> Option<HealthProblem> {
     let types: Vec<String> = liveness
-        .undeclared_types()
+        .undeclared_types(collection.id)
         .into_iter()
-        .filter(|name| !metadata.collection.schema.types.contains_key(*name))
+        .filter(|name| !collection.schema.types.contains_key(*name))
         .map(|name| format!("{name:?}"))
         .collect();
     let more = match types.len().saturating_sub(MAX_LISTED_TYPES) {
@@ -348,24 +412,30 @@ fn undeclared_types_problem(metadata: &ClusterMetadata, liveness: &LivenessTrack
          `docent schema show >schema.toml` and `docent schema apply schema.toml`",
         types.iter().take(MAX_LISTED_TYPES).cloned().collect::<Vec<_>>().join(", ")
     );
-    let problem = HealthProblem { kind: HealthProblemKind::UndeclaredTypes, shard: None, member: None, message };
+    let problem = HealthProblem {
+        kind: HealthProblemKind::UndeclaredTypes,
+        shard: None,
+        member: None,
+        message,
+        collection: None,
+    };
     (!types.is_empty()).then_some(problem)
 }
 
 /// Reports nodes that cannot load a serving version, and a newest version that is held back from going live.
-fn model_problems(state: &CoordinatorState) -> impl Iterator<Item = HealthProblem> + '_ {
-    let metadata = state.metadata();
-    let rejections = metadata
+fn model_problems(state: &CoordinatorState, collection: &CollectionState) -> impl Iterator<Item = HealthProblem> {
+    let rejections = collection
         .serving_versions()
-        .flat_map(|live| state.version_rejections(live).map(move |rejection| (live, rejection)));
+        .flat_map(|live| state.version_rejections(collection.id, live).map(move |rejection| (live, rejection)));
     let load_failures = rejections.map(|(live, (node, reason))| HealthProblem {
         kind: HealthProblemKind::ModelLoadFailed,
         shard: None,
         member: Some(node),
         message: format!("node {node} cannot serve live model version {live}: {reason}"),
+        collection: None,
     });
-    let newest = metadata.collection.models.values().next_back();
-    let held_back = newest.and_then(|model| Some((model.version, metadata.held_back_reason(model)?)));
+    let newest = collection.models.values().next_back();
+    let held_back = newest.and_then(|model| Some((model.version, collection.held_back_reason(model)?)));
     let held_back = held_back.map(|(version, reason)| HealthProblem {
         kind: HealthProblemKind::HeldBack,
         shard: None,
@@ -373,6 +443,7 @@ fn model_problems(state: &CoordinatorState) -> impl Iterator<Item = HealthProble
         message: format!(
             "model version {version} is held back: {reason}; `docent models activate {version} --force` activates it"
         ),
+        collection: None,
     });
     load_failures.chain(held_back)
 }

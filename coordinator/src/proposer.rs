@@ -3,6 +3,7 @@
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome};
 use docent_raft::{ProposeError, RaftGroup, RaftMember};
 use docent_runtime::{Clock, Deadline, entropy};
+use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::metadata::{ClusterMetadata, MetadataPosition, outdated_metadata_error};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use parking_lot::Mutex;
@@ -65,6 +66,10 @@ impl CommandProposer {
     async fn commit(&self, command: &CoordinatorCommand, timeout: Duration) -> Result<CommandOutput> {
         let payload = codec::encode(command);
         self.metadata.borrow().require_format_of(&payload)?;
+        // A coordinator of 0.1.0 could not even decode these, so they must not reach the log.
+        if matches!(command, CoordinatorCommand::InCollection { .. } | CoordinatorCommand::ChangeCollections { .. }) {
+            self.metadata.borrow().require_format(COLLECTIONS_FORMAT, "a change of collections")?;
+        }
         let outcome = match self.group.propose(payload, timeout).await {
             Ok(committed) => codec::decode::<CoordinatorOutcome>("a command outcome", &committed.response)
                 .and_then(|outcome| outcome),

@@ -17,9 +17,8 @@ pub(crate) fn due_command(
     now_ms: i64,
 ) -> Option<CoordinatorCommand> {
     let interval = policy.purge_interval?;
-    if metadata.collection.shards.is_empty() {
-        return None;
-    }
+    // There is nothing to purge before the initial placement.
+    metadata.shards().next()?;
     let Some(started_ms) = metadata.purges.started_ms else {
         return Some(CoordinatorCommand::StartPurgeSchedule { now_ms });
     };
@@ -48,6 +47,7 @@ pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthPro
             shard: None,
             member: Some(node),
             message: format!("node {node} {condition}, so erased data may remain on its disk: {cause}"),
+            collection: None,
         });
     }
     problems
@@ -75,6 +75,7 @@ pub(crate) fn erasure_list_problems(metadata: &ClusterMetadata) -> Vec<HealthPro
                 "node {node} cannot write the erasure list to its backup_dir, so a restore would undo recent erasures \
                  and opt-outs: {cause}"
             ),
+            collection: None,
         });
     }
     problems
@@ -136,7 +137,14 @@ mod tests {
         apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
         let hosts = state.metadata().purges.pending_nodes();
         let spare = *state.metadata().nodes.keys().find(|node| !hosts.contains(node)).unwrap();
-        let shard = state.metadata().shards_in_keyspace(Keyspace::Users).next().unwrap().clone();
+        let shard = state
+            .metadata()
+            .collections
+            .default_collection()
+            .shards_in_keyspace(Keyspace::Users)
+            .next()
+            .unwrap()
+            .clone();
         let old = Some(shard.replicas[0].id);
         apply(&mut state, CoordinatorCommand::BeginMove { shard: shard.id, old, to: spare, cause: MoveCause::Command });
 

@@ -10,12 +10,13 @@ use crate::proposer::CommandProposer;
 use crate::secret_rotation::SecretRotation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{CoordinatorRequest, Heartbeat};
+use docent_raft::GroupStatus;
 use docent_rpc::{GrpcPeerClient, PeerClient};
 use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
 use docent_types::upgrade::BuildInfo;
-use docent_types::{NodeId, Result};
+use docent_types::{CollectionId, ErrorKind, NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,6 +24,8 @@ use tokio::time::MissedTickBehavior;
 
 /// The time limit for one proposal. A command that fails is planned again in the next round.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A round ends after this many changes, so that its plan is never old and a node that goes down is noticed in time.
+const MAX_CHANGES_PER_ROUND: usize = 32;
 
 /// The leader's loop that proposes whatever [`planner`] finds due.
 pub(crate) struct ClusterReconciler {
@@ -40,7 +43,7 @@ pub(crate) struct ClusterReconciler {
 }
 
 impl ClusterReconciler {
-    /// While this coordinator is the leader, plans at every tick and at every change of the metadata or Raft status.
+    /// While this coordinator is the leader, plans at every tick and at every change of the metadata or the term.
     pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
         let mut status = self.proposer.group().watch_status();
         let mut metadata = self.metadata.clone();
@@ -51,13 +54,18 @@ impl ClusterReconciler {
             tokio::select! {
                 () = supervisor.cancelled() => return Ok(()),
                 _ = tick.tick() => {}
-                changed = status.changed() => if changed.is_err() { return self.wait_for_shutdown(&supervisor).await },
+                changed = status.changed() => {
+                    if changed.is_err() {
+                        return self.wait_for_shutdown(&supervisor).await;
+                    }
+                    // The status also changes with each Raft heartbeat, which is too often to plan many collections.
+                    if term_as_leader(&status.borrow()) == led_term {
+                        continue;
+                    }
+                }
                 changed = metadata.changed() => if changed.is_err() { return self.wait_for_shutdown(&supervisor).await },
             }
-            let term = {
-                let status = status.borrow_and_update();
-                status.is_leader().then_some(status.term)
-            };
+            let term = term_as_leader(&status.borrow_and_update());
             metadata.mark_unchanged();
             if term != led_term && term.is_some() {
                 tracing::info!(coordinator = %self.policy.local_id, term, "this coordinator became the leader");
@@ -75,8 +83,8 @@ impl ClusterReconciler {
         }
     }
 
-    /// Plans and proposes one round of commands. It stops at the first failure, because later commands may depend on
-    /// it.
+    /// Plans and proposes one round of commands. It goes on after a command that is rejected, because
+    /// one collection's command may be rejected in every round. Any other failure ends it.
     async fn reconcile_once(&self) {
         let now = self.clock.monotonic();
         self.compensate_for_pause(now);
@@ -89,11 +97,20 @@ impl ClusterReconciler {
             due.extend(self.rotation.next_command(state.metadata(), liveness));
             due
         });
+        let mut change_count = 0;
         // The bootstrap key comes first, so that it works on every node from the node's first request on.
         for command in self.plan_bootstrap_key().into_iter().chain(due) {
-            self.leader_view.with_state(|state| log_command(&command, state.metadata()));
-            if let Err(error) = self.proposer.propose(&command, PROPOSE_TIMEOUT).await {
-                tracing::debug!(%error, ?command, "a planned command failed");
+            self.leader_view.with_state(|state| log_command(&command, state.metadata(), CollectionId::DEFAULT));
+            match self.proposer.propose(&command, PROPOSE_TIMEOUT).await {
+                Ok(_) => change_count += 1,
+                Err(error) => {
+                    tracing::debug!(%error, ?command, "a planned command failed");
+                    if !matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Conflict) {
+                        return;
+                    }
+                }
+            }
+            if change_count == MAX_CHANGES_PER_ROUND {
                 return;
             }
         }
@@ -132,6 +149,10 @@ impl ClusterReconciler {
     }
 }
 
+fn term_as_leader(status: &GroupStatus) -> Option<u64> {
+    status.is_leader().then_some(status.term)
+}
+
 /// Sends a heartbeat to the leader every `interval` until shutdown.
 pub(crate) async fn send_heartbeats(
     local_id: NodeId,
@@ -165,8 +186,16 @@ pub(crate) async fn send_heartbeats(
 }
 
 /// Logs the commands that an operator may want to find later.
-fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
+fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collection: CollectionId) {
+    let Some(collection) = metadata.collections.get(collection) else { return };
+    let _span =
+        (!collection.id.is_default()).then(|| tracing::info_span!("plan", collection = %collection.name).entered());
     match command {
+        CoordinatorCommand::InCollection { collection, command } => log_command(command, metadata, *collection),
+        CoordinatorCommand::DeleteCollection { id, .. } => {
+            let name = metadata.collections.get(*id).map(|deleted| deleted.name.as_str());
+            tracing::info!(collection = name, "deleting a dropped collection");
+        }
         CoordinatorCommand::Bootstrap(cluster) => tracing::info!(cluster = %cluster.id, "bootstrapping the cluster"),
         CoordinatorCommand::SetAlive(changes) => {
             for (member, is_alive) in changes {
@@ -197,11 +226,10 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
         }
         CoordinatorCommand::Stage(version) => tracing::info!(version, "a model version is staged"),
         CoordinatorCommand::AutoActivate(version) => {
-            let comparison = metadata
-                .collection
+            let comparison = collection
                 .models
                 .get(version)
-                .and_then(|model| metadata.compare_with_live(model))
+                .and_then(|model| collection.compare_with_live(model))
                 .map(QualityVerdict::into_text);
             tracing::info!(version, comparison, "activating a model version");
         }

@@ -10,7 +10,7 @@ use crate::metadata::CoordinatorState;
 use bytes::Bytes;
 use choice::{ChosenMetadata, choose_metadata};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse, METADATA_WANTED_FIELD};
-use docent_proto::internal::encoding::decode_metadata;
+use docent_proto::internal::metadata_stream::MetadataAssembler;
 use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{Caller, RpcHandler};
 use docent_runtime::Deadline;
@@ -44,6 +44,8 @@ pub struct RecoveryReport {
 #[derive(Default)]
 pub(crate) struct OfferCollector {
     offers: Mutex<BTreeMap<NodeId, ClusterMetadata>>,
+    /// The chunks that each node has sent so far.
+    assemblers: Mutex<BTreeMap<NodeId, MetadataAssembler>>,
     nonce_hashes: Mutex<BTreeMap<NodeId, u128>>,
 }
 
@@ -86,7 +88,8 @@ impl OfferCollector {
         let CoordinatorRequest::OfferMetadata { nonce, metadata } = CoordinatorRequest::decode(body)? else {
             return Err(metadata_wanted_error());
         };
-        let metadata = decode_metadata(&metadata)?;
+        let complete = self.assemblers.lock().entry(node).or_default().push(&metadata, &ClusterMetadata::default())?;
+        let Some(metadata) = complete else { return Ok(CoordinatorResponse::MetadataIndex(0).encode()) };
         let response = CoordinatorResponse::MetadataIndex(metadata.index);
         self.nonce_hashes.lock().insert(node, hash_nonce(nonce));
         self.offers.lock().insert(node, metadata);

@@ -51,7 +51,7 @@ fn check_majorities(
     predecessor: &ClusterMember,
     is_lost: impl Fn(&ReplicaPlacement) -> bool,
 ) -> Result<()> {
-    for shard in metadata.collection.shards.values() {
+    for shard in metadata.shards() {
         if !shard.replicas.iter().any(|replica| replica.node == predecessor.id) {
             continue;
         }
@@ -181,7 +181,7 @@ mod tests {
         assert!(check(&liveness, 101).unwrap_err().message.contains("alive"));
         assert!(check(&liveness, 110).is_ok());
 
-        let shard = metadata.collection.shards.values().next().unwrap();
+        let shard = metadata.collections.default_collection().shards.values().next().unwrap();
         let other = shard.replicas.iter().find(|replica| replica.node != PREDECESSOR).unwrap();
         let condition = ReplicaCondition::Lost("corrupt".to_owned());
         liveness

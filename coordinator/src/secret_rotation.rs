@@ -61,7 +61,13 @@ impl SecretRotation {
             ),
         };
         let message = format!("the cluster secret is being rotated, and the old one is still accepted; {progress}");
-        Some(HealthProblem { kind: HealthProblemKind::SecretRotation, shard: None, member: None, message })
+        Some(HealthProblem {
+            kind: HealthProblemKind::SecretRotation,
+            shard: None,
+            member: None,
+            message,
+            collection: None,
+        })
     }
 
     fn unretired_previous(&self, metadata: &ClusterMetadata) -> Option<CaFingerprint> {

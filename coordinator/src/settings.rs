@@ -63,10 +63,10 @@ pub struct CoordinatorSettings {
     /// retired once there are this many newer ones of the same or a later kind in this list: trials of a study,
     /// evaluations, versions that were held back or overtaken, versions that await manual activation.
     pub staged_models_max: u32,
-    /// The number of retired and failed versions whose records are retained.
+    /// The number of retired and failed versions whose records a collection retains. Over 50 collections keep fewer.
     pub model_records_max: u32,
     /// The most shards that may move a replica concurrently, for drains, repairs and balancing together, and the
-    /// most shards that may be split concurrently. At least 1.
+    /// most shards that may be split concurrently in one collection. At least 1.
     pub moves_in_flight_max: usize,
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after_ms: u64,

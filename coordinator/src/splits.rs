@@ -6,26 +6,28 @@ use crate::metadata::{CoordinatorCommand, has_split};
 use crate::moves::has_stable_leader;
 use crate::planner_policy::PlannerPolicy;
 use docent_placement::split::halves;
+use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
 use docent_types::split::SplitReport;
 use docent_types::{Keyspace, ShardId};
 
-/// Returns commands for the queued splits that can start now, oldest first.
+/// Returns commands for a collection's queued splits that can start now, oldest first.
 ///
 /// A job reads one fixed set of shards, so splits wait for a running job. Queued jobs in turn wait for all splits.
+/// Nothing here depends on other collections, so their stalled splits hold up none of these.
 pub(crate) fn splits_to_start(
     policy: &PlannerPolicy,
-    metadata: &ClusterMetadata,
+    collection: &CollectionState,
     liveness: &LivenessTracker,
 ) -> Vec<CoordinatorCommand> {
-    if metadata.jobs.values().any(|job| job.state == JobState::Running) {
+    if collection.jobs.values().any(|job| job.state == JobState::Running) {
         return Vec::new();
     }
-    let started_count = metadata.collection.shard_splits.values().filter(|split| split.has_started()).count();
+    let started_count = collection.shard_splits.values().filter(|split| split.has_started()).count();
     let mut startable = Vec::new();
-    for (parent, split) in &metadata.collection.shard_splits {
-        let Some(shard) = metadata.collection.shards.get(parent) else { continue };
+    for (parent, split) in &collection.shard_splits {
+        let Some(shard) = collection.shards.get(parent) else { continue };
         if !split.has_started() && shard.active_move.is_none() && has_stable_leader(shard, liveness) {
             startable.push((split.id(), *parent));
         }
@@ -55,7 +57,7 @@ pub(crate) fn command_for_report(
 /// Advises splitting the shards of a keyspace that have outgrown the configured size.
 pub(crate) fn split_advice(
     policy: &PlannerPolicy,
-    metadata: &ClusterMetadata,
+    collection: &CollectionState,
     liveness: &LivenessTracker,
     keyspace: Keyspace,
 ) -> Option<HealthProblem> {
@@ -63,11 +65,10 @@ pub(crate) fn split_advice(
         Keyspace::Users => ("users", "events", "split_advice_events", policy.split_advice_events),
         Keyspace::Items => ("items", "items", "split_advice_items", policy.split_advice_items),
     };
-    let can_split = |shard: &&ShardPlacement| {
-        halves(shard.slots).is_some() && !metadata.collection.shard_splits.contains_key(&shard.id)
-    };
+    let can_split =
+        |shard: &&ShardPlacement| halves(shard.slots).is_some() && !collection.shard_splits.contains_key(&shard.id);
     let candidates: Vec<ShardId> =
-        metadata.shards_in_keyspace(keyspace).filter(can_split).map(|shard| shard.id).collect();
+        collection.shards_in_keyspace(keyspace).filter(can_split).map(|shard| shard.id).collect();
     let sizes = candidates.iter().filter_map(|shard| Some((liveness.shard_size(*shard)?, *shard)));
     let large: Vec<(u64, ShardId)> = sizes.filter(|(size, _)| *size > max_size).collect();
     let (size, largest) = large.iter().copied().max()?;
@@ -78,14 +79,20 @@ pub(crate) fn split_advice(
         count => format!(", and so do {count} other shards"),
     };
     // Ids are hashed evenly, so shards with equally many slots grow together.
-    let has_unfinished_splits = metadata.collection.shard_splits.keys().any(|parent| parent.keyspace == keyspace);
+    let has_unfinished_splits = collection.shard_splits.keys().any(|parent| parent.keyspace == keyspace);
     let should_split_all = 2 * large.len() > candidates.len() && !has_unfinished_splits;
     let target = if should_split_all { kind.to_owned() } else { largest.to_string() };
     let message = format!(
         "shard {largest} holds about {size} {unit}, which exceeds {setting} ({max_size}){others}; \
          `docent shards split {target}` divides the data while the cluster serves"
     );
-    Some(HealthProblem { kind: HealthProblemKind::SplitAdvised, shard: Some(largest), member: None, message })
+    Some(HealthProblem {
+        kind: HealthProblemKind::SplitAdvised,
+        shard: Some(largest),
+        member: None,
+        message,
+        collection: None,
+    })
 }
 
 #[cfg(test)]

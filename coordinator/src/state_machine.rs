@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The maximum size of a Raft snapshot of the cluster metadata. A larger one is treated as corrupt.
-const MAX_SNAPSHOT_BYTES: usize = 256 << 20;
+const MAX_SNAPSHOT_BYTES: usize = 1 << 30;
 
 /// The contents of the state file.
 #[derive(Serialize, Deserialize)]
@@ -144,7 +144,7 @@ impl StateMachine for MetadataStateMachine {
         for chunk in chunks {
             bytes.extend_from_slice(&chunk?);
             if bytes.len() > MAX_SNAPSHOT_BYTES {
-                return Err(StateMachineError::corrupt("a metadata snapshot is over 256 MiB"));
+                return Err(StateMachineError::corrupt("a metadata snapshot is over 1 GiB"));
             }
         }
         let state: CoordinatorState = codec::decode("a metadata snapshot", &bytes).map_err(decode_error)?;

@@ -49,7 +49,13 @@ pub(crate) fn problem(metadata: &ClusterMetadata) -> Option<HealthProblem> {
         obstacles.join("; ")
     };
     let message = format!("the upgrade from format {current} to format {newest} is not finalized: {state}");
-    Some(HealthProblem { kind: HealthProblemKind::UpgradeNotFinalized, shard: None, member: None, message })
+    Some(HealthProblem {
+        kind: HealthProblemKind::UpgradeNotFinalized,
+        shard: None,
+        member: None,
+        message,
+        collection: None,
+    })
 }
 
 /// Has this coordinator reject binaries that are older than the cluster's format. It returns only with an error.

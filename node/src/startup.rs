@@ -6,6 +6,7 @@ use crate::handlers::monitoring::{self, NodeGauges};
 use crate::handlers::readiness::{self, ReadinessMonitor};
 use crate::handlers::shard_service::{ShardService, StalenessLimits};
 use crate::handlers::statistics::{CollectorService, StatisticsService};
+use crate::housekeeping::collection_monitor::{self, CollectionMonitor};
 use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
 use crate::housekeeping::event_expiry::EventExpiry;
@@ -16,27 +17,27 @@ use crate::housekeeping::split::SplitDriver;
 use crate::internal_error;
 use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
 use crate::live_counts::popularity_counter::PopularityCounter;
-use crate::live_counts::popularity_refresher::PopularityRefresher;
+use crate::live_counts::popularity_refresher::{CONCURRENT_RETRIES, PopularityRefresher};
 use crate::membership::certificates::NodeCertificates;
-use crate::membership::coordinators::{
-    self, CLUSTER_METADATA_KEY, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver,
-};
+use crate::membership::coordinators::{self, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver};
 use crate::membership::data_key;
 use crate::membership::identity::NodeIdentity;
 use crate::membership::peer_metadata::{PeerMetadataPoller, PeerMetadataService};
 use crate::membership::query_tls;
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::membership::stale_data_dir;
-use crate::models::item_rows::ItemRowFetcher;
+use crate::membership::stored_metadata::read_stored_metadata;
+use crate::models::part_cleanup;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::scratch_space::DiskScratchSpace;
-use crate::models::staging::ModelStager;
-use crate::queries::histories::{HistoryCache, HistoryReader};
+use crate::models::staging::{CONCURRENT_BUILDS, ModelStager};
+use crate::queries::histories::HistoryCache;
 use crate::queries::user_exposure::ExposureCache;
-use crate::queries::user_query::UserQueryService;
+use crate::queries::user_query::UserQueryServices;
+use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
-use crate::replicas::replica_manager::ReplicaManager;
+use crate::replicas::replica_manager::{ReplicaManager, ServiceStateFactory};
 use crate::replicas::service_state::ServiceStates;
 use crate::replicas::user_snapshots::ReplicaSnapshots;
 use crate::settings::NodeSettings;
@@ -66,23 +67,19 @@ use docent_runtime::{
 };
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{self, CertificateFiles};
-use docent_serving::cache::QueryCache;
-use docent_serving::change_tracker::ChangeTracker;
-use docent_serving::models::LoadedModels;
-use docent_serving::products::ProductDirectories;
+use docent_serving::cache::{CachePool, QueryCache};
 use docent_serving::shard_popularity::ShardPopularity;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::training::AlgorithmRegistry;
-use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result};
+use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result};
 use futures::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 /// Returns the names and settings of all algorithms.
 pub fn algorithm_registry() -> AlgorithmRegistry {
@@ -93,15 +90,20 @@ fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-/// Creates what the services keep for one replica of a user shard. Its caches share `cache_bytes`.
-fn new_service_states(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> ServiceStates {
-    ServiceStates::default()
-        .with(QueryCache::new(cache_bytes / 16 * 7, changes.clone()))
-        .with(ExposureCache::new(cache_bytes / 16, changes.clone()))
-        .with(HistoryCache::new(cache_bytes / 2, changes.clone()))
-        .with(ShardPopularity::default())
-        .with(ExperimentCountCache::default())
-        .with(ReplicaSnapshots::default())
+/// Lists what the services keep for each replica of a user shard. The caches of all replicas share `cache_bytes`.
+fn service_state_factory(cache_bytes: u64) -> ServiceStateFactory {
+    let queries = CachePool::new(cache_bytes / 16 * 7);
+    let exposures = CachePool::new(cache_bytes / 16);
+    let histories = CachePool::new(cache_bytes / 2);
+    Arc::new(move |slots, changes| {
+        ServiceStates::default()
+            .with::<QueryCache>(queries.new_cache(slots, changes.clone()))
+            .with::<ExposureCache>(exposures.new_cache(slots, changes.clone()))
+            .with::<HistoryCache>(histories.new_cache(slots, changes.clone()))
+            .with(ShardPopularity::default())
+            .with(ExperimentCountCache::default())
+            .with(ReplicaSnapshots::default())
+    })
 }
 
 /// Timeout for one leadership transfer.
@@ -161,24 +163,71 @@ struct NodeStorage {
 }
 
 /// The components that the node's services and background tasks share.
+#[derive(Clone)]
 struct SharedComponents {
     node_id: NodeId,
     hasher: SlotHasher,
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     peer_client: Arc<dyn PeerClient>,
     replicas: Arc<LocalReplicas>,
-    models: Arc<LoadedModels>,
-    product_directories: Arc<ProductDirectories>,
+    collections: Arc<LocalCollections>,
     part_store: Arc<PartStore>,
     scratch: Arc<DiskScratchSpace>,
     training_snapshots: Arc<TrainingSnapshots>,
-    /// See [`ModelStager::has_restored_counts`].
-    has_restored_counts: Arc<AtomicBool>,
 }
 
-impl SharedComponents {
-    fn item_row_fetcher(&self) -> ItemRowFetcher {
-        ItemRowFetcher::new(self.replicas.clone(), self.peer_client.clone(), self.cluster_metadata.clone(), self.hasher)
+/// Starts the tasks that each collection has for itself, so that a slow one holds up no other.
+struct CollectionTasks {
+    shared: SharedComponents,
+    gateway: Gateway,
+    platform: Platform,
+    supervisor: Supervisor,
+    exposure: ExposureGauges,
+    staged: watch::Sender<BTreeMap<CollectionId, StagedModels>>,
+    retry_permits: Arc<Semaphore>,
+    build_permits: Arc<Semaphore>,
+}
+
+impl CollectionTasks {
+    fn start(&self, collection: &Arc<LocalCollection>) {
+        let Ok(gateway) = self.gateway.in_collection(collection.id) else { return };
+        let shared = &self.shared;
+        let stager = ModelStager {
+            algorithms: ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect(),
+            replicas: shared.replicas.clone(),
+            collection: collection.clone(),
+            part_store: shared.part_store.clone(),
+            peer_client: shared.peer_client.clone(),
+            scratch: shared.scratch.clone(),
+            staged: self.staged.clone(),
+            node: shared.node_id,
+            threads: self.platform.threads,
+            build_permits: self.build_permits.clone(),
+        };
+        self.spawn("staging", collection, Box::pin(stager.run()));
+        let popularity = PopularityRefresher {
+            retry_permits: self.retry_permits.clone(),
+            replicas: shared.replicas.clone(),
+            gateway: gateway.clone(),
+            clock: self.platform.clock.clone(),
+            collection: collection.clone(),
+        };
+        self.spawn("popularity", collection, Box::pin(popularity.run()));
+        let products = ProductRefresher {
+            replicas: shared.replicas.clone(),
+            collection: collection.clone(),
+            gateway: gateway.clone(),
+            max_lag_ms: STALE_AFTER_MS,
+        };
+        self.spawn("products", collection, Box::pin(products.run()));
+        self.spawn("exposure gauges", collection, Box::pin(self.exposure.clone().run(collection.clone(), gateway)));
+    }
+
+    /// Runs a task until its collection is deleted.
+    fn spawn(&self, name: &'static str, collection: &LocalCollection, task: BoxFuture<'static, Result<()>>) {
+        let deleted = collection.deleted.clone();
+        let until_deleted = async move { deleted.run_until_cancelled(task).await.unwrap_or(Ok(())) };
+        self.supervisor.spawn_cancellable(name, OnExit::FatalIfFailed, until_deleted);
     }
 }
 
@@ -350,12 +399,6 @@ impl Node {
     }
 }
 
-/// Returns the cluster metadata that this node last stored, which is empty if the node is new.
-fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> {
-    let stored: Option<ClusterMetadata> = meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
-    Ok(stored.unwrap_or_default())
-}
-
 impl NodeDependencies {
     /// Starts watching the cluster metadata from the stored copy, and waits until it describes a bootstrapped cluster.
     async fn watch_cluster_metadata(
@@ -412,15 +455,14 @@ impl NodeDependencies {
         let shared = SharedComponents {
             node_id,
             hasher: SlotHasher::new(&cluster.placement_key),
+            collections: Arc::new(LocalCollections::new(cluster_metadata.clone())),
             cluster_metadata,
             peer_client: Arc::new(self.peers.clone()),
             replicas: Arc::default(),
-            models: Arc::default(),
-            product_directories: Arc::default(),
+
             part_store: storage.part_store.clone(),
             scratch: storage.scratch.clone(),
             training_snapshots: Arc::default(),
-            has_restored_counts: Arc::default(),
         };
         let multi_raft = self.build_multi_raft(&storage)?;
         multi_raft.set_disk_reserve(storage.reserve.clone());
@@ -459,20 +501,20 @@ impl NodeDependencies {
         self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
         let exposure = ExposureGauges::default();
-        self.supervisor.spawn_cancellable("exposure gauges", OnExit::Fatal, exposure.clone().run(gateway.clone()));
         let gauges = NodeGauges {
             cluster: cluster.id,
             node: node_id,
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),
-            exposure,
+            cluster_metadata: shared.cluster_metadata.clone(),
+            exposure: exposure.clone(),
             refuse_after_ms: self.settings.serving.refuse_after_ms,
         };
         self.serve_queries(&gateway, query_listener, metrics, gauges)?;
 
         // Start the background tasks.
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
-        let staged = self.spawn_model_stager(&shared);
+        let staged = self.spawn_collection_tasks(&shared, &gateway, exposure);
         self.spawn_heartbeat_sender(&shared, &gateway, staged.clone(), deleted_replicas);
         self.spawn_erasure_list_task(&shared, &gateway)?;
         let purge = self.spawn_purger(&shared, &storage, &gateway, worker.clone());
@@ -480,6 +522,7 @@ impl NodeDependencies {
         self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
         self.spawn_periodic_tasks(&shared, &gateway);
         gateway.router().spawn_append_rounds(&self.supervisor);
+        self.supervisor.spawn_cancellable("flood throttle", OnExit::Fatal, gateway.flood_throttle().clone().run());
 
         Ok(Node {
             query_server: self.query_server.clone(),
@@ -528,7 +571,7 @@ impl NodeDependencies {
     fn build_training_worker(
         &self,
         shared: &SharedComponents,
-        user_queries: &UserQueryService,
+        user_queries: &Arc<UserQueryServices>,
         gateway: &Gateway,
     ) -> Result<TrainingWorker> {
         let threads = match self.settings.train.threads {
@@ -549,9 +592,7 @@ impl NodeDependencies {
             }),
             live_recommender: Arc::new(ServingRecommender {
                 user_queries: user_queries.clone(),
-                item_rows: shared.item_row_fetcher(),
-                models: shared.models.clone(),
-                product_directories: shared.product_directories.clone(),
+                training_snapshots: shared.training_snapshots.clone(),
                 gateway: gateway.clone(),
                 serving_runtime: tokio::runtime::Handle::current(),
             }),
@@ -576,23 +617,24 @@ impl NodeDependencies {
         TrainingWorker::new(options, dependencies).map_err(internal_error)
     }
 
-    fn build_user_query_service(&self, shared: &SharedComponents) -> UserQueryService {
-        let item_rows = shared.item_row_fetcher();
-        let histories = HistoryReader::new(
-            item_rows.clone(),
-            shared.cluster_metadata.clone(),
-            self.platform.clock.clone(),
-            self.settings.serving.history_max,
-            self.platform.threads,
-        );
-        UserQueryService::new(shared.models.clone(), item_rows, histories)
+    fn build_user_query_service(&self, shared: &SharedComponents) -> Arc<UserQueryServices> {
+        Arc::new(UserQueryServices {
+            collections: shared.collections.clone(),
+            replicas: shared.replicas.clone(),
+            peer_client: shared.peer_client.clone(),
+            hasher: shared.hasher,
+            clock: self.platform.clock.clone(),
+            history_max: self.settings.serving.history_max,
+            threads: self.platform.threads,
+            long_read_permit: Arc::new(docent_runtime::FairSemaphore::new(1)),
+        })
     }
 
     fn build_rpc_handlers(
         &self,
         shared: &SharedComponents,
         gateway: &Gateway,
-        user_queries: UserQueryService,
+        user_queries: Arc<UserQueryServices>,
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
@@ -601,7 +643,6 @@ impl NodeDependencies {
         let popularity_counter = PopularityCounter::new(
             shared.hasher,
             shared.cluster_metadata.clone(),
-            shared.product_directories.clone(),
             threads,
             self.platform.clock.clone(),
         );
@@ -610,10 +651,10 @@ impl NodeDependencies {
             user_queries.clone(),
             staleness,
             shared.training_snapshots.clone(),
-            shared.product_directories.clone(),
+            shared.collections.clone(),
             popularity_counter,
-            threads,
-            self.platform.clock.clone(),
+            gateway.flood_throttle().clone(),
+            &self.platform,
         );
         let statistics_service = StatisticsService {
             replicas: shared.replicas.clone(),
@@ -655,7 +696,9 @@ impl NodeDependencies {
             supervisor: self.supervisor.clone(),
             threads: self.platform.threads,
             clock: self.platform.clock.clone(),
-            new_service_states,
+            collections: shared.collections.clone(),
+            new_service_states: service_state_factory(self.settings.serving.user_cache_bytes),
+            item_records: CachePool::new(self.settings.serving.item_cache_bytes),
             preferred_leaders: Arc::default(),
             deleted_replicas: deleted_sender,
         };
@@ -677,23 +720,30 @@ impl NodeDependencies {
         deleted_receiver
     }
 
-    /// Spawns the model stager, and returns a receiver of the versions that it has staged.
-    fn spawn_model_stager(&self, shared: &SharedComponents) -> StagedModelsReceiver {
-        let (staged_sender, staged_receiver) = watch::channel(StagedModels::default());
-        let stager = ModelStager {
-            algorithms: ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect(),
-            replicas: shared.replicas.clone(),
-            models: shared.models.clone(),
-            product_directories: shared.product_directories.clone(),
-            part_store: shared.part_store.clone(),
-            peer_client: shared.peer_client.clone(),
-            scratch: shared.scratch.clone(),
-            staged: staged_sender,
-            has_restored_counts: shared.has_restored_counts.clone(),
-            node: shared.node_id,
-            threads: self.platform.threads,
+    /// Spawns the tasks of all present and future collections, and returns a receiver of the staged versions.
+    fn spawn_collection_tasks(
+        &self,
+        shared: &SharedComponents,
+        gateway: &Gateway,
+        exposure: ExposureGauges,
+    ) -> StagedModelsReceiver {
+        let (staged, staged_receiver) = watch::channel(BTreeMap::new());
+        let tasks = CollectionTasks {
+            shared: shared.clone(),
+            gateway: gateway.clone(),
+            platform: self.platform.clone(),
+            supervisor: self.supervisor.clone(),
+            exposure,
+            staged,
+            retry_permits: Arc::new(Semaphore::new(CONCURRENT_RETRIES)),
+            build_permits: Arc::new(Semaphore::new(CONCURRENT_BUILDS)),
         };
-        self.supervisor.spawn_cancellable("staging", OnExit::Fatal, stager.run(shared.cluster_metadata.clone()));
+        let follow = collection_monitor::follow_metadata(
+            shared.collections.clone(),
+            shared.cluster_metadata.clone(),
+            move |collection| tasks.start(&collection),
+        );
+        self.supervisor.spawn_cancellable("collections", OnExit::Fatal, follow);
         staged_receiver
     }
 
@@ -792,6 +842,8 @@ impl NodeDependencies {
             journal: storage.journal.clone(),
             store: storage.store.clone(),
             reserve: storage.reserve.clone(),
+            part_store: shared.part_store.clone(),
+            training_snapshots: shared.training_snapshots.clone(),
             worker,
             threads: self.platform.threads,
             supervisor: self.supervisor.clone(),
@@ -811,6 +863,7 @@ impl NodeDependencies {
     ) {
         let monitor = ReadinessMonitor {
             purge,
+            collections: shared.collections.clone(),
             node: shared.node_id,
             name: self.settings.name.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
@@ -825,21 +878,18 @@ impl NodeDependencies {
 
     fn spawn_periodic_tasks(&self, shared: &SharedComponents, gateway: &Gateway) {
         let supervisor = &self.supervisor;
-        let refresher = PopularityRefresher {
+        let monitor = CollectionMonitor {
+            collections: shared.collections.clone(),
             replicas: shared.replicas.clone(),
+            scratch: shared.scratch.clone(),
             gateway: gateway.clone(),
             clock: self.platform.clock.clone(),
-            has_restored_counts: shared.has_restored_counts.clone(),
         };
-        supervisor.spawn_cancellable("popularity", OnExit::Fatal, refresher.run(supervisor.clone()));
+        supervisor.spawn_cancellable("collection monitor", OnExit::Fatal, monitor.run());
 
-        let products = ProductRefresher {
-            replicas: shared.replicas.clone(),
-            directories: shared.product_directories.clone(),
-            gateway: gateway.clone(),
-            max_lag_ms: STALE_AFTER_MS,
-        };
-        supervisor.spawn_cancellable("products", OnExit::Fatal, products.run(shared.cluster_metadata.clone()));
+        let cleanup =
+            part_cleanup::run(shared.part_store.clone(), shared.cluster_metadata.clone(), self.platform.threads);
+        supervisor.spawn_cancellable("part cleanup", OnExit::Fatal, cleanup);
 
         let expiry = RecommendationExpiry {
             replicas: shared.replicas.clone(),
@@ -867,6 +917,12 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("splits", OnExit::Fatal, split_driver.run());
 
+        let size_counter = crate::replicas::stored_bytes::run(
+            shared.replicas.clone(),
+            shared.cluster_metadata.clone(),
+            self.platform.threads,
+        );
+        supervisor.spawn_cancellable("stored bytes", OnExit::Fatal, size_counter);
         let merge_recovery = crate::housekeeping::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
         supervisor.spawn_cancellable("recommendation writer", OnExit::Fatal, {
@@ -936,8 +992,7 @@ impl NodeDependencies {
 async fn transfer_all_leaderships(replicas: &LocalReplicas, timeout: Duration) {
     let rounds = async {
         for _ in 0..MAX_LEADERSHIP_TRANSFER_ROUNDS {
-            let leaders: Vec<_> =
-                replicas.all().into_iter().filter(|replica| replica.group.status().is_leader()).collect();
+            let leaders: Vec<_> = replicas.all().into_iter().filter(|replica| replica.group.is_leader()).collect();
             if leaders.is_empty() {
                 return;
             }

@@ -135,6 +135,30 @@ pub fn change_scenarios(&mut self, request: impl IntoRequest<crate::v1::ChangeSc
 pub fn list_scenarios(&mut self, request: impl IntoRequest<crate::v1::ListScenariosRequest>) -> GrpcCall<crate::v1::Scenarios> {
     self.unary("/docent.v1.Docent/ListScenarios", request.into_request())
 }
+#[doc = " Creates a collection, and returns once it takes writes. Repeating the call changes nothing.\n"]
+pub fn create_collection(&mut self, request: impl IntoRequest<crate::v1::CreateCollectionRequest>) -> GrpcCall<crate::v1::Collection> {
+    self.unary("/docent.v1.Docent/CreateCollection", request.into_request())
+}
+#[doc = " Returns the collections by name, including dropped ones that are not deleted yet.\n"]
+pub fn list_collections(&mut self, request: impl IntoRequest<crate::v1::ListCollectionsRequest>) -> GrpcCall<crate::v1::ListCollectionsResponse> {
+    self.unary("/docent.v1.Docent/ListCollections", request.into_request())
+}
+#[doc = " Returns one collection with its usage. A collection's key can read only its own.\n"]
+pub fn get_collection(&mut self, request: impl IntoRequest<crate::v1::GetCollectionRequest>) -> GrpcCall<crate::v1::Collection> {
+    self.unary("/docent.v1.Docent/GetCollection", request.into_request())
+}
+#[doc = " Replaces all limits of a collection.\n"]
+pub fn set_collection_limits(&mut self, request: impl IntoRequest<crate::v1::SetCollectionLimitsRequest>) -> GrpcCall<crate::v1::Collection> {
+    self.unary("/docent.v1.Docent/SetCollectionLimits", request.into_request())
+}
+#[doc = " Stops serving a collection at once, and deletes it with its keys later.\n"]
+pub fn drop_collection(&mut self, request: impl IntoRequest<crate::v1::DropCollectionRequest>) -> GrpcCall<crate::v1::Collection> {
+    self.unary("/docent.v1.Docent/DropCollection", request.into_request())
+}
+#[doc = " Takes a drop back, unless the collection has been deleted.\n"]
+pub fn undrop_collection(&mut self, request: impl IntoRequest<crate::v1::UndropCollectionRequest>) -> GrpcCall<crate::v1::Collection> {
+    self.unary("/docent.v1.Docent/UndropCollection", request.into_request())
+}
 #[doc = " Creates an API key. Its secret is returned only this once.\n"]
 pub fn create_key(&mut self, request: impl IntoRequest<crate::v1::CreateKeyRequest>) -> GrpcCall<crate::v1::CreateKeyResponse> {
     self.unary("/docent.v1.Docent/CreateKey", request.into_request())

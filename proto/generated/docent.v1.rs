@@ -1130,6 +1130,136 @@ pub struct Feature {
     #[prost(float, tag = "3")]
     pub contribution: f32,
 }
+/// A catalog with its own users, items, events, schema, models and keys.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Collection {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A number that is never reused. The names of its shards end with it, as in `users/0@7`, unless it is 0.
+    #[prost(uint32, tag = "2")]
+    pub id: u32,
+    /// `active` or `dropped`.
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+    /// 0 for `default`.
+    #[prost(int64, tag = "4")]
+    pub created_ms: i64,
+    /// If it is dropped, the time at which it is deleted for good.
+    #[prost(int64, optional, tag = "5")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delete_at_ms: ::core::option::Option<i64>,
+    /// The name from which its pseudonyms are derived: its own, or for a restored copy that of its origin.
+    #[prost(string, tag = "6")]
+    pub pseudonym_scope: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "7")]
+    pub limits: ::core::option::Option<CollectionLimits>,
+    #[prost(uint32, tag = "8")]
+    pub user_shards: u32,
+    #[prost(uint32, tag = "9")]
+    pub item_shards: u32,
+    /// 0 if no model is live.
+    #[prost(uint64, tag = "10")]
+    pub live_version: u64,
+    /// Set by GetCollection for an active collection, if the caller has the role `operate`.
+    #[prost(message, optional, tag = "11")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: ::core::option::Option<CollectionUsage>,
+}
+/// What a collection may use. An absent limit does not apply, and 0 is rejected.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectionLimits {
+    /// Requests per second on each node.
+    #[prost(uint32, optional, tag = "1")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: ::core::option::Option<u32>,
+    /// The bytes of users, items and events, counted for one replica of each shard.
+    #[prost(uint64, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: ::core::option::Option<u64>,
+    /// The bytes of one model version.
+    #[prost(uint64, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model_bytes: ::core::option::Option<u64>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectionUsage {
+    /// The number of users who have events.
+    #[prost(uint64, tag = "1")]
+    pub users: u64,
+    /// The number of items that are neither deleted nor taken down.
+    #[prost(uint64, tag = "2")]
+    pub items: u64,
+    #[prost(uint64, tag = "3")]
+    pub events: u64,
+    /// The bytes that count towards the limit `stored_bytes`.
+    #[prost(uint64, tag = "4")]
+    pub stored_bytes: u64,
+    /// The bytes of the live model version.
+    #[prost(uint64, tag = "5")]
+    pub model_bytes: u64,
+    /// Shards that the counts leave out, because their leader did not respond or has not counted them yet.
+    #[prost(string, repeated, tag = "6")]
+    pub missing_shards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateCollectionRequest {
+    /// 1 to 63 characters from a-z, 0-9, - and \_, of which the first is a letter or a digit.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub limits: ::core::option::Option<CollectionLimits>,
+    /// The numbers of shards at first, 1 to 64. Default: 1.
+    #[prost(uint32, optional, tag = "3")]
+    pub user_shards: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "4")]
+    pub item_shards: ::core::option::Option<u32>,
+    /// Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: the name.
+    #[prost(string, optional, tag = "5")]
+    pub pseudonym_scope: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCollectionsRequest {}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCollectionsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub collections: ::prost::alloc::vec::Vec<Collection>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCollectionRequest {
+    /// Empty means the collection that the caller's key or metadata selects.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// If true, the other nodes are not asked for their counts.
+    #[prost(bool, tag = "2")]
+    pub without_usage: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetCollectionLimitsRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub limits: ::core::option::Option<CollectionLimits>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropCollectionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name again.
+    #[prost(string, tag = "2")]
+    pub confirm: ::prost::alloc::string::String,
+    /// The time during which the drop can be taken back. Default: 7 days.
+    #[prost(uint64, optional, tag = "3")]
+    pub keep_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndropCollectionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKey {
@@ -1175,6 +1305,9 @@ pub struct ApiKey {
     #[prost(string, repeated, tag = "14")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The collection to which the key belongs. Empty for a key of the cluster.
+    #[prost(string, tag = "15")]
+    pub collection: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyRequest {
@@ -1289,6 +1422,9 @@ pub struct HealthProblem {
     pub member: u64,
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
+    /// The affected collection. Empty for a problem of the cluster, and while `default` is the only collection.
+    #[prost(string, tag = "5")]
+    pub collection: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -1354,6 +1490,9 @@ pub struct Shard {
     /// The split that is queued or in progress, if any.
     #[prost(message, optional, tag = "8")]
     pub split: ::core::option::Option<ShardSplit>,
+    /// In a `Cluster`, the shard's collection. Empty while `default` is the only one.
+    #[prost(string, tag = "9")]
+    pub collection: ::prost::alloc::string::String,
 }
 /// A split that is planned or unfinished. It replaces a shard with two new ones.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2861,6 +3000,24 @@ pub struct Placement {
     /// True from the start of a restore until its models and experiments are restored.
     #[prost(bool, tag = "9")]
     pub is_restoring: bool,
+    /// The name of the collection that is described. Release 0.1.0 sets neither this field nor the following ones.
+    #[prost(string, tag = "10")]
+    pub collection: ::prost::alloc::string::String,
+    /// As in Collection.
+    #[prost(string, tag = "11")]
+    pub pseudonym_scope: ::prost::alloc::string::String,
+    /// The collection's limits.
+    #[prost(message, optional, tag = "12")]
+    pub limits: ::core::option::Option<CollectionLimits>,
+    /// As in Cluster.
+    #[prost(uint32, tag = "13")]
+    pub format: u32,
+    /// The names of the other collections that are not dropped. Empty for a collection's key.
+    #[prost(string, repeated, tag = "14")]
+    pub other_collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// True if the caller's key belongs to the collection, and not to the cluster.
+    #[prost(bool, tag = "15")]
+    pub is_collection_key: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupShardRequest {
@@ -3057,6 +3214,9 @@ pub struct RecordBackupRequest {
     /// The total size of its files.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// Confirms that every collection was backed up. Required if the cluster has more than one.
+    #[prost(bool, tag = "3")]
+    pub covers_all_collections: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordBackupResponse {}

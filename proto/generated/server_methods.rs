@@ -35,6 +35,12 @@ async fn recommend_batch(&self, request: crate::v1::RecommendBatchRequest) -> Gr
 async fn explain(&self, request: crate::v1::ExplainRequest) -> GrpcResult<crate::v1::Explanation>;
 async fn change_scenarios(&self, request: crate::v1::ChangeScenariosRequest) -> GrpcResult<crate::v1::Scenarios>;
 async fn list_scenarios(&self, request: crate::v1::ListScenariosRequest) -> GrpcResult<crate::v1::Scenarios>;
+async fn create_collection(&self, request: crate::v1::CreateCollectionRequest) -> GrpcResult<crate::v1::Collection>;
+async fn list_collections(&self, request: crate::v1::ListCollectionsRequest) -> GrpcResult<crate::v1::ListCollectionsResponse>;
+async fn get_collection(&self, request: crate::v1::GetCollectionRequest) -> GrpcResult<crate::v1::Collection>;
+async fn set_collection_limits(&self, request: crate::v1::SetCollectionLimitsRequest) -> GrpcResult<crate::v1::Collection>;
+async fn drop_collection(&self, request: crate::v1::DropCollectionRequest) -> GrpcResult<crate::v1::Collection>;
+async fn undrop_collection(&self, request: crate::v1::UndropCollectionRequest) -> GrpcResult<crate::v1::Collection>;
 async fn create_key(&self, request: crate::v1::CreateKeyRequest) -> GrpcResult<crate::v1::CreateKeyResponse>;
 async fn list_keys(&self, request: crate::v1::ListKeysRequest) -> GrpcResult<crate::v1::ListKeysResponse>;
 async fn revoke_key(&self, request: crate::v1::RevokeKeyRequest) -> GrpcResult<crate::v1::RevokeKeyResponse>;
@@ -138,6 +144,12 @@ Some(match path {
 "/docent.v1.Docent/Explain" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.explain(decode_request(bytes)?)))),
 "/docent.v1.Docent/ChangeScenarios" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.change_scenarios(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListScenarios" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_scenarios(decode_request(bytes)?)))),
+"/docent.v1.Docent/CreateCollection" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.create_collection(decode_request(bytes)?)))),
+"/docent.v1.Docent/ListCollections" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_collections(decode_request(bytes)?)))),
+"/docent.v1.Docent/GetCollection" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_collection(decode_request(bytes)?)))),
+"/docent.v1.Docent/SetCollectionLimits" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.set_collection_limits(decode_request(bytes)?)))),
+"/docent.v1.Docent/DropCollection" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.drop_collection(decode_request(bytes)?)))),
+"/docent.v1.Docent/UndropCollection" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.undrop_collection(decode_request(bytes)?)))),
 "/docent.v1.Docent/CreateKey" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.create_key(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListKeys" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_keys(decode_request(bytes)?)))),
 "/docent.v1.Docent/RevokeKey" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.revoke_key(decode_request(bytes)?)))),

@@ -5,6 +5,7 @@
 
 use crate::codec::BytesCodec;
 use bytes::Bytes;
+use docent_types::collection::{COLLECTION_HEADER, CollectionName};
 use prost::Message;
 use std::fmt;
 use std::pin::Pin;
@@ -15,7 +16,7 @@ use tonic::client::{Grpc, GrpcService};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::{Body as HttpBody, BoxFuture, StdError};
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Extensions, IntoRequest, Request, Response, Status, Streaming};
 
 include!("../generated/client_methods.rs");
@@ -24,6 +25,8 @@ include!("../generated/client_methods.rs");
 #[derive(Clone)]
 pub struct DocentClient {
     transport: Option<Arc<dyn ClientTransport>>,
+    /// The name of the collection that every call names.
+    collection: Option<AsciiMetadataValue>,
 }
 
 impl DocentClient {
@@ -37,17 +40,27 @@ impl DocentClient {
 
     /// Creates a client from a [`Grpc`] that the caller has configured.
     pub fn with_transport(transport: impl ClientTransport) -> DocentClient {
-        DocentClient { transport: Some(Arc::new(transport)) }
+        DocentClient { transport: Some(Arc::new(transport)), collection: None }
     }
 
     /// Creates a client whose calls fail if they are awaited. It serves to encode a [`GrpcCall::request`] once, which
     /// can then be sent to several nodes.
     pub fn disconnected() -> DocentClient {
-        DocentClient { transport: None }
+        DocentClient { transport: None, collection: None }
+    }
+
+    /// Makes every call name a collection.
+    #[must_use]
+    pub fn with_collection(self, name: &CollectionName) -> DocentClient {
+        let value = name.as_str().parse().expect("a collection's name is printable ASCII");
+        DocentClient { collection: Some(value), ..self }
     }
 
     /// Sends a request, and leaves decoding the response to [`GrpcCall::decode`].
-    pub fn send(&self, request: EncodedRequest) -> BoxFuture<Response<EncodedResponse>, Status> {
+    pub fn send(&self, mut request: EncodedRequest) -> BoxFuture<Response<EncodedResponse>, Status> {
+        if let Some(name) = &self.collection {
+            request.metadata.insert(COLLECTION_HEADER, name.clone());
+        }
         match &self.transport {
             Some(transport) => transport.send(request),
             None => Box::pin(std::future::ready(Err(Status::unavailable("the client has no connection")))),

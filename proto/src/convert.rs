@@ -18,6 +18,7 @@
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`error`] | errors, as details and as gRPC statuses |
 
+mod collection;
 pub mod error;
 pub mod event;
 pub mod import;
@@ -47,13 +48,7 @@ pub fn parse_item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Res
 
 /// Parses the text form of a [`ShardId`], such as `users/3`.
 pub fn parse_shard_id(text: &str) -> Result<ShardId> {
-    if let Some((keyspace, index)) = text.split_once('/')
-        && let Ok(keyspace) = parse_keyspace(keyspace)
-        && let Ok(index) = index.parse()
-    {
-        return Ok(ShardId { keyspace, index });
-    }
-    Err(Error::invalid("shard", "a shard is named users/N or items/N"))
+    text.parse()
 }
 
 /// Formats a log position, such as `users/3@42`.
@@ -64,7 +59,7 @@ pub fn format_log_position(position: LogPosition) -> String {
 /// Parses the output of [`format_log_position`].
 pub fn parse_log_position(text: &str) -> Result<LogPosition> {
     let malformed_error = || Error::invalid("position", "a position is a shard and a log index: users/3@42");
-    let (shard, index) = text.split_once('@').ok_or_else(malformed_error)?;
+    let (shard, index) = text.rsplit_once('@').ok_or_else(malformed_error)?;
     let shard = parse_shard_id(shard)?;
     let index = index.parse().map_err(|_| malformed_error())?;
     Ok(LogPosition { shard, index })
@@ -94,7 +89,7 @@ mod tests {
     #[test]
     fn shard_ids_and_log_positions_round_trip_through_text() {
         for keyspace in [Keyspace::Users, Keyspace::Items] {
-            let shard = ShardId { keyspace, index: 65_535 };
+            let shard = ShardId::in_default_collection(keyspace, 65_535);
             assert_eq!(parse_shard_id(&shard.to_string()).unwrap(), shard);
             let position = LogPosition { shard, index: u64::MAX };
             assert_eq!(parse_log_position(&format_log_position(position)).unwrap(), position);

@@ -50,6 +50,9 @@ pub(crate) struct QueryBenchArgs {
     /// Use generated data even if gowalla is available; the acceptance thresholds do not apply to it
     #[arg(long)]
     generated: bool,
+    /// Send the load to a new collection of this name, instead of the default one
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["catalog", "queries", "everything"])]
+    collection: Option<String>,
     /// Only compare the cost of an event across these catalog sizes, relative to the first, such as 41000,1000000
     #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
     catalog: Vec<u64>,
@@ -112,7 +115,8 @@ fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, problems: &mut V
     let mut last_cluster = None;
     for repeat in 1..=args.repeats {
         drop(last_cluster.take()); // Two running clusters would compete for the CPU.
-        let cluster = TestCluster::start(&TestClusterOptions::default())?;
+        let options = TestClusterOptions { collection: args.collection.clone(), ..TestClusterOptions::default() };
+        let cluster = TestCluster::start(&options)?;
         let (rate, cost) = measure_import(&cluster, split, repeat)?;
         rates.push(rate);
         costs.push(cost);

@@ -56,6 +56,9 @@ pub(crate) struct SoakArgs {
     /// Additional setting for every node, such as `store.memtable_bytes = 8388608`; may be repeated
     #[arg(long)]
     set: Vec<String>,
+    /// Send the load to a new collection of this name, instead of the default one
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
     /// Output path for the charts
     #[arg(long, default_value = "target/soak.html")]
     out: PathBuf,
@@ -66,6 +69,7 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
     ensure!(args.merges > 0.0, "--merges must be above 0");
     let mut cluster = TestCluster::start(&TestClusterOptions {
+        collection: args.collection.clone(),
         node_settings: args.set.join("\n"),
         ..TestClusterOptions::default()
     })?;

@@ -84,7 +84,11 @@ impl ClosedLoopLoad<'_> {
 
     async fn run_client(&self, socket: TcpStream, progress: &RefCell<LoadProgress>) -> Result<()> {
         let mut socket = BufReader::new(socket);
-        let head = format!("POST {} HTTP/1.1\r\nhost: {}\r\ncontent-type: application/json\r\n", self.path, self.addr);
+        let mut head =
+            format!("POST {} HTTP/1.1\r\nhost: {}\r\ncontent-type: application/json\r\n", self.path, self.addr);
+        if let Some(name) = docent_chaos::credentials::for_address(self.addr).collection {
+            head += &format!("docent-collection: {name}\r\n");
+        }
         loop {
             let Some(number) = progress.borrow_mut().next_number() else { return Ok(()) };
             let body = (self.build_body)(number);

@@ -3,6 +3,7 @@
 //! A checker never guesses. If the history has too little information, it returns [`CheckVerdict::Unknown`], which is
 //! not a pass.
 
+mod collections;
 mod consent;
 pub mod coverage;
 mod events;
@@ -24,6 +25,7 @@ pub use crate::expectations::CheckerKind;
 pub use fault_spans::{FaultSpan, fault_spans};
 pub use responses::{FaultQueryStats, query_stats_by_fault};
 
+use crate::collections::{DEFAULT_COLLECTION, IDLE_COLLECTION};
 use crate::expectations::Expectations;
 use crate::history::History;
 use serde::{Deserialize, Serialize};
@@ -128,8 +130,16 @@ impl CheckResults {
     }
 }
 
-/// Runs one checker on a history.
+/// Runs one checker on the history of each collection.
 pub fn run_checker(checker: CheckerKind, history: &History, expect: &Expectations) -> CheckVerdict {
+    let mut verdict = check_collection(checker, DEFAULT_COLLECTION, history, expect);
+    for (name, history) in &history.collections {
+        verdict = collections::combine(verdict, name, check_collection(checker, name, history, expect));
+    }
+    verdict
+}
+
+fn check_collection(checker: CheckerKind, collection: &str, history: &History, expect: &Expectations) -> CheckVerdict {
     match checker {
         CheckerKind::Events => events::check(history),
         CheckerKind::Linearizability => linearizability::check(history),
@@ -140,8 +150,10 @@ pub fn run_checker(checker: CheckerKind, history: &History, expect: &Expectation
         CheckerKind::Merges => identity::check_merges(history),
         CheckerKind::Backups => identity::check_backups(history),
         CheckerKind::Metadata => metadata::check(history),
+        CheckerKind::Collections => collections::check(collection, history),
         CheckerKind::Raft => raft::check(history),
         CheckerKind::Liveness => liveness::check(history, expect),
+        CheckerKind::Coverage if collection == IDLE_COLLECTION => coverage::check(history, &Expectations::default()),
         CheckerKind::Coverage => coverage::check(history, expect),
         CheckerKind::Logs => logs::check(history, expect),
     }

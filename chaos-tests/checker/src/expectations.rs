@@ -26,9 +26,11 @@ named! {
         /// A backup or export that is taken under load contains every acknowledged event once, and no half-finished
         /// merge or erasure.
         Backups = "backups",
-        /// No acknowledged key, scenario or import is lost, none that was removed returns, and no import number is
-        /// reused.
+        /// No acknowledged key, scenario, import or collection is lost, none that was removed returns, and no import
+        /// number is reused.
         Metadata = "metadata",
+        /// No list contains an item of another collection.
+        Collections = "collections",
         /// Each term has at most one leader, logs match, leaders have all committed entries, and the commit index never
         /// decreases.
         Raft = "raft",

@@ -23,9 +23,11 @@ pub use operation::{
 pub use user_list::{UserListCall, UserListKind};
 
 use crate::backend::{BackendKind, InjectionResult, RunPhase};
+use crate::collections::DEFAULT_COLLECTION;
 use crate::fault::Fault;
 use crate::target::ClusterRoles;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The parameters of a run; the first record of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +70,8 @@ pub enum HistoryRecord {
     Phase(PhaseRecord),
     /// The backend made an observation.
     Observation(TimedObservation),
+    /// The header, an operation or an observation of another collection than the default one.
+    InCollection { collection: String, content: Box<HistoryRecord> },
 }
 
 /// Records that a fault was injected or undone.
@@ -114,22 +118,50 @@ pub struct History {
     /// The start of each phase.
     pub phases: Vec<PhaseRecord>,
     pub observations: Vec<TimedObservation>,
+    /// The histories of the collections other than the default one, by name. They repeat the faults and the phases,
+    /// but not the members' logs or the coordinators' group.
+    pub collections: BTreeMap<String, History>,
 }
 
 impl History {
     /// Creates an empty history.
     pub fn new(header: HistoryHeader) -> History {
-        History { header, operations: Vec::new(), faults: Vec::new(), phases: Vec::new(), observations: Vec::new() }
+        History {
+            header,
+            operations: Vec::new(),
+            faults: Vec::new(),
+            phases: Vec::new(),
+            observations: Vec::new(),
+            collections: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the history of a collection, and starts it if there is none yet.
+    pub fn collection_mut(&mut self, name: &str) -> &mut History {
+        if name == DEFAULT_COLLECTION {
+            return self;
+        }
+        self.collections.entry(name.to_owned()).or_insert_with(|| History {
+            faults: self.faults.clone(),
+            phases: self.phases.clone(),
+            ..History::new(self.header.clone())
+        })
     }
 
     /// Adds a record. A header record replaces the current header.
     pub fn push(&mut self, record: HistoryRecord) {
+        if matches!(record, HistoryRecord::Fault(_) | HistoryRecord::Phase(_)) {
+            for history in self.collections.values_mut() {
+                history.push(record.clone());
+            }
+        }
         match record {
             HistoryRecord::Header(header) => self.header = header,
             HistoryRecord::Operation(operation) => self.operations.push(operation),
             HistoryRecord::Fault(fault) => self.faults.push(fault),
             HistoryRecord::Phase(phase) => self.phases.push(phase),
             HistoryRecord::Observation(observation) => self.observations.push(observation),
+            HistoryRecord::InCollection { collection, content } => self.collection_mut(&collection).push(*content),
         }
     }
 

@@ -13,11 +13,13 @@
 //! | [`backend`] | the trait for injecting faults, and the phases of a run |
 //! | [`scenario`] | the TOML file that defines a run |
 //! | [`workload`] | client calls, generated from a seed |
+//! | [`collections`] | the collections of a run that has several |
 //! | [`history`] | the recorded calls, responses, faults and observations, and their JSON Lines format |
 //! | [`check`] | the checkers |
 
 pub mod backend;
 pub mod check;
+pub mod collections;
 mod expectations;
 pub mod fault;
 pub mod history;

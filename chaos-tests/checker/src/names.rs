@@ -53,6 +53,8 @@ impl FromStr for MemberName {
 }
 
 /// The name of a Raft group: a shard, or the coordinators' metadata group.
+///
+/// Each collection has its own history, so the collection's number in a text such as `users/3@7` is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GroupName {
     /// A user shard, written `users/3`.
@@ -76,7 +78,8 @@ impl fmt::Display for GroupName {
 impl FromStr for GroupName {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<GroupName, TextParseError> {
-        let group = match text.split_once('/') {
+        let name = text.split_once('@').map_or(text, |(name, _collection)| name);
+        let group = match name.split_once('/') {
             Some(("users", index)) => index.parse().ok().map(GroupName::Users),
             Some(("items", index)) => index.parse().ok().map(GroupName::Items),
             None if text == "catalog" => Some(GroupName::Metadata),
@@ -110,7 +113,7 @@ impl FromStr for RecordedLogPosition {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<RecordedLogPosition, TextParseError> {
         let invalid = || TextParseError::new("position", text, "expected a position such as users/3@42");
-        let (group, index_and_term) = text.split_once('@').ok_or_else(invalid)?;
+        let (group, index_and_term) = text.rsplit_once('@').ok_or_else(invalid)?;
         let (index, term) = match index_and_term.split_once('t') {
             Some((index, term)) => (index, Some(term.parse().map_err(|_| invalid())?)),
             None => (index_and_term, None),

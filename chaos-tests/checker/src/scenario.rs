@@ -67,6 +67,8 @@ pub struct ClusterRequirements {
     pub zones: Vec<String>,
     /// If true, a model is trained and activated before the baseline phase.
     pub has_model: bool,
+    /// If true, the run has the [further collections](crate::collections), and each busy one gets the whole workload.
+    pub has_collections: bool,
     /// How long a node may be down before its replicas are recreated elsewhere.
     pub repair_after_ms: u64,
 }
@@ -81,6 +83,7 @@ impl Default for ClusterRequirements {
             item_shards: 4,
             zones: Vec::new(),
             has_model: true,
+            has_collections: false,
             repair_after_ms: 300_000,
         }
     }
@@ -167,6 +170,11 @@ impl ChaosScenario {
                 self.cluster.zones.iter().all(|zone| is_valid_zone_name(zone)),
                 "cluster.zones",
                 "must be letters, digits, - and _",
+            ),
+            (
+                !(self.cluster.has_collections && self.backends.contains(&BackendKind::Drill)),
+                "cluster.has_collections",
+                "is not possible in a drill",
             ),
             (self.phases.baseline_ms <= MAX_PHASE_MS, "phases.baseline_ms", "must be at most one day"),
             ((1..=MAX_PHASE_MS).contains(&self.phases.chaos_ms), "phases.chaos_ms", "must be between 1 ms and one day"),

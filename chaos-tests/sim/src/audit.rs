@@ -1,8 +1,9 @@
 //! The final audit of a run, which exports all events through a gateway and compares the replicas of each shard.
 
-use crate::cluster::{SimCluster, group_name};
+use crate::cluster::{SimCluster, collection_of, group_name};
 use crate::identity;
 use crate::member::HostTask;
+use crate::recorder::HistoryRecorder;
 use crate::result_slot::ResultSlot;
 use docent_checker::history::Observation;
 use docent_gateway::Gateway;
@@ -70,7 +71,7 @@ async fn collect_digests(gateway: Gateway) -> DigestsResult {
 
 impl SimCluster {
     /// Records the main workload's exported events as observations. The identity workload takes its own export.
-    pub fn record_exported_events(&mut self, events: &[Event]) {
+    pub fn record_exported_events(&self, recorder: &HistoryRecorder, events: &[Event]) {
         let now = self.now();
         let events: Vec<&Event> =
             events.iter().filter(|event| !identity::is_identity_user(event.user_id.as_str())).collect();
@@ -78,9 +79,9 @@ impl SimCluster {
             let event_id = event.event_id.to_string();
             let user = event.user_id.to_string();
             let item = event.item_id.to_string();
-            self.observations.push((now, Observation::Exported { event_id, user, item }));
+            recorder.observe(now, Observation::Exported { event_id, user, item });
         }
-        self.observations.push((now, Observation::ExportEnd { events: events.len() as u64 }));
+        recorder.observe(now, Observation::ExportEnd { events: events.len() as u64 });
     }
 
     /// Records each replica's digest as an observation.
@@ -93,7 +94,8 @@ impl SimCluster {
                 let group = group_name(*group_id);
                 let index = *index;
                 let digest = digest.clone();
-                self.observations.push((now, Observation::Digest { group, member, replica: *replica, index, digest }));
+                let observation = Observation::Digest { group, member, replica: *replica, index, digest };
+                self.observations.push((now, collection_of(*group_id), observation));
             }
         }
     }

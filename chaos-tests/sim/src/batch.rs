@@ -3,7 +3,7 @@
 use crate::determinism;
 use crate::fault_space;
 use crate::report::SimReport;
-use crate::theme::{FaultTheme, theme_for_seed};
+use crate::theme::{FaultTheme, has_collections, theme_for_seed};
 use crate::topology::SimTopology;
 use anyhow::{Context, Result, bail};
 use docent_checker::history::ObservationKind;
@@ -12,6 +12,7 @@ use docent_checker::{FaultKind, FaultSchedule};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -87,6 +88,21 @@ const MIN_DISASTER_FAULT_COUNTS: &[(FaultKind, u64)] = &[
     (FaultKind::PowerLoss, 2),
     (FaultKind::LosePermanently, 3),
 ];
+/// The minimums for the second collection in a batch with several collections, and for the cluster around it.
+const MIN_SECOND_COLLECTION_COUNTS: &[(ObservationKind, u64)] = &[
+    (ObservationKind::Elections, 10),
+    (ObservationKind::Moves, 3),
+    (ObservationKind::Splits, 3),
+    (ObservationKind::EventsAcked, 1_000),
+    (ObservationKind::OptOuts, 10),
+    (ObservationKind::Erasures, 5),
+    (ObservationKind::PersonalizedResponses, 50),
+    (ObservationKind::Digests, 20),
+    (ObservationKind::Merges, 100),
+    (ObservationKind::SnapshotsUnderLoad, 20),
+];
+const MIN_COUNTS_WITH_COLLECTIONS: &[(ObservationKind, u64)] =
+    &[(ObservationKind::MetadataRemovals, 30), (ObservationKind::SleepingReplicasHit, 20)];
 /// The wall-clock time after which a run is considered hung and is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -101,6 +117,8 @@ pub struct BatchSummary {
     pub vacuous: Vec<String>,
     /// Observation counts over all runs.
     pub observations: BTreeMap<ObservationKind, u64>,
+    /// The same counts in the second collection of the runs that have one.
+    pub second_collection: BTreeMap<ObservationKind, u64>,
     /// Fault counts over all runs.
     pub faults: BTreeMap<FaultKind, u64>,
     /// The number of client operations over all runs.
@@ -116,19 +134,20 @@ impl BatchSummary {
 
     /// Adds the minimums that the batch has missed to `vacuous`.
     fn require_coverage(&mut self, observations: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]) {
-        for (kind, required) in observations {
-            let observed = self.observations.get(kind).copied().unwrap_or(0);
-            if observed < *required {
-                self.vacuous.push(format!("{kind}: {observed} of {required}"));
-            }
-        }
-        for (kind, required) in faults {
-            let injected = self.faults.get(kind).copied().unwrap_or(0);
-            if injected < *required {
-                self.vacuous.push(format!("fault {kind}: {injected} of {required}"));
-            }
+        self.vacuous.extend(missed_minimums("", &self.observations, observations));
+        self.vacuous.extend(missed_minimums("fault ", &self.faults, faults));
+    }
+}
+
+fn missed_minimums<K: Ord + Display>(prefix: &str, counts: &BTreeMap<K, u64>, minimums: &[(K, u64)]) -> Vec<String> {
+    let mut missed = Vec::new();
+    for (kind, required) in minimums {
+        let count = counts.get(kind).copied().unwrap_or(0);
+        if count < *required {
+            missed.push(format!("{prefix}{kind}: {count} of {required}"));
         }
     }
+    missed
 }
 
 /// Runs the seeds, `jobs` at a time, and passes each result to the output callback as soon as it is known.
@@ -182,6 +201,7 @@ fn print_run_result(seed: u64, report: &Result<SimReport>, print_line: &(dyn Fn(
 fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
     let mut summary = BatchSummary { seeds: results.len(), ..BatchSummary::default() };
     let disaster_count = results.iter().filter(|(seed, _)| theme_for_seed(*seed) == FaultTheme::Disasters).count();
+    let count_with_collections = results.iter().filter(|(seed, _)| has_collections(*seed)).count();
     for (seed, report) in results {
         let Ok(report) = report else {
             summary.failed.push(seed);
@@ -192,6 +212,9 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
         }
         for (kind, count) in report.observations {
             *summary.observations.entry(kind).or_default() += count;
+        }
+        for (kind, count) in report.second_collection {
+            *summary.second_collection.entry(kind).or_default() += count;
         }
         for (kind, count) in report.faults {
             *summary.faults.entry(kind).or_default() += count;
@@ -204,6 +227,11 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
     }
     if disaster_count >= MIN_SEEDS_FOR_COVERAGE {
         summary.require_coverage(MIN_DISASTER_OBSERVATION_COUNTS, MIN_DISASTER_FAULT_COUNTS);
+    }
+    if count_with_collections >= MIN_SEEDS_FOR_COVERAGE {
+        summary.require_coverage(MIN_COUNTS_WITH_COLLECTIONS, &[]);
+        let missed = missed_minimums("second collection, ", &summary.second_collection, MIN_SECOND_COLLECTION_COUNTS);
+        summary.vacuous.extend(missed);
     }
     summary
 }

@@ -17,6 +17,7 @@ use docent_checker::target::{ClusterRoles, MemberRole};
 use docent_checker::{GroupName, MemberName};
 use docent_runtime::Platform;
 use docent_runtime::disk::{CrashKind, DiskSnapshot};
+use docent_types::collection::CollectionId;
 use docent_types::{Keyspace, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -80,8 +81,8 @@ pub struct SimCluster {
     pub topology: SimTopology,
     pub links: NetworkLinks,
     pub hosts: BTreeMap<MemberName, SimHost>,
-    /// Observations, with their times, that have not been moved to the history yet.
-    pub observations: Vec<(Duration, Observation)>,
+    /// Observations, with their times and collections, that have not been moved to a history yet.
+    pub observations: Vec<(Duration, CollectionId, Observation)>,
     pub observation_counts: BTreeMap<ObservationKind, u64>,
     /// Requests that the operator client has yet to send to a gateway.
     pub operator_requests: Vec<OperatorRequest>,
@@ -89,9 +90,9 @@ pub struct SimCluster {
     pub moves: MoveTracker,
     pub recoveries: RecoveryTracker,
     /// The log index of the last entry that each member was observed to apply in each group.
-    applied: BTreeMap<(MemberName, GroupName), u64>,
+    applied: BTreeMap<(MemberName, u64), u64>,
     /// The latest term observed on each replica, as encoded by `encode_leader_term`.
-    highest_leader_terms: BTreeMap<(MemberName, GroupName, u64), u64>,
+    highest_leader_terms: BTreeMap<(MemberName, u64, u64), u64>,
     sim: turmoil::Sim<'static>,
     /// The current or former host of each (group, replica).
     replica_hosts: BTreeMap<(u64, u64), MemberName>,
@@ -103,10 +104,15 @@ pub struct SimCluster {
 /// Converts a Raft group id to the name used in histories.
 pub fn group_name(number: u64) -> GroupName {
     match ShardId::from_group(number) {
-        Some(ShardId { keyspace: Keyspace::Users, index }) => GroupName::Users(index),
-        Some(ShardId { keyspace: Keyspace::Items, index }) => GroupName::Items(index),
+        Some(ShardId { keyspace: Keyspace::Users, index, .. }) => GroupName::Users(index),
+        Some(ShardId { keyspace: Keyspace::Items, index, .. }) => GroupName::Items(index),
         None => GroupName::Metadata,
     }
+}
+
+/// Returns the collection in whose history a Raft group is recorded. For the coordinators, that is the default one.
+pub fn collection_of(group: u64) -> CollectionId {
+    ShardId::from_group(group).map_or(CollectionId::DEFAULT, |shard| shard.collection)
 }
 
 /// Encodes a term and its leader's replica id as the single term number that the checkers expect.
@@ -201,9 +207,9 @@ impl SimCluster {
     }
 
     /// Returns an HTTP client on the host with this name. It presents the bootstrap key.
-    pub fn http_client(&self, name: &str) -> HttpClient {
+    pub fn http_client(&self, name: &str, collection: &'static str) -> HttpClient {
         let net = SimNet::new(self.address(name), self.links.clone());
-        HttpClient { net, key: self.credentials.admin_key.clone() }
+        HttpClient { net, key: self.credentials.admin_key.clone(), collection }
     }
 
     /// Returns the simulated time since the start of the run.
@@ -236,17 +242,18 @@ impl SimCluster {
             let Some(term) = self.observed_term(group, entry.term) else { continue };
             let hash = format!("{:016x}", entry.hash);
             // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
-            let previous_index = self.applied.insert((member, group), entry.index);
+            let previous_index = self.applied.insert((member, entry.group), entry.index);
             if previous_index.is_some_and(|previous_index| entry.index > previous_index + 1) {
                 self.count(ObservationKind::SnapshotInstalls, 1);
             }
             let term = encode_leader_term(term, (1 << REPLICA_ID_BITS) - 1);
             let applied = Observation::Applied { group, member, replica: 0, index: entry.index, term, hash };
-            self.observations.push((entry.at, applied));
+            self.observations.push((entry.at, collection_of(entry.group), applied));
         }
         for line in captured.lines {
             let Ok(member) = line.host.parse() else { continue };
-            self.observations.push((line.at, Observation::Log { member, level: line.level, line: line.text }));
+            let logged = Observation::Log { member, level: line.level, line: line.text };
+            self.observations.push((line.at, CollectionId::DEFAULT, logged));
         }
         Ok(())
     }
@@ -291,7 +298,7 @@ impl SimCluster {
                     docent_checker::history::LogLevel::Error
                 };
                 let line = format!("the process exited unexpectedly: {reason}");
-                self.observations.push((now, Observation::Log { member, level, line }));
+                self.observations.push((now, CollectionId::DEFAULT, Observation::Log { member, level, line }));
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 if let Some(host) = self.hosts.get_mut(&member) {
                     host.restart_at = Some(now + RESTART_DELAY);
@@ -309,21 +316,23 @@ impl SimCluster {
         self.replica_hosts.extend(self.replicas());
         for (changed_at, status) in changes {
             let group = group_name(status.group);
+            let collection = collection_of(status.group);
             let Some(term) = self.observed_term(group, status.term) else { continue };
             let last = status.last_index.unwrap_or(0);
             let leader = status.leader.as_ref().map_or(0, |leader| leader.replica);
             let leader_replica = if status.is_leader() { status.replica } else { leader };
-            let highest_term = self.highest_leader_terms.entry((member, group, status.replica)).or_default();
+            let highest_term = self.highest_leader_terms.entry((member, status.group, status.replica)).or_default();
             // Between two leaders of one term a replica knows no leader. Reuse the previous value, because the encoded
             // term would otherwise appear to decrease.
             let is_between_leaders = leader_replica == 0 && *highest_term >> REPLICA_ID_BITS == term;
             let term = if is_between_leaders { *highest_term } else { encode_leader_term(term, leader_replica) };
             *highest_term = term;
             if status.is_leader() {
-                self.observations.push((changed_at, Observation::Leader { group, term, member }));
+                self.observations.push((changed_at, collection, Observation::Leader { group, term, member }));
             }
             self.observations.push((
                 changed_at,
+                collection,
                 Observation::Replica {
                     group,
                     member,
@@ -342,7 +351,7 @@ impl SimCluster {
                 let voters = self.member_hosts(&status, true);
                 let learners = self.member_hosts(&status, false);
                 let membership = Observation::Membership { group, index, voters, learners, is_joint: status.is_joint };
-                self.observations.push((changed_at, membership));
+                self.observations.push((changed_at, collection, membership));
             }
         }
     }
@@ -421,10 +430,11 @@ impl SimCluster {
         }
     }
 
-    /// Returns the current role of each member, which is used to resolve fault targets.
-    pub fn cluster_roles(&self) -> ClusterRoles {
+    /// Returns the current role of each member in a collection. Faults target the roles in the default one.
+    pub fn roles_in(&self, collection: CollectionId) -> ClusterRoles {
         let members = self.hosts.iter().map(|(member, host)| {
-            let groups = host.handle.groups();
+            let mut groups = host.handle.groups();
+            groups.retain(|status| collection_of(status.group) == collection);
             let leads: BTreeSet<GroupName> =
                 groups.iter().filter(|status| status.is_leader()).map(|status| group_name(status.group)).collect();
             let holds = groups.iter().map(|status| group_name(status.group)).collect();

@@ -2,15 +2,19 @@
 
 use crate::cluster::{ProcessState, SimCluster};
 use crate::links::{LinkFaults, MachineState};
+use crate::member::collection_id;
 use crate::operator::OperatorRequest;
-use docent_checker::MemberName;
 use docent_checker::backend::{BackendKind, FaultBackend, InjectionResult};
+use docent_checker::collections::{DEFAULT_COLLECTION, SECOND_COLLECTION};
 use docent_checker::fault::{Fault, FaultKind, FaultLayer};
 use docent_checker::history::ObservationKind;
 use docent_checker::names::MemberKind;
 use docent_checker::schedule::FaultTrigger;
 use docent_checker::target::{ClusterRoles, FaultTarget};
+use docent_checker::{GroupName, MemberName};
 use docent_runtime::disk::{CrashKind, DiskSnapshot};
+use docent_types::ShardId;
+use docent_types::collection::CollectionId;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -68,7 +72,7 @@ impl FaultBackend for SimCluster {
     }
 
     fn cluster_roles(&mut self) -> ClusterRoles {
-        SimCluster::cluster_roles(self)
+        self.roles_in(CollectionId::DEFAULT)
     }
 
     fn is_triggered(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
@@ -94,43 +98,28 @@ impl SimCluster {
         if let Err(reason) = self.check_support(fault.kind()) {
             return InjectionResult::skipped(reason);
         }
-        let roles = SimCluster::cluster_roles(self);
+        let roles = self.roles_in(CollectionId::DEFAULT);
         let targets = fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default();
         if fault.target().is_some() && targets.is_empty() {
             return InjectionResult::skipped("no member has the targeted role");
+        }
+        if matches!(fault, Fault::Kill(_) | Fault::Pause(_) | Fault::PowerLoss(_) | Fault::Partition { .. }) {
+            let sleeping_count = targets.iter().map(|member| self.hosts[member].handle.sleeping_count()).sum();
+            self.count(ObservationKind::SleepingReplicasHit, sleeping_count);
         }
         match fault {
             Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => {
                 self.partition(side, from, &roles, seed, true)
             }
             Fault::OneWay { from, to } => self.partition(from, to, &roles, seed, false),
-            Fault::MoveShard { shard, to, .. } => {
-                let to = to.resolve(&roles, seed);
-                match self.choose_move_endpoints(*shard, &targets, &to) {
-                    Some((from, to)) => self.queue_move(fault, &shard.to_string(), from, to),
-                    None => InjectionResult::skipped(format!(
-                        "no source has a replica of {shard}, or every target already has one"
-                    )),
-                }
-            }
-            Fault::SplitShard(shard) | Fault::CancelSplit(shard) => {
-                let action = if fault.kind() == FaultKind::SplitShard { "split" } else { "cancel" };
-                self.queue_operator_request(
-                    fault,
-                    "/v1/placement",
-                    json!({ "action": action, "shard": shard.to_string() }),
-                )
-            }
+            Fault::MoveShard { .. }
+            | Fault::SplitShard(_)
+            | Fault::CancelSplit(_)
+            | Fault::Train
+            | Fault::RollBack
+            | Fault::Activate { .. } => self.queue_in_busy_collections(fault, &roles, seed),
             Fault::RecoverCoordinators(_) => self.start_coordinator_recovery(fault, &targets),
             Fault::LosePermanently(_) => self.lose_nodes(fault, &targets),
-            Fault::Train => self.queue_operator_request(fault, "/v1/jobs", json!({})),
-            Fault::RollBack => self.queue_operator_request(fault, "/v1/models:rollback", json!({})),
-            Fault::Activate { version } => match version.or_else(|| self.activatable_version()) {
-                Some(version) => {
-                    self.queue_operator_request(fault, &format!("/v1/models/{version}:activate"), json!({}))
-                }
-                None => InjectionResult::skipped("no model version can be activated"),
-            },
             other => {
                 let affected: BTreeSet<MemberName> =
                     targets.into_iter().filter(|member| self.inject_into_member(*member, other, seed)).collect();
@@ -322,10 +311,56 @@ impl SimCluster {
         true
     }
 
-    /// Queues a request for the operator. Its outcome is recorded later, once known.
-    fn queue_operator_request(&mut self, fault: &Fault, path: &str, body: serde_json::Value) -> InjectionResult {
-        self.operator_requests.push(OperatorRequest { fault: Some(fault.clone()), path: path.to_owned(), body });
-        InjectionResult::indeterminate(format!("queued the operator request {path}"))
+    /// Queues an action on shards or models for the operator. Its outcome in the default collection is recorded later,
+    /// as that of the fault.
+    fn queue_in_busy_collections(&mut self, fault: &Fault, roles: &ClusterRoles, seed: u64) -> InjectionResult {
+        if let Ok(request) = self.build_request(SECOND_COLLECTION, fault, roles, seed) {
+            self.operator_requests.push(request);
+        }
+        match self.build_request(DEFAULT_COLLECTION, fault, roles, seed) {
+            Ok(request) => {
+                let description = format!("queued the operator request {}", request.path);
+                self.operator_requests.push(OperatorRequest { fault: Some(fault.clone()), ..request });
+                InjectionResult::indeterminate(description)
+            }
+            Err(reason) => InjectionResult::skipped(reason),
+        }
+    }
+
+    /// Returns the request for an action in one collection, or the reason why it is not possible there.
+    fn build_request(
+        &self,
+        collection: &'static str,
+        fault: &Fault,
+        roles: &ClusterRoles,
+        seed: u64,
+    ) -> Result<OperatorRequest, &'static str> {
+        let id = collection_id(self.moves.cluster_metadata(), collection).ok_or("there is no such collection")?;
+        let shard_id = |name: &GroupName| format!("{name}@{id}").parse::<ShardId>().map_err(|_| "it is not a shard");
+        let request = match fault {
+            Fault::MoveShard { shard, from, to } => {
+                let shard = shard_id(shard)?;
+                let (from, to) = self
+                    .choose_move_endpoints(shard, &from.resolve(roles, seed), &to.resolve(roles, seed))
+                    .ok_or("no source has a replica of the shard, or every target already has one")?;
+                let [from, to] = [from, to].map(|node| crate::topology::internal_addr(self.hosts[&node].handle.ip));
+                let body = json!({ "action": "move", "shard": shard.to_string(), "from": from, "to": to });
+                OperatorRequest::new("/v1/placement", body)
+            }
+            Fault::SplitShard(shard) | Fault::CancelSplit(shard) => {
+                let action = if fault.kind() == FaultKind::SplitShard { "split" } else { "cancel" };
+                let body = json!({ "action": action, "shard": shard_id(shard)?.to_string() });
+                OperatorRequest::new("/v1/placement", body)
+            }
+            Fault::Train => OperatorRequest::new("/v1/jobs", json!({})),
+            Fault::RollBack => OperatorRequest::new("/v1/models:rollback", json!({})),
+            Fault::Activate { version } => {
+                let version = version.or(self.activatable_version(id)).ok_or("no model version can be activated")?;
+                OperatorRequest::new(&format!("/v1/models/{version}:activate"), json!({}))
+            }
+            _ => return Err("it is not an action on shards or models"),
+        };
+        Ok(OperatorRequest { collection, ..request })
     }
 
     fn queue_node_action(&mut self, node: MemberName, action: &str) {
@@ -333,13 +368,7 @@ impl SimCluster {
         // address.
         let addr = crate::topology::internal_addr(self.hosts[&node].handle.ip);
         let body = json!({ "action": action, "node": addr });
-        self.operator_requests.push(OperatorRequest { fault: None, path: "/v1/placement".to_owned(), body });
-    }
-
-    fn queue_move(&mut self, fault: &Fault, shard: &str, from: MemberName, to: MemberName) -> InjectionResult {
-        let addr = |member: &MemberName| crate::topology::internal_addr(self.hosts[member].handle.ip);
-        let body = json!({ "action": "move", "shard": shard, "from": addr(&from), "to": addr(&to) });
-        self.queue_operator_request(fault, "/v1/placement", body)
+        self.operator_requests.push(OperatorRequest::new("/v1/placement", body));
     }
 }
 

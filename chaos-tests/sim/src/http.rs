@@ -2,6 +2,7 @@
 
 use crate::net::SimNet;
 use docent_runtime::net::NetworkProvider;
+use docent_types::collection::{COLLECTION_HEADER, DEFAULT_COLLECTION_NAME};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +30,8 @@ pub struct HttpFailure {
 pub struct HttpClient {
     pub net: SimNet,
     pub key: String,
+    /// The collection that requests name, unless it is the default one.
+    pub collection: &'static str,
 }
 
 /// Sends a request to `addr` and waits for the response. The timeout includes connecting.
@@ -50,8 +53,12 @@ pub async fn send_request(
         Err(_) => return Err(HttpFailure { kind: "timeout", is_unsent: true }),
     };
     let body = body.map_or_else(String::new, Value::to_string);
+    let collection_header = match client.collection {
+        DEFAULT_COLLECTION_NAME => String::new(),
+        name => format!("{COLLECTION_HEADER}: {name}\r\n"),
+    };
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: {addr}\r\nauthorization: Bearer {}\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nhost: {addr}\r\nauthorization: Bearer {}\r\n{collection_header}connection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         client.key,
         body.len()
     );

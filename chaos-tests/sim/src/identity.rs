@@ -8,7 +8,7 @@ mod script;
 mod snapshots;
 
 use crate::http;
-use crate::member::MemberHandle;
+use crate::member::{MemberHandle, in_collection};
 use crate::recorder::{HistoryRecorder, to_micros};
 use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
@@ -173,7 +173,8 @@ impl IdentityClient {
         let node = *self.rng.borrow_mut().pick(&running);
         let started = now();
         let slot = ResultSlot::default();
-        node.send_task(snapshots::snapshot_task(source, SNAPSHOT_TIMEOUT, slot.clone()));
+        let task = snapshots::snapshot_task(source, SNAPSHOT_TIMEOUT, slot.clone());
+        node.send_task(in_collection(self.http_client.collection, task));
         while now() < started + SNAPSHOT_TIMEOUT {
             tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await; // simulated: another host fills the slot
             let Some(result) = slot.take() else { continue };

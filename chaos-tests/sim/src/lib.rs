@@ -22,6 +22,7 @@
 //! | [`http`], [`response_decoder`], [`workload`], [`operator`] | implement the clients |
 //! | [`identity`] | implements the client that merges ids and takes backups |
 //! | [`metadata_client`] | implements the client that changes keys, scenarios and imports around a disaster |
+//! | [`collections`] | implements the clients of idle and temporary collections |
 //! | [`recorder`], [`audit`], [`result_slot`], [`run`] | execute one run and record its history |
 //! | [`report`] | checks the history and reports the verdicts |
 //! | [`batch`] | runs many seeds in separate processes, and shrinks schedules |
@@ -29,6 +30,7 @@
 pub mod audit;
 pub mod batch;
 pub mod cluster;
+pub mod collections;
 pub mod determinism;
 pub mod directed_schedules;
 pub mod disaster_schedules;

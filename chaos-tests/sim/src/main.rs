@@ -34,6 +34,9 @@ enum SimCommand {
         /// Also run this many clusters that lose their coordinators and are recovered
         #[arg(long, value_name = "N", default_value_t = 0)]
         disasters: u64,
+        /// Also run this many clusters in which two collections with the same ids run the workload together
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        collections: u64,
         /// File of seeds that failed in the past, one per line
         #[arg(long, value_name = "FILE")]
         regressions: Option<PathBuf>,
@@ -72,6 +75,9 @@ struct SimRunArgs {
     /// Treat --seed as an index into this theme's seeds: `--theme moves --seed 2` runs the second seed of that theme
     #[arg(long, conflicts_with = "scenario")]
     theme: Option<theme::FaultTheme>,
+    /// Treat --seed as an index into the seeds whose clusters have several collections
+    #[arg(long, conflicts_with_all = ["scenario", "theme"])]
+    collections: bool,
     /// Run this schedule instead of the one generated from the seed
     #[arg(long, value_name = "FILE")]
     schedule: Option<PathBuf>,
@@ -98,8 +104,8 @@ struct SimRunArgs {
 fn main() -> Result<ExitCode> {
     match SimArgs::parse().command {
         SimCommand::Run(args) => run_one(&args),
-        SimCommand::Batch { seeds, splits, disasters, regressions, jobs, json } => {
-            run_batch(&seeds, splits, disasters, regressions.as_deref(), jobs, json)
+        SimCommand::Batch { seeds, splits, disasters, collections, regressions, jobs, json } => {
+            run_batch(&seeds, splits, disasters, collections, regressions.as_deref(), jobs, json)
         }
         SimCommand::Twice { seed } => {
             let report = batch::check_determinism(&program()?, seed)?;
@@ -127,7 +133,11 @@ fn read_scenario(path: &Path) -> Result<ChaosScenario> {
 }
 
 fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
-    let seed = args.theme.map_or(args.seed, |theme| theme::nth_seed(theme, args.seed));
+    let seed = match args.theme {
+        Some(theme) => theme::nth_seed(theme, args.seed),
+        None if args.collections => theme::nth_seed_with_collections(args.seed),
+        None => args.seed,
+    };
     let scenario = args.scenario.as_deref().map(read_scenario).transpose()?;
     let topology = scenario.as_ref().map_or_else(|| SimTopology::for_seed(seed), SimTopology::for_scenario);
     let schedule = match (&scenario, &args.schedule) {
@@ -180,6 +190,7 @@ fn run_batch(
     seeds: &str,
     has_splits: bool,
     disasters: u64,
+    collections: u64,
     regressions: Option<&Path>,
     jobs: usize,
     json: bool,
@@ -201,8 +212,9 @@ fn run_batch(
         all_seeds.extend((from..=to).map(|seed| if has_splits { theme::nth_seed_with_splits(seed) } else { seed }));
     }
     all_seeds.extend((1..=disasters).map(|nth| theme::nth_seed(theme::FaultTheme::Disasters, nth)));
+    all_seeds.extend((1..=collections).map(theme::nth_seed_with_collections));
     if all_seeds.is_empty() {
-        bail!("no seeds: give --seeds A..B, --disasters N or --regressions FILE");
+        bail!("no seeds: give --seeds A..B, --disasters N, --collections N or --regressions FILE");
     }
     let print_line = |line: &str| {
         if !json {

@@ -16,6 +16,7 @@ use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
 use docent_transport::ApiServer;
 use docent_types::NodeId;
+use docent_types::collection::CollectionId;
 use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -40,6 +41,22 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A task that the simulation runs on a host, in that host's time.
 pub type HostTask = Box<dyn FnOnce(Gateway) -> BoxFuture<'static, ()> + Send>;
 
+/// Returns a task that runs in the named collection. It does nothing on a node that does not know the collection.
+pub fn in_collection(name: &'static str, task: HostTask) -> HostTask {
+    Box::new(move |gateway| {
+        let id = collection_id(&gateway.newest_metadata(), name);
+        match id.and_then(|id| gateway.in_collection(id).ok()) {
+            Some(gateway) => task(gateway),
+            None => Box::pin(async {}),
+        }
+    })
+}
+
+/// Returns the id of the collection with this name.
+pub fn collection_id(metadata: &ClusterMetadata, name: &str) -> Option<CollectionId> {
+    metadata.collections.iter().find(|collection| collection.name.as_str() == name).map(|collection| collection.id)
+}
+
 /// A member's state that outlives its process, and the handles into the running process. Clones share it.
 #[derive(Clone)]
 pub struct MemberHandle {
@@ -60,6 +77,7 @@ struct MemberHandleState {
     exit: Option<ProcessExit>,
     status_changes: Vec<(Duration, GroupStatus)>,
     last_statuses: BTreeMap<u64, GroupStatus>,
+    sleeping_count: u64,
     cluster_metadata: Option<Arc<ClusterMetadata>>,
     recovery_command: Option<RecoveryCommand>,
 }
@@ -144,6 +162,11 @@ impl MemberHandle {
         self.shared().last_statuses.values().cloned().collect()
     }
 
+    /// Returns the number of the member's replicas that were asleep at the last poll.
+    pub fn sleeping_count(&self) -> u64 {
+        self.shared().sleeping_count
+    }
+
     /// Returns the cluster metadata that a coordinator had at the last poll, or `None` for a node.
     pub fn cluster_metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.shared().cluster_metadata.clone()
@@ -187,6 +210,7 @@ impl MemberHandle {
         let mut shared = self.shared();
         let group_ids: Vec<u64> = groups.iter().map(RaftGroup::id).collect();
         shared.last_statuses.retain(|group, _| group_ids.contains(group));
+        shared.sleeping_count = groups.iter().filter(|group| group.is_asleep()).count() as u64;
         for group in groups {
             let status = group.status();
             let has_changed =

@@ -1,18 +1,19 @@
 //! The client that changes the cluster metadata before, during and after a disaster. It creates and removes keys and
 //! scenarios, imports events, and changes the schema.
 
-use crate::http;
-use crate::member::{HostTask, MemberHandle};
+use crate::collections;
+use crate::member::{HostTask, MemberHandle, in_collection};
 use crate::recorder::HistoryRecorder;
 use crate::workload::{self, CALL_TIMEOUT, SimClient};
 use docent_checker::MemberName;
+use docent_checker::collections::DEFAULT_COLLECTION;
 use docent_checker::history::{CallOutcome, CallResponse, ClientCall, Observation, RecordedEventOutcome};
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventIngester, EventInput, IngestOutcome};
 use docent_handlers::imports::ImportHandlers;
 use docent_types::import::ImportEntry;
 use futures::FutureExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -72,9 +73,10 @@ impl MetadataClient {
     }
 
     async fn create_key(&mut self, addr: &str) {
-        let name = self.next_name("key");
+        // A cluster key lists the keys of all collections, so their names must differ.
+        let name = self.next_name(&format!("{}-key", self.client.http_client.collection));
         let body = json!({ "name": name, "roles": ["query"] });
-        if let Ok(response) = send(&self.client, addr, "POST", "/v1/keys", Some(body)).await {
+        if let Ok(response) = self.client.send(addr, "POST", "/v1/keys", Some(body)).await {
             let path = format!("/v1/keys/{}", response["key"]["id"].as_str().unwrap_or_default());
             self.record_creation(RemovableObject { name, path });
         }
@@ -83,7 +85,7 @@ impl MetadataClient {
     async fn create_scenario(&mut self, addr: &str) {
         let name = self.next_name("scenario");
         let path = format!("/v1/scenarios/{name}");
-        if send(&self.client, addr, "PUT", &path, Some(json!({ "n": 5 }))).await.is_ok() {
+        if self.client.send(addr, "PUT", &path, Some(json!({ "n": 5 }))).await.is_ok() {
             self.record_creation(RemovableObject { name, path });
         }
     }
@@ -96,7 +98,7 @@ impl MetadataClient {
 
     async fn remove_oldest(&mut self, addr: &str) {
         let Some(RemovableObject { name, path }) = self.removable.pop_front() else { return };
-        let is_acked = send(&self.client, addr, "DELETE", &path, None).await.is_ok();
+        let is_acked = self.client.send(addr, "DELETE", &path, None).await.is_ok();
         self.client.recorder.observe(now(), Observation::MetadataRemoved { object: name, is_acked });
     }
 
@@ -105,7 +107,7 @@ impl MetadataClient {
         let node = self.client.rng.pick(&self.nodes);
         let import =
             EventImport { name, node: node.member, client: self.client.number, recorder: self.client.recorder.clone() };
-        node.send_task(import.into_task());
+        node.send_task(in_collection(self.client.http_client.collection, import.into_task()));
     }
 }
 
@@ -165,19 +167,22 @@ pub async fn audit(mut client: SimClient) -> Result<(), String> {
     }
     for (member, addr) in &gateways {
         let path = format!("/v1/scenarios/audit-of-{member}");
-        send(&client, addr, "PUT", &path, Some(json!({ "n": 5 }))).await?;
-        send(&client, addr, "GET", &path, None).await?;
+        client.send(addr, "PUT", &path, Some(json!({ "n": 5 }))).await?;
+        client.send(addr, "GET", &path, None).await?;
     }
     Ok(())
 }
 
-/// Returns the names of a node's active keys, scenarios and imports.
+/// Returns the names of a node's active keys, scenarios, imports and temporary collections.
 async fn list_objects(client: &SimClient, addr: &str) -> Result<BTreeSet<String>, String> {
-    let keys = send(client, addr, "GET", "/v1/keys", None).await?;
-    let scenarios = send(client, addr, "GET", "/v1/scenarios", None).await?;
-    let imports = send(client, addr, "GET", "/v1/imports", None).await?;
+    let keys = client.send(addr, "GET", "/v1/keys", None).await?;
+    let scenarios = client.send(addr, "GET", "/v1/scenarios", None).await?;
+    let imports = client.send(addr, "GET", "/v1/imports", None).await?;
 
     let mut names = BTreeSet::new();
+    if client.http_client.collection == DEFAULT_COLLECTION {
+        names = collections::list_temporary_collections(client, addr).await?;
+    }
     for key in keys["keys"].as_array().into_iter().flatten().filter(|key| key["state"] == "active") {
         names.extend(key["name"].as_str().map(str::to_owned));
     }
@@ -188,13 +193,4 @@ async fn list_objects(client: &SimClient, addr: &str) -> Result<BTreeSet<String>
         names.extend(import["source"].as_str().map(str::to_owned));
     }
     Ok(names)
-}
-
-/// Sends a request, and returns the response's body if it succeeded.
-async fn send(client: &SimClient, addr: &str, method: &str, path: &str, body: Option<Value>) -> Result<Value, String> {
-    match http::send_request(&client.http_client, addr, method, path, body.as_ref(), CALL_TIMEOUT).await {
-        Ok(response) if response.status == 200 => Ok(response.body),
-        Ok(response) => Err(format!("{method} {path} on {addr}: {} {}", response.status, response.body)),
-        Err(failure) => Err(format!("{method} {path} on {addr}: {}", failure.kind)),
-    }
 }

@@ -2,6 +2,7 @@
 
 use docent_checker::history::Observation;
 use docent_checker::{GroupName, MemberName};
+use docent_types::ShardId;
 use docent_types::metadata::ClusterMetadata;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ impl TrackedMove {
 #[derive(Default)]
 pub struct MoveTracker {
     pub(crate) cluster_metadata: Arc<ClusterMetadata>,
-    pub(crate) in_progress: BTreeMap<GroupName, TrackedMove>,
-    pub(crate) last: Option<(GroupName, TrackedMove)>,
+    pub(crate) in_progress: BTreeMap<ShardId, TrackedMove>,
+    pub(crate) last: Option<(ShardId, TrackedMove)>,
 }
 
 impl MoveTracker {

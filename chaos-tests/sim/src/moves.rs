@@ -3,10 +3,11 @@
 use crate::cluster::{ProcessState, SimCluster, group_name};
 use crate::move_tracker::TrackedMove;
 use crate::topology;
+use docent_checker::MemberName;
 use docent_checker::history::Observation;
 use docent_checker::schedule::MovePhase;
-use docent_checker::{GroupName, MemberName};
 use docent_raft::GroupStatus;
+use docent_types::collection::{CollectionId, CollectionState};
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::{NodeId, ShardId};
 use std::collections::BTreeSet;
@@ -21,31 +22,39 @@ impl SimCluster {
             return;
         };
         let now = self.now();
-        let shards = observe_shards(&metadata);
-        if shards != observe_shards(&self.moves.cluster_metadata) {
-            self.observations.push((now, shards));
+        for collection in metadata.collections.iter() {
+            let shards = observe_shards(collection);
+            let previous = self.moves.cluster_metadata.collections.get(collection.id);
+            if previous.is_none_or(|previous| shards != observe_shards(previous)) {
+                self.observations.push((now, collection.id, shards));
+            }
         }
         let previous_moves = std::mem::take(&mut self.moves.in_progress);
-        for shard in metadata.collection.shards.values() {
+        for shard in metadata.shards() {
             let Some(change) = shard.active_move else { continue };
             let group = group_name(shard.id.group());
             let old = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
             let Some(to) = self.member_for_node(&metadata, change.new.node) else { continue };
             let from = old.and_then(|old| self.member_for_node(&metadata, old.node));
             // The metadata lists the new replicas before the move finishes, so reuse the source observed earlier.
-            let tracked = previous_moves.get(&group).copied().filter(|tracked| tracked.new_replica == change.new.id.0);
+            let tracked =
+                previous_moves.get(&shard.id).copied().filter(|tracked| tracked.new_replica == change.new.id.0);
             let tracked = tracked.unwrap_or(TrackedMove { from, to, new_replica: change.new.id.0 });
-            self.moves.in_progress.insert(group, tracked);
-            let has_started = previous_moves.get(&group) != Some(&tracked);
+            self.moves.in_progress.insert(shard.id, tracked);
+            let has_started = previous_moves.get(&shard.id) != Some(&tracked);
             if has_started {
-                self.observations.push((now, tracked.to_observation(group, false)));
-                self.moves.last = Some((group, tracked));
+                self.observations.push((now, shard.id.collection, tracked.to_observation(group, false)));
+                self.moves.last = Some((shard.id, tracked));
             }
         }
-        for (group, tracked) in previous_moves {
-            let has_finished = self.moves.in_progress.get(&group) != Some(&tracked);
+        for (shard, tracked) in previous_moves {
+            let has_finished = self.moves.in_progress.get(&shard) != Some(&tracked);
             if has_finished {
-                self.observations.push((now, tracked.to_observation(group, true)));
+                self.observations.push((
+                    now,
+                    shard.collection,
+                    tracked.to_observation(group_name(shard.group()), true),
+                ));
             }
         }
         self.moves.cluster_metadata = metadata;
@@ -65,9 +74,9 @@ impl SimCluster {
 
     /// Returns true if the most recent move is in the given phase.
     pub fn is_move_in_phase(&self, phase: MovePhase) -> bool {
-        let Some((group, tracked)) = self.moves.last else { return false };
-        let is_begun = self.moves.in_progress.contains_key(&group);
-        let leader = self.leader_status(group);
+        let Some((shard, tracked)) = self.moves.last else { return false };
+        let is_begun = self.moves.in_progress.contains_key(&shard);
+        let leader = self.leader_status(shard);
         let is_learner = |leader: &GroupStatus| {
             leader.members.iter().any(|entry| entry.member.replica == tracked.new_replica && !entry.is_voter)
         };
@@ -90,25 +99,23 @@ impl SimCluster {
     }
 
     /// Returns the status of a group's leader. If several replicas claim to lead, the highest term wins.
-    fn leader_status(&self, group: GroupName) -> Option<GroupStatus> {
+    fn leader_status(&self, shard: ShardId) -> Option<GroupStatus> {
         let up = self.hosts.values().filter(|host| host.process_state == ProcessState::Up);
         let statuses = up.flat_map(|host| host.handle.groups());
-        statuses
-            .filter(|status| group_name(status.group) == group && status.is_leader())
-            .max_by_key(|status| status.term)
+        statuses.filter(|status| status.group == shard.group() && status.is_leader()).max_by_key(|status| status.term)
     }
 
     /// Chooses the source and target of a move. The source is the candidate with the newest replica, so that repeating
     /// a request moves the replica back. The target is the first running candidate without a replica of the shard.
     pub fn choose_move_endpoints(
         &self,
-        shard: GroupName,
+        shard: ShardId,
         from: &BTreeSet<MemberName>,
         to: &BTreeSet<MemberName>,
     ) -> Option<(MemberName, MemberName)> {
         let replica = |member: &MemberName| {
             let groups = self.hosts.get(member)?.handle.groups();
-            groups.into_iter().find(|status| group_name(status.group) == shard).map(|status| status.replica)
+            groups.into_iter().find(|status| status.group == shard.group()).map(|status| status.replica)
         };
         let is_up =
             |member: &&MemberName| self.hosts.get(*member).is_some_and(|host| host.process_state == ProcessState::Up);
@@ -118,28 +125,23 @@ impl SimCluster {
     }
 
     /// Returns the newest model version that is staged or retired, and can therefore be activated.
-    pub fn activatable_version(&self) -> Option<u64> {
+    pub fn activatable_version(&self, collection: CollectionId) -> Option<u64> {
         let is_activatable = |state: ModelState| matches!(state, ModelState::Staged | ModelState::Retired);
-        self.moves
-            .cluster_metadata
-            .collection
-            .models
-            .values()
-            .filter(|model| is_activatable(model.state))
-            .map(|model| model.version)
-            .max()
+        let models = &self.moves.cluster_metadata.collections.get(collection)?.models;
+        models.values().filter(|model| is_activatable(model.state)).map(|model| model.version).max()
     }
 
     /// Returns true if a model version is staged and waiting for activation.
     pub fn has_staged_model(&self) -> bool {
-        self.moves.cluster_metadata.collection.models.values().any(|model| model.state == ModelState::Staged)
+        let models = &self.moves.cluster_metadata.collections.default_collection().models;
+        models.values().any(|model| model.state == ModelState::Staged)
     }
 }
 
-fn observe_shards(metadata: &ClusterMetadata) -> Observation {
+fn observe_shards(collection: &CollectionState) -> Observation {
     let name = |shard: &ShardId| group_name(shard.group());
     Observation::Shards {
-        shards: metadata.collection.shards.keys().map(name).collect(),
-        splitting: metadata.collection.shard_splits.keys().map(name).collect(),
+        shards: collection.shards.keys().map(name).collect(),
+        splitting: collection.shard_splits.keys().map(name).collect(),
     }
 }

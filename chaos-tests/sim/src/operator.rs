@@ -1,6 +1,7 @@
 //! The simulated operator, a client that polls the nodes for readiness and sends administrative requests.
 
 use crate::http::{self, HttpClient};
+use docent_checker::collections::DEFAULT_COLLECTION;
 use docent_checker::{Fault, MemberName};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -19,10 +20,18 @@ pub struct OperatorRequest {
     /// The fault that this request injects. It is `None` for requests that every run makes, and for faults that count
     /// as injected as soon as the request is queued.
     pub fault: Option<Fault>,
+    pub collection: &'static str,
     /// The HTTP request path.
     pub path: String,
     /// The JSON body. It names nodes by internal address, which is replaced by the node id before sending.
     pub body: Value,
+}
+
+impl OperatorRequest {
+    /// Returns a request that names no collection, and whose outcome is not recorded as a fault.
+    pub fn new(path: &str, body: Value) -> OperatorRequest {
+        OperatorRequest { fault: None, collection: DEFAULT_COLLECTION, path: path.to_owned(), body }
+    }
 }
 
 /// The outcome of an operator request.
@@ -83,6 +92,7 @@ impl OperatorQueue {
                 let next = self.requests.borrow_mut().pop_front();
                 let Some(request) = next else { break };
                 let sent_at = turmoil::sim_elapsed().unwrap_or_default();
+                let client = HttpClient { collection: request.collection, ..client.clone() };
                 let error = execute_request(&client, &gateways, &request).await.err();
                 self.results.borrow_mut().push(OperatorResult { request, sent_at, error });
             }

@@ -1,9 +1,10 @@
 //! Detects work still in progress after the faults have ended. The checkers examine the final state, so a run waits for
 //! quiescence or a timeout.
 
-use crate::cluster::{ProcessState, SimCluster, group_name};
+use crate::cluster::{ProcessState, SimCluster};
 use docent_checker::MemberName;
 use docent_raft::GroupStatus;
+use docent_types::ShardId;
 use docent_types::metadata::ShardPlacement;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,20 +18,31 @@ impl SimCluster {
             return Some(format!("{coordinator} has not rejoined"));
         }
         let metadata = self.moves.cluster_metadata();
-        if let Some(job) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
+        if let Some((_, job)) = metadata.jobs().find(|(_, job)| !job.state.is_finished()) {
             return Some(format!("job {} has not finished", job.id));
         }
-        if let Some(parent) = metadata.collection.shard_splits.keys().next() {
+        if let Some(parent) = metadata.collections.iter().find_map(|collection| collection.shard_splits.keys().next()) {
             return Some(format!("{parent} is still being split"));
         }
-        if let Some(problem) =
-            metadata.collection.shards.values().find_map(|shard| self.check_fully_replicated(shard).err())
-        {
+        if let Some(problem) = metadata.shards().find_map(|shard| self.check_fully_replicated(shard).err()) {
+            return Some(problem);
+        }
+        if let Some(problem) = self.replica_of_deleted_collection() {
             return Some(problem);
         }
         let replicas = self.running_replicas();
         let groups: BTreeSet<u64> = replicas.keys().map(|(group, _)| *group).collect();
         groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err())
+    }
+
+    /// Describes a replica that still runs although its collection has been deleted.
+    pub fn replica_of_deleted_collection(&self) -> Option<String> {
+        let collections = &self.moves.cluster_metadata().collections;
+        self.running_replicas().into_values().find_map(|(member, status)| {
+            let shard =
+                ShardId::from_group(status.group).filter(|shard| collections.get(shard.collection).is_none())?;
+            Some(format!("{member} still runs {shard} of a deleted collection"))
+        })
     }
 
     fn running_replicas(&self) -> ReplicaStatuses {
@@ -44,7 +56,7 @@ impl SimCluster {
     }
 
     fn check_fully_replicated(&self, shard: &ShardPlacement) -> Result<(), String> {
-        let name = group_name(shard.id.group());
+        let name = shard.id;
         if shard.active_move.is_some() {
             return Err(format!("a replica of {name} is still moving"));
         }
@@ -57,7 +69,7 @@ impl SimCluster {
 /// Checks that every voter of a group has applied the leader's whole log, and has purged no entries beyond its Raft
 /// snapshot.
 fn check_caught_up(group_id: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
-    let name = group_name(group_id);
+    let name = ShardId::from_group(group_id).map_or_else(|| "the metadata".to_owned(), |shard| shard.to_string());
     let mut group_replicas = replicas.range((group_id, 0)..=(group_id, u64::MAX)).map(|(_, replica)| replica);
     let Some((_, leader)) = group_replicas.find(|(_, status)| status.is_leader()) else {
         return Err(format!("{name} has no leader"));

@@ -2,18 +2,20 @@
 
 use docent_checker::History;
 use docent_checker::MemberName;
+use docent_checker::collections::DEFAULT_COLLECTION;
 use docent_checker::history::{
-    CallError, CallOutcome, ClientCall, ClientOperation, FaultRecord, HistoryHeader, Observation, PhaseRecord,
-    TimedObservation,
+    CallError, CallOutcome, ClientCall, ClientOperation, FaultRecord, HistoryHeader, HistoryRecord, Observation,
+    PhaseRecord, TimedObservation,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records the history of a run. Clones append to the same history.
+/// Records the history of one collection in a run. Clones append to the same history.
 #[derive(Clone)]
 pub struct HistoryRecorder {
     history: Arc<Mutex<History>>,
+    collection: &'static str,
 }
 
 /// Converts a duration to microseconds, the time unit of histories. Saturates at `u64::MAX`.
@@ -24,11 +26,22 @@ pub fn to_micros(at: Duration) -> u64 {
 impl HistoryRecorder {
     /// Creates a recorder with an empty history.
     pub fn new(header: HistoryHeader) -> HistoryRecorder {
-        HistoryRecorder { history: Arc::new(Mutex::new(History::new(header))) }
+        HistoryRecorder { history: Arc::new(Mutex::new(History::new(header))), collection: DEFAULT_COLLECTION }
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock()
+    /// Returns the recorder of a collection's history in the same run.
+    #[must_use]
+    pub fn in_collection(&self, collection: &'static str) -> HistoryRecorder {
+        HistoryRecorder { history: self.history.clone(), collection }
+    }
+
+    fn history(&self) -> MappedMutexGuard<'_, History> {
+        MutexGuard::map(self.history.lock(), |history| history.collection_mut(self.collection))
+    }
+
+    /// Replaces the header, which a collection otherwise shares with the default one.
+    pub fn record_header(&self, header: HistoryHeader) {
+        self.history().header = header;
     }
 
     /// Records the start of a call, and returns the operation id to pass to [`HistoryRecorder::record_return`].
@@ -72,12 +85,12 @@ impl HistoryRecorder {
 
     /// Adds a fault.
     pub fn record_fault(&self, record: FaultRecord) {
-        self.history().faults.push(record);
+        self.history().push(HistoryRecord::Fault(record));
     }
 
     /// Records the start of a phase.
     pub fn record_phase(&self, record: PhaseRecord) {
-        self.history().phases.push(record);
+        self.history().push(HistoryRecord::Phase(record));
     }
 
     /// Returns a copy of the history recorded so far.

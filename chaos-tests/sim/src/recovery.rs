@@ -185,7 +185,8 @@ async fn try_to_recover_shards(
         recovered.insert(shard);
     }
     for shard in recovered.iter() {
-        let is_splitting = gateway.newest_metadata().collection.shard_splits.contains_key(shard);
+        let collection = gateway.newest_metadata().collections.get(shard.collection).cloned();
+        let is_splitting = collection.is_some_and(|collection| collection.shard_splits.contains_key(shard));
         if is_splitting {
             ClusterHandlers::new(gateway).change_placement(PlacementChange::Cancel(*shard), false).await?;
         }

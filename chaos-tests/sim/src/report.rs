@@ -3,6 +3,7 @@
 use crate::run::SimResult;
 use docent_checker::FaultKind;
 use docent_checker::check::{CheckResults, CheckVerdict, check_history, coverage};
+use docent_checker::collections::SECOND_COLLECTION;
 use docent_checker::history::ObservationKind;
 use docent_checker::scenario::Expectations;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ pub struct SimReport {
     pub stuck: Option<String>,
     /// Counts of observed events.
     pub observations: BTreeMap<ObservationKind, u64>,
+    /// The same counts in the second collection, if the run has one.
+    pub second_collection: BTreeMap<ObservationKind, u64>,
     /// Counts of injected faults.
     pub faults: BTreeMap<FaultKind, u64>,
     /// The number of client operations.
@@ -36,14 +39,16 @@ impl SimReport {
         // seeds.
         let expect = Expectations { failed_queries_max: u64::MAX, ..Expectations::default() };
         let check_results = check_history(&result.history, &expect);
+        let others = &result.history.collections;
         SimReport {
             seed,
             is_pass: check_results.is_pass() && result.stuck_reason.is_none(),
             check_results,
             stuck: result.stuck_reason.clone(),
             observations: coverage::observation_counts(&result.history),
+            second_collection: others.get(SECOND_COLLECTION).map(coverage::observation_counts).unwrap_or_default(),
             faults: coverage::fault_counts(&result.history),
-            operations: result.history.operations.len() as u64,
+            operations: others.values().chain([&result.history]).map(|history| history.operations.len() as u64).sum(),
             trace: result.trace.hash.clone(),
             trace_lines: result.trace.line_count,
             simulated_s: result.simulated_time.as_secs_f64(),

@@ -2,8 +2,10 @@
 
 use crate::audit;
 use crate::cluster::{SimCluster, TICK};
+use crate::collections;
 use crate::identity::IdentityClient;
 use crate::log_capture::LogCapture;
+use crate::member::{collection_id, in_collection};
 use crate::metadata_client::{self, MetadataClient};
 use crate::operator::{OperatorQueue, OperatorRequest, OperatorResult};
 use crate::recorder::{HistoryRecorder, to_micros};
@@ -15,6 +17,7 @@ use crate::trace::{RunTrace, TraceDigest};
 use crate::workload::{self, ITEM_COUNT, SimClient};
 use anyhow::{Context, Result, bail};
 use docent_checker::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
+use docent_checker::collections::{DEFAULT_COLLECTION, IDLE_COLLECTION, TEMPORARY_COLLECTIONS, own_item_events};
 use docent_checker::fault::{Fault, FaultLayer};
 use docent_checker::history::{
     CallOutcome, ClientCall, FaultRecord, HISTORY_FORMAT_VERSION, HistoryHeader, Observation, ObservationKind,
@@ -23,6 +26,7 @@ use docent_checker::history::{
 use docent_checker::schedule::Nemesis;
 use docent_checker::target::{ClusterRoles, FaultTarget};
 use docent_checker::{FaultSchedule, History, MemberName};
+use docent_types::collection::CollectionId;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -83,15 +87,16 @@ struct SimRun {
     recorder: HistoryRecorder,
     operator: OperatorQueue,
     should_start: Rc<Cell<bool>>,
+    is_healed: Rc<Cell<bool>>,
     should_stop: Rc<Cell<bool>>,
     /// The permanently lost nodes, which the clients of the workload stop calling once faults are healed.
     lost_nodes: Rc<RefCell<Vec<MemberName>>>,
     running_clients: Rc<Cell<u32>>,
-    /// Tells the identity client to begin its audit.
+    /// Tells the identity clients to begin their audits.
     begin_identity_audit: Rc<Cell<bool>>,
-    identity_audit: ResultSlot<Result<(), String>>,
-    /// The time at which the cluster's roles were last recorded, and those roles.
-    last_roles: (Duration, ClusterRoles),
+    identity_audits: Vec<ResultSlot<Result<(), String>>>,
+    /// The time at which the cluster's roles were last recorded, and those roles in each collection.
+    last_roles: (Duration, Vec<(CollectionId, ClusterRoles)>),
 }
 
 /// Runs the plan in this process. The run is reproducible only if [`crate::determinism`] is active for its seed.
@@ -107,20 +112,29 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
     let cluster = SimCluster::new(topology.clone(), plan.seed, trace.clone(), log)?;
     let mut run = SimRun {
         cluster,
-        recorder: HistoryRecorder::new(header(plan, &topology)),
+        recorder: HistoryRecorder::new(header(plan, DEFAULT_COLLECTION)),
         operator: OperatorQueue::default(),
         should_start: Rc::default(),
+        is_healed: Rc::default(),
         should_stop: Rc::default(),
         lost_nodes: Rc::default(),
-        running_clients: Rc::new(Cell::new(topology.clients)),
+        running_clients: Rc::default(),
         begin_identity_audit: Rc::default(),
-        identity_audit: ResultSlot::default(),
+        identity_audits: Vec::new(),
         last_roles: Default::default(),
     };
-    run.add_clients(plan.seed);
-    run.add_identity_client(plan.seed);
-    if topology.has_disaster {
-        run.add_metadata_client(plan.seed);
+    run.add_operator();
+    for collection in topology.busy_collections() {
+        run.add_clients(collection, plan.seed);
+        run.add_identity_client(collection, plan.seed);
+        if topology.has_disaster {
+            run.add_metadata_client(collection, plan.seed);
+        }
+    }
+    if topology.has_collections {
+        run.recorder.in_collection(IDLE_COLLECTION).record_header(header(plan, IDLE_COLLECTION));
+        run.add_idle_client(plan.seed);
+        run.add_lifecycle_clients(plan.seed);
     }
     let stuck_reason = run.run_phases(&plan.schedule)?;
     run.forward_pending();
@@ -132,7 +146,9 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
     Ok(SimResult { history: run.recorder.finish(), trace: trace.digest(), simulated_time, stuck_reason })
 }
 
-fn header(plan: &SimPlan, topology: &SimTopology) -> HistoryHeader {
+fn header(plan: &SimPlan, collection: &str) -> HistoryHeader {
+    let topology = &plan.topology;
+    let (user_shards, item_shards) = topology.shard_counts(collection);
     HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
         backend: BackendKind::Sim,
@@ -142,41 +158,80 @@ fn header(plan: &SimPlan, topology: &SimTopology) -> HistoryHeader {
         nodes: topology.nodes,
         coordinators: topology.coordinators,
         replication: topology.replication,
-        user_shards: topology.user_shards,
-        item_shards: topology.item_shards,
+        user_shards,
+        item_shards,
         election_timeout_max_ms: MAX_ELECTION_TIMEOUT_MS,
     }
 }
 
+/// Returns the name of a client's host, which also selects its random numbers.
+fn host_name(collection: &str, role: &str) -> String {
+    if collection == DEFAULT_COLLECTION { role.to_owned() } else { format!("{collection}-{role}") }
+}
+
 impl SimRun {
-    fn add_clients(&mut self, seed: u64) {
-        let gateways = self.cluster.gateways();
-        let operator = self.operator.clone();
-        let http_client = self.cluster.http_client("operator");
-        self.cluster.add_client("operator", operator.run(http_client, gateways.clone()));
+    fn add_operator(&mut self) {
+        let http_client = self.cluster.http_client("operator", DEFAULT_COLLECTION);
+        let operator = self.operator.clone().run(http_client, self.cluster.gateways());
+        self.cluster.add_client("operator", operator);
+    }
+
+    /// Adds a host that begins `work` with the load. The audit waits for it to end.
+    fn add_load(&mut self, name: &str, work: impl Future<Output = ()> + 'static) {
+        let should_start = self.should_start.clone();
+        let running_clients = self.running_clients.clone();
+        running_clients.set(running_clients.get() + 1);
+        self.cluster.add_client(name, async move {
+            wait_for(&should_start).await;
+            work.await;
+            running_clients.set(running_clients.get() - 1);
+        });
+    }
+
+    fn add_clients(&mut self, collection: &'static str, seed: u64) {
+        let has_collections = self.cluster.topology.has_collections;
         for number in 0..self.cluster.topology.clients {
-            let name = format!("client-{number}");
-            let mut client = self.new_client(&name, number, seed);
-            let should_start = self.should_start.clone();
-            let running_clients = self.running_clients.clone();
-            self.cluster.add_client(&name, async move {
-                wait_for(&should_start).await;
+            let name = host_name(collection, &format!("client-{number}"));
+            let mut client = self.new_client(&name, collection, number, seed);
+            self.add_load(&name, async move {
                 if number == 0 {
                     client.prepare().await;
+                } else if number == 1 && has_collections {
+                    client.send_events(own_item_events(collection)).await;
                 }
                 client.run().await;
-                running_clients.set(running_clients.get() - 1);
             });
         }
     }
 
-    fn add_identity_client(&mut self, seed: u64) {
-        let name = "identity-client";
+    fn add_idle_client(&mut self, seed: u64) {
+        let name = "idle-client";
+        let mut client = self.new_client(name, IDLE_COLLECTION, 0, seed);
+        let is_healed = self.is_healed.clone();
+        self.add_load(name, async move {
+            client.prepare().await;
+            client.send_events(own_item_events(IDLE_COLLECTION)).await;
+            collections::run_idle_client(client, &is_healed).await;
+        });
+    }
+
+    fn add_lifecycle_clients(&mut self, seed: u64) {
+        // A disaster comes within a few seconds, and most steps should precede it.
+        let max_pause_ms = if self.cluster.topology.has_disaster { 2_000 } else { CHAOS_MS / 2 };
+        for (collection, steps) in TEMPORARY_COLLECTIONS {
+            let name = host_name(collection, "client");
+            let client = self.new_client(&name, DEFAULT_COLLECTION, 0, seed);
+            self.add_load(&name, collections::run_lifecycle(client, collection, steps, max_pause_ms));
+        }
+    }
+
+    fn add_identity_client(&mut self, collection: &'static str, seed: u64) {
+        let name = &host_name(collection, "identity-client");
         let client = IdentityClient {
-            http_client: self.cluster.http_client(name),
+            http_client: self.cluster.http_client(name, collection),
             gateways: self.cluster.gateways(),
             nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect(),
-            recorder: self.recorder.clone(),
+            recorder: self.recorder.in_collection(collection),
             rng: RefCell::new(SimRng::for_purpose(seed, name)),
             // Take no backups under load if there is a slow link. Its bandwidth suffices only for replication, which
             // backups of whole shards would starve.
@@ -187,7 +242,8 @@ impl SimRun {
         let should_stop = self.should_stop.clone();
         let running_clients = self.running_clients.clone();
         let begin_audit = self.begin_identity_audit.clone();
-        let audit = self.identity_audit.clone();
+        let audit = ResultSlot::default();
+        self.identity_audits.push(audit.clone());
         running_clients.set(running_clients.get() + 1);
         self.cluster.add_client(name, async move {
             wait_for(&should_start).await;
@@ -198,27 +254,20 @@ impl SimRun {
         });
     }
 
-    fn add_metadata_client(&mut self, seed: u64) {
-        let name = "metadata-client";
+    fn add_metadata_client(&mut self, collection: &'static str, seed: u64) {
+        let name = host_name(collection, "metadata-client");
         let nodes = self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect();
-        let client = MetadataClient::new(self.new_client(name, self.cluster.topology.clients + 1, seed), nodes);
-        let should_start = self.should_start.clone();
-        let running_clients = self.running_clients.clone();
-        running_clients.set(running_clients.get() + 1);
-        self.cluster.add_client(name, async move {
-            wait_for(&should_start).await;
-            client.run().await;
-            running_clients.set(running_clients.get() - 1);
-        });
+        let client = self.new_client(&name, collection, self.cluster.topology.clients + 1, seed);
+        self.add_load(&name, MetadataClient::new(client, nodes).run());
     }
 
-    fn new_client(&self, name: &str, number: u32, seed: u64) -> SimClient {
+    fn new_client(&self, name: &str, collection: &'static str, number: u32, seed: u64) -> SimClient {
         SimClient {
             number,
-            http_client: self.cluster.http_client(name),
+            http_client: self.cluster.http_client(name, collection),
             gateways: self.cluster.gateways(),
             links: self.cluster.links.clone(),
-            recorder: self.recorder.clone(),
+            recorder: self.recorder.in_collection(collection),
             rng: SimRng::for_purpose(seed, name),
             long_attribute_count: self.cluster.topology.long_attribute_count,
             should_stop: self.should_stop.clone(),
@@ -237,6 +286,10 @@ impl SimRun {
                 operator.ready_count()
             )));
         }
+        let has_collections = self.cluster.topology.has_collections;
+        if has_collections && let Some(reason) = self.create_collections()? {
+            return Ok(Some(format!("the collections cannot be created: {reason}")));
+        }
         self.start_phase(RunPhase::Baseline);
         self.should_start.set(true);
         self.tick_until(BASELINE_DURATION, |_| false)?;
@@ -245,7 +298,10 @@ impl SimRun {
         // activation. A disaster's schedule starts its own job, because this one would delay the splits before it.
         if !self.cluster.topology.has_disaster {
             let settings = json!({ "dim": 8, "epochs": 3, "holdout": 0.0, "seed": schedule.seed });
-            self.operator.submit(OperatorRequest { fault: None, path: "/v1/jobs".to_owned(), body: settings });
+            let request = OperatorRequest::new("/v1/jobs", settings);
+            for collection in self.cluster.topology.busy_collections() {
+                self.operator.submit(OperatorRequest { collection, ..request.clone() });
+            }
         }
         self.start_phase(RunPhase::Chaos);
         self.run_chaos_phase(schedule)?;
@@ -257,6 +313,7 @@ impl SimRun {
         self.tell_clients_of_lost_nodes();
         self.tick_until(Duration::from_millis(100), |_| false)?;
         self.start_phase(RunPhase::Converge);
+        self.is_healed.set(true);
         let has_disaster = self.cluster.topology.has_disaster;
         let converge_duration = if has_disaster { DISASTER_CONVERGE_DURATION } else { CONVERGE_DURATION };
         self.tick_until(converge_duration, |_| false)?;
@@ -267,10 +324,25 @@ impl SimRun {
         }
         self.wait_until_quiescent()?;
         self.start_phase(RunPhase::Audit);
-        if has_disaster && let Some(reason) = self.audit_metadata()? {
-            return Ok(Some(reason));
+        if has_disaster || has_collections {
+            for collection in self.cluster.topology.busy_collections() {
+                if let Some(reason) = self.audit_metadata(collection)? {
+                    return Ok(Some(reason));
+                }
+            }
         }
-        self.audit()
+        Ok(self.audit()?.or_else(|| self.cluster.replica_of_deleted_collection()))
+    }
+
+    /// Creates the second and the idle collection. Returns the reason if that fails.
+    fn create_collections(&mut self) -> Result<Option<String>> {
+        let name = "collection-creator";
+        let client = self.new_client(name, DEFAULT_COLLECTION, 0, 0);
+        let creation = collections::create_collections(client, self.cluster.topology.clone());
+        let slot = ResultSlot::default();
+        let outcome = slot.clone();
+        self.cluster.add_client(name, async move { outcome.fill(creation.await) });
+        Ok(self.wait(&slot)?.map_or_else(|| Some("not every node knows them".to_owned()), Result::err))
     }
 
     /// Stops the clients from calling nodes that no longer exist, which could get all of a shard's few writes after
@@ -293,10 +365,10 @@ impl SimRun {
     }
 
     /// Records each node's cluster metadata. Returns the reason if the recovered coordinators do not work.
-    fn audit_metadata(&mut self) -> Result<Option<String>> {
-        let name = "metadata-auditor";
+    fn audit_metadata(&mut self, collection: &'static str) -> Result<Option<String>> {
+        let name = &host_name(collection, "metadata-auditor");
         let nodes = self.cluster.nodes();
-        let mut client = self.new_client(name, self.cluster.topology.clients + 1, 0);
+        let mut client = self.new_client(name, collection, self.cluster.topology.clients + 1, 0);
         client.gateways.retain(|(member, _)| nodes.contains(member));
         let slot: ResultSlot<Result<(), String>> = ResultSlot::default();
         let outcome = slot.clone();
@@ -342,14 +414,25 @@ impl SimRun {
         }
         self.forward_pending();
         let now = self.cluster.now();
-        if now >= self.last_roles.0 + ROLES_POLL_INTERVAL {
-            let roles = self.cluster.cluster_roles();
+        if now.as_millis().is_multiple_of(ROLES_POLL_INTERVAL.as_millis()) {
+            let ids = self.cluster.moves.cluster_metadata().collections.iter().map(|collection| collection.id);
+            let checked_ids = ids.filter(|id| self.recorder_of(*id).is_some());
+            let roles: Vec<_> = checked_ids.map(|id| (id, self.cluster.roles_in(id))).collect();
             if roles != self.last_roles.1 || now >= self.last_roles.0 + ROLES_RECORD_INTERVAL {
-                self.recorder.observe(now, Observation::Roles { roles: roles.clone() });
+                for (id, roles) in roles.clone() {
+                    self.cluster.observations.push((now, id, Observation::Roles { roles }));
+                }
                 self.last_roles = (now, roles);
             }
         }
         Ok(())
+    }
+
+    /// Returns the recorder of a collection, or `None` for a temporary one, which has no history.
+    fn recorder_of(&self, id: CollectionId) -> Option<HistoryRecorder> {
+        let metadata = self.cluster.moves.cluster_metadata();
+        let name = self.cluster.topology.collections().iter().find(|name| collection_id(metadata, name) == Some(id))?;
+        Some(self.recorder.in_collection(name))
     }
 
     /// Forwards new requests to the operator, and records finished requests and new observations in the history.
@@ -360,11 +443,11 @@ impl SimRun {
         let now = self.cluster.now();
         for result in self.operator.take_results() {
             let OperatorResult { request, sent_at, error } = result;
-            let OperatorRequest { fault, path, body } = request;
+            let OperatorRequest { fault, collection, path, body } = request;
             let description = format!("POST {path} {body}: {}", error.as_deref().unwrap_or("done"));
             self.cluster.record_trace("order", format_args!("{description}"));
             let Some(fault) = fault else {
-                self.cluster.observations.push((now, Observation::Note { text: description }));
+                self.recorder.in_collection(collection).observe(now, Observation::Note { text: description });
                 continue;
             };
             let result = match error {
@@ -375,8 +458,10 @@ impl SimRun {
             let at_us = to_micros(now);
             self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, result });
         }
-        for (observed_at, observation) in std::mem::take(&mut self.cluster.observations) {
-            self.recorder.observe(observed_at, observation);
+        for (observed_at, collection, observation) in std::mem::take(&mut self.cluster.observations) {
+            if let Some(recorder) = self.recorder_of(collection) {
+                recorder.observe(observed_at, observation);
+            }
         }
     }
 
@@ -393,7 +478,7 @@ impl SimRun {
             self.tick()?;
             let now = self.cluster.now();
             if purge_at.take_if(|purge_at| *purge_at <= now).is_some() {
-                self.operator.submit(OperatorRequest { fault: None, path: "/v1/purges".to_owned(), body: json!({}) });
+                self.operator.submit(OperatorRequest::new("/v1/purges", json!({})));
             }
             let actions = nemesis.advance(&mut self.cluster, (now - started).as_millis() as u64);
             self.record_nemesis_actions(actions);
@@ -462,24 +547,31 @@ impl SimRun {
             )));
         }
         self.begin_identity_audit.set(true);
-        self.read_everything()?;
-        match self.wait_with_timeout(AUDIT_TIMEOUT, &self.identity_audit.clone())? {
-            Some(Ok(())) => {}
-            Some(Err(reason)) => return Ok(Some(reason)),
-            None => return Ok(Some("the audit of merged users timed out".to_owned())),
+        for collection in self.cluster.topology.collections() {
+            self.read_everything(collection)?;
         }
-        if let Some(reason) = self.export()? {
-            return Ok(Some(format!("the events cannot be exported: {reason}")));
+        for identity_audit in self.identity_audits.clone() {
+            match self.wait_with_timeout(AUDIT_TIMEOUT, &identity_audit)? {
+                Some(Ok(())) => {}
+                Some(Err(reason)) => return Ok(Some(reason)),
+                None => return Ok(Some("the audit of merged users timed out".to_owned())),
+            }
+        }
+        for collection in self.cluster.topology.collections() {
+            if let Some(reason) = self.export(collection)? {
+                return Ok(Some(format!("the events of collection {collection} cannot be exported: {reason}")));
+            }
         }
         Ok(self.compare_replicas()?.map(|reason| format!("the replicas cannot be compared: {reason}")))
     }
 
     /// Reads every user and item through random gateways, so that the history contains their final state.
-    fn read_everything(&mut self) -> Result<()> {
+    fn read_everything(&mut self, collection: &'static str) -> Result<()> {
+        let name = host_name(collection, "auditor");
         let is_done = Rc::new(Cell::new(false));
-        let mut client = self.new_client("auditor", self.cluster.topology.clients, 0);
+        let mut client = self.new_client(&name, collection, self.cluster.topology.clients, 0);
         let done = is_done.clone();
-        self.cluster.add_client("auditor", async move {
+        self.cluster.add_client(&name, async move {
             let users = workload::users().map(|user| ClientCall::ReadUser { user });
             let items = (0..ITEM_COUNT).map(|number| ClientCall::ReadItem { item: workload::item(number) });
             for call in users.chain(items) {
@@ -495,14 +587,14 @@ impl SimRun {
     }
 
     /// Exports all events through the first node that can, and records them. If none can, returns the last reason.
-    fn export(&mut self) -> Result<Option<String>> {
+    fn export(&mut self, collection: &'static str) -> Result<Option<String>> {
         let mut last_error = String::new();
         for node in self.cluster.nodes() {
             let slot = ResultSlot::default();
-            self.cluster.send_task(node, audit::export_task(slot.clone()));
+            self.cluster.send_task(node, in_collection(collection, audit::export_task(slot.clone())));
             match self.wait(&slot)? {
                 Some(Ok(events)) => {
-                    self.cluster.record_exported_events(&events);
+                    self.cluster.record_exported_events(&self.recorder.in_collection(collection), &events);
                     return Ok(None);
                 }
                 Some(Err(reason)) => last_error = reason,

@@ -43,6 +43,8 @@ pub enum FaultTheme {
 
 /// The seeds with disasters. They stay out of the rotation, which would otherwise change the theme of every other seed.
 const DISASTER_SEEDS: std::ops::Range<u64> = 1_000_001..2_000_000;
+/// The seeds whose clusters have several collections. They have every theme.
+const COLLECTION_SEEDS: std::ops::Range<u64> = 2_000_001..3_000_000;
 
 /// The order in which seeds cycle through the themes. The smoke test runs only a dozen seeds, so the themes that are
 /// most likely to catch a regression come first.
@@ -66,7 +68,8 @@ const THEMES: &[FaultTheme] = &[
 
 /// Returns the theme of a seed. Themes rotate, so that a short range of consecutive seeds covers most of them.
 pub fn theme_for_seed(seed: u64) -> FaultTheme {
-    if DISASTER_SEEDS.contains(&seed) {
+    // Eleven has no factor in common with the lengths of the other cycles, so no combination is left out.
+    if DISASTER_SEEDS.contains(&seed) || (has_collections(seed) && seed % 11 < 2) {
         return FaultTheme::Disasters;
     }
     THEMES[(seed % THEMES.len() as u64) as usize]
@@ -86,7 +89,7 @@ pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
 /// does.
 pub fn has_splits(seed: u64) -> bool {
     // The schedules of disasters have their own splits.
-    !DISASTER_SEEDS.contains(&seed) && (seed / THEMES.len() as u64) % 2 == 1
+    theme_for_seed(seed) != FaultTheme::Disasters && (seed / THEMES.len() as u64) % 2 == 1
 }
 
 /// Returns the `nth` seed that splits shards, counted from 1.
@@ -94,4 +97,14 @@ pub fn nth_seed_with_splits(nth: u64) -> u64 {
     let theme_count = THEMES.len() as u64;
     let index = nth.saturating_sub(1);
     (2 * (index / theme_count) + 1) * theme_count + index % theme_count
+}
+
+/// Returns true if the seed's cluster has [several collections](docent_checker::collections).
+pub fn has_collections(seed: u64) -> bool {
+    COLLECTION_SEEDS.contains(&seed)
+}
+
+/// Returns the `nth` seed with several collections, counted from 1.
+pub fn nth_seed_with_collections(nth: u64) -> u64 {
+    COLLECTION_SEEDS.start + nth.saturating_sub(1)
 }

@@ -2,8 +2,9 @@
 
 use crate::disaster_schedules::DisasterPlan;
 use crate::rng::SimRng;
-use crate::theme::{FaultTheme, theme_for_seed};
+use crate::theme::{FaultTheme, has_collections, theme_for_seed};
 use anyhow::{Context, Result};
+use docent_checker::collections::{DEFAULT_COLLECTION, IDLE_COLLECTION, SECOND_COLLECTION};
 use docent_checker::names::MemberKind;
 use docent_checker::{ChaosScenario, FaultKind, MemberName};
 use docent_security::{ClusterSecret, JoinTokenOptions};
@@ -35,7 +36,7 @@ pub struct SimTopology {
     pub item_shards: u32,
     /// The zones, assigned to nodes round-robin. If empty, all nodes are in one zone.
     pub zones: Vec<String>,
-    /// The number of concurrent clients. Each makes about ten calls per second.
+    /// The number of concurrent clients of each busy collection. Each makes about ten calls per second.
     pub clients: u32,
     /// The number of log entries between two Raft snapshots of a group.
     pub snapshot_entries: u64,
@@ -49,6 +50,8 @@ pub struct SimTopology {
     pub long_attribute_count: usize,
     /// Whether the run recovers the coordinators. It then has a client that changes the cluster metadata.
     pub has_disaster: bool,
+    /// Whether the run has [several collections](docent_checker::collections).
+    pub has_collections: bool,
 }
 
 impl Default for SimTopology {
@@ -68,6 +71,7 @@ impl Default for SimTopology {
             slow_link: None,
             long_attribute_count: 0,
             has_disaster: false,
+            has_collections: false,
         }
     }
 }
@@ -81,7 +85,12 @@ impl SimTopology {
         let sizes = if theme == FaultTheme::Moves { [4, 4, 4, 5, 5] } else { [3, 3, 3, 4, 5] };
         let nodes = *rng.pick(&sizes);
         let coordinators = *rng.pick(&[3, 3, 3, 1]);
-        let base = SimTopology { nodes, coordinators, ..SimTopology::default() };
+        let mut base = SimTopology { nodes, coordinators, ..SimTopology::default() };
+        if has_collections(seed) {
+            base.has_collections = true;
+            // The cluster's load stays the same, so that the slow link still carries it.
+            base.clients /= 2;
+        }
         match theme {
             FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..base },
             FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..base },
@@ -138,9 +147,29 @@ impl SimTopology {
             zones: required.zones.clone(),
             clients: (calls_per_s / 10.0).clamp(4.0, 40.0) as u32,
             repair_after_ms: required.repair_after_ms,
+            has_collections: required.has_collections,
             has_disaster: scenario.steps.iter().any(|step| step.fault.kind() == FaultKind::RecoverCoordinators),
             ..SimTopology::default()
         }
+    }
+
+    /// Returns the collections that have a history, beginning with the default one.
+    pub fn collections(&self) -> &'static [&'static str] {
+        if self.has_collections {
+            &[DEFAULT_COLLECTION, SECOND_COLLECTION, IDLE_COLLECTION]
+        } else {
+            &[DEFAULT_COLLECTION]
+        }
+    }
+
+    /// Returns the collections that get the whole workload.
+    pub fn busy_collections(&self) -> &'static [&'static str] {
+        if self.has_collections { &[DEFAULT_COLLECTION, SECOND_COLLECTION] } else { &[DEFAULT_COLLECTION] }
+    }
+
+    /// Returns a collection's initial numbers of user shards and of item shards.
+    pub fn shard_counts(&self, collection: &str) -> (u32, u32) {
+        if collection == IDLE_COLLECTION { (1, 1) } else { (self.user_shards, self.item_shards) }
     }
 
     /// Returns a member's zone, or an empty string for coordinators and in clusters without zones.

@@ -170,7 +170,7 @@ impl SimClient {
         }
     }
 
-    fn random_event(&mut self, sent_count: &mut u64) -> ClientCall {
+    pub(crate) fn random_event(&mut self, sent_count: &mut u64) -> ClientCall {
         *sent_count += 1;
         ClientCall::Event {
             event_id: format!("c{}-{sent_count}", self.number),
@@ -241,7 +241,7 @@ impl SimClient {
     }
 
     /// Sends a batch of events, and retries those that were rejected or whose outcome is unknown.
-    async fn send_events(&mut self, mut calls: Vec<ClientCall>) {
+    pub(crate) async fn send_events(&mut self, mut calls: Vec<ClientCall>) {
         for _ in 0..=MAX_RESENDS {
             let outcomes = self.post_events(&calls).await;
             let is_new = |outcome: &CallOutcome| {
@@ -286,6 +286,21 @@ impl SimClient {
             self.recorder.record_return(id, outcome.clone());
         }
         outcomes
+    }
+
+    /// Sends a request without recording it, and returns the response's body if it succeeded.
+    pub(crate) async fn send(
+        &self,
+        addr: &str,
+        method: &str,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Value, String> {
+        match self.send_request(addr, method, path, body.as_ref()).await {
+            Ok(response) if response.status == 200 => Ok(response.body),
+            Ok(response) => Err(format!("{method} {path} on {addr}: {} {}", response.status, response.body)),
+            Err(failure) => Err(format!("{method} {path} on {addr}: {}", failure.kind)),
+        }
     }
 
     async fn send_request(

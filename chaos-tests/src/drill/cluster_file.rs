@@ -155,7 +155,7 @@ impl ClusterFile {
             Some(path) => Some(read_key(path)?),
             None => std::env::var(KEY_VARIABLE).ok().filter(|key| !key.is_empty()),
         };
-        Ok(ClientCredentials { trust, key })
+        Ok(ClientCredentials { trust, key, collection: None })
     }
 
     /// Returns the member's own command, or else the default one, with the placeholders substituted.

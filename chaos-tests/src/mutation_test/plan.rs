@@ -13,6 +13,8 @@ pub enum DetectionMethod {
     Sim,
     /// The simulation with the schedules of one fault theme.
     Theme(&'static str),
+    /// The simulation with several collections.
+    Collections,
     /// A chaos scenario on a local test cluster.
     Scenario(&'static str),
     /// One of the [`super::PROBES`] on a local test cluster.
@@ -24,6 +26,7 @@ impl fmt::Display for DetectionMethod {
         match self {
             DetectionMethod::Sim => formatter.write_str("sim"),
             DetectionMethod::Theme(name) => write!(formatter, "sim, theme {name}"),
+            DetectionMethod::Collections => formatter.write_str("sim, collections"),
             DetectionMethod::Scenario(name) => write!(formatter, "local, scenario {name}"),
             DetectionMethod::Probe(name) => write!(formatter, "local, probe {name}"),
         }
@@ -65,11 +68,15 @@ const fn theme(name: &'static str, max_seeds: u64) -> DetectionAttempt {
     DetectionAttempt { method: DetectionMethod::Theme(name), max_seeds }
 }
 
+const fn collections(max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Collections, max_seeds }
+}
+
 /// One plan per planted bug.
 pub const PLANS: &[DetectionPlan] = {
     use CheckerKind::{
-        Backups, Consent, Events, Linearizability, Liveness, Logs, Merges, Metadata, Raft, Replicas, Responses,
-        Sessions,
+        Backups, Collections, Consent, Events, Linearizability, Liveness, Logs, Merges, Metadata, Raft, Replicas,
+        Responses, Sessions,
     };
     &[
         plan("ack-before-quorum", &[sim(16), probe("leader-killed", 3)], &[Events, Linearizability, Sessions]),
@@ -114,6 +121,8 @@ pub const PLANS: &[DetectionPlan] = {
         plan("recovery-trusts-copy", &[theme("disasters", 12)], &[Metadata, Events]),
         plan("recovery-reuses-numbers", &[theme("disasters", 6)], &[Metadata]),
         plan("node-forgets-metadata", &[theme("disasters", 22)], &[Metadata]),
+        plan("write-to-other-collection", &[collections(3)], &[Events]),
+        plan("cache-shared-by-collections", &[collections(3)], &[Collections, Consent, Linearizability]),
     ]
 };
 

@@ -195,7 +195,9 @@ fn try_to_catch(
         violations.into_iter().partition(|violation: &ProbeViolation| plan.checkers.contains(&violation.checker));
     let mut findings: Vec<String> =
         others.iter().map(|other| format!("{} (unexpected checker): {}", other.checker, other.message)).collect();
-    if matches!(method, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !expected.is_empty() {
+    if matches!(method, DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections)
+        && !expected.is_empty()
+    {
         // The control run covers only one seed, so check that this seed passes without the bug.
         let control = run_without_bug(binary, method, seed, controls)?;
         if let Some(same) =
@@ -226,13 +228,16 @@ fn run_without_bug(
 fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
     let seed = seed.to_string();
     let mut command = match method {
-        DetectionMethod::Sim | DetectionMethod::Theme(_) => Command::new(binary.with_file_name("docent-sim")),
+        DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections => {
+            Command::new(binary.with_file_name("docent-sim"))
+        }
         DetectionMethod::Scenario(_) => Command::new(binary.with_file_name("docent-chaos")),
         DetectionMethod::Probe(_) => Command::new(std::env::current_exe()?),
     };
     match method {
         DetectionMethod::Sim => command.args(["run", "--report", "--seed", &seed]),
         DetectionMethod::Theme(name) => command.args(["run", "--report", "--theme", name, "--seed", &seed]),
+        DetectionMethod::Collections => command.args(["run", "--report", "--collections", "--seed", &seed]),
         DetectionMethod::Scenario(name) => {
             command.args(["run", "--output", "json", "--scenario", name, "--seed", &seed])
         }
@@ -245,7 +250,7 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
     let output = run_with_timeout(command, RUN_TIMEOUT)?;
     let violations = match method {
         DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
-        DetectionMethod::Sim | DetectionMethod::Theme(_) => {
+        DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections => {
             let text = String::from_utf8_lossy(&output.stdout);
             text.lines()
                 .find_map(|line| line.strip_prefix("report "))

@@ -3,10 +3,11 @@
 use crate::run::history_writer::HistoryWriter;
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::ClusterTopology;
+use crate::test_cluster::in_collection;
 use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, ensure};
+use docent_checker::MemberName;
 use docent_checker::history::{ClientCall, Observation};
-use docent_checker::{GroupName, MemberName, Workload};
 use serde::Deserialize;
 use std::process::{Command, Output};
 
@@ -50,7 +51,7 @@ pub fn record_exported_events(
     history_writer: &HistoryWriter,
     prefix: &str,
 ) -> Result<()> {
-    let exported = cli_stdout(backend, &["export", "events"])?;
+    let exported = cli_stdout(backend, &in_collection(history_writer.collection.name, &["export", "events"]))?;
     let mut event_count = 0;
     for (line_index, line) in exported.lines().enumerate() {
         let event: ExportedEventLine =
@@ -75,7 +76,7 @@ struct VerifyOutput {
 
 #[derive(Deserialize)]
 struct VerifyShardEntry {
-    shard: GroupName,
+    shard: String,
     #[serde(default)]
     index: Option<u64>,
     error: Option<String>,
@@ -100,11 +101,11 @@ pub fn record_digests(
     history_writer: &HistoryWriter,
     topology: &ClusterTopology,
 ) -> Result<()> {
-    let output = run_cli(backend, &["verify", "--output", "json"])?;
+    let output = run_cli(backend, &in_collection(history_writer.collection.name, &["verify", "--output", "json"]))?;
     let verified: VerifyOutput = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("docent verify: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     let gateways = backend.gateways();
-    for shard in verified.shards {
+    for shard in verified.shards.into_iter().filter(|shard| history_writer.collection.has_shard(&shard.shard)) {
         if let Some(error) = shard.error {
             history_writer.record_observation(Observation::Note {
                 text: format!("{} could not be verified: {error}", shard.shard),
@@ -114,7 +115,7 @@ pub fn record_digests(
             let member = topology.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
             match (replica.state, shard.index) {
                 (Some(digest), Some(index)) => {
-                    let group = shard.shard;
+                    let group = shard.shard.parse()?;
                     let replica = replica.replica;
                     history_writer.record_observation(Observation::Digest { group, member, replica, index, digest });
                 }
@@ -149,7 +150,8 @@ pub fn record_logs(backend: &mut dyn ProcessBackend, history_writer: &HistoryWri
 }
 
 /// Reads every user and item of the run, round-robin across the nodes, so that the history contains their final state.
-pub fn read_users_and_items(clients: &WorkloadRunner<'_>, workload: &Workload) {
+pub fn read_users_and_items(clients: &WorkloadRunner<'_>) {
+    let workload = clients.workload;
     let users = (0..workload.users).map(|user| ClientCall::ReadUser { user: format!("u{user}") });
     let items = (0..workload.items).map(|item| ClientCall::ReadItem { item: format!("i{item}") });
     for (number, call) in users.chain(items).enumerate() {

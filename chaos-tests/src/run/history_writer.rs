@@ -1,14 +1,18 @@
 //! Records the history of a run as it happens. All threads share one clock and send their records through a bounded
 //! queue to a single recording thread.
 
+use crate::client::NodeClient;
 use crate::run::gateway_tracker::GatewayTracker;
 use anyhow::{Context, Result, ensure};
 use docent_checker::History;
+use docent_checker::collections::DEFAULT_COLLECTION;
 use docent_checker::history::{
     self, CallOutcome, ClientCall, ClientOperation, HistoryHeader, HistoryRecord, Observation, PhaseRecord,
     TimedObservation,
 };
-use docent_checker::{MemberName, RunPhase};
+use docent_checker::{GroupName, MemberName, RunPhase};
+use docent_types::ShardId;
+use docent_types::collection::CollectionId;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -24,12 +28,40 @@ const QUEUE_CAPACITY: usize = 65_536;
 /// The maximum number of records in a run. A history is checked in memory, where a record takes about a kilobyte.
 const MAX_RECORDS: usize = 4_000_000;
 
-/// The shared handle through which threads add records to the history.
-#[derive(Debug)]
+/// A collection that has a history.
+#[derive(Clone, Copy, Debug)]
+pub struct RunCollection {
+    pub name: &'static str,
+    pub id: CollectionId,
+}
+
+impl RunCollection {
+    pub const DEFAULT: RunCollection = RunCollection { name: DEFAULT_COLLECTION, id: CollectionId::DEFAULT };
+
+    /// Returns a client that acts in this collection.
+    pub fn client(self, client: &NodeClient) -> NodeClient {
+        if self.id.is_default() { client.clone() } else { client.with_collection(self.name) }
+    }
+
+    /// Returns the name that a Raft group has in this collection's history, or `None` if it is not among its shards.
+    pub fn group_name(self, group: u64) -> Option<GroupName> {
+        let shard = ShardId::from_group(group).filter(|shard| shard.collection == self.id)?;
+        shard.to_string().parse().ok()
+    }
+
+    /// Returns true if the shard with this name, such as `users/0@7`, belongs to this collection.
+    pub fn has_shard(self, name: &str) -> bool {
+        name.parse().is_ok_and(|shard: ShardId| shard.collection == self.id)
+    }
+}
+
+/// The shared handle through which threads add records to the history of one collection.
+#[derive(Clone, Debug)]
 pub struct HistoryWriter {
+    pub collection: RunCollection,
     start: Instant,
-    next_operation_id: AtomicU64,
-    queue: Mutex<Option<SyncSender<HistoryRecord>>>,
+    next_operation_id: Arc<AtomicU64>,
+    queue: Arc<Mutex<Option<SyncSender<HistoryRecord>>>>,
     is_full: Arc<AtomicBool>,
 }
 
@@ -48,7 +80,7 @@ pub fn start_recording(
     header: HistoryHeader,
     gateway_tracker: Arc<GatewayTracker>,
     file: Option<&Path>,
-) -> Result<(Arc<HistoryWriter>, HistoryRecorder)> {
+) -> Result<(HistoryWriter, HistoryRecorder)> {
     let file = match file {
         Some(path) => {
             let file = File::create(path).with_context(|| format!("cannot write the history {}", path.display()))?;
@@ -59,16 +91,23 @@ pub fn start_recording(
     let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
     let is_full = Arc::new(AtomicBool::new(false));
     let history_writer = HistoryWriter {
+        collection: RunCollection::DEFAULT,
         start: Instant::now(),
-        next_operation_id: AtomicU64::new(1),
-        queue: Mutex::new(Some(sender)),
+        next_operation_id: Arc::new(AtomicU64::new(1)),
+        queue: Arc::new(Mutex::new(Some(sender))),
         is_full: is_full.clone(),
     };
     let thread = std::thread::spawn(move || store_records(header, &gateway_tracker, file, &receiver, &is_full));
-    Ok((Arc::new(history_writer), HistoryRecorder { thread }))
+    Ok((history_writer, HistoryRecorder { thread }))
 }
 
 impl HistoryWriter {
+    /// Returns the writer of another collection's history in the same run.
+    #[must_use]
+    pub fn in_collection(&self, collection: RunCollection) -> HistoryWriter {
+        HistoryWriter { collection, ..self.clone() }
+    }
+
     /// Returns the microseconds since recording started.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
@@ -80,7 +119,11 @@ impl HistoryWriter {
     }
 
     /// Adds a record; waits while the queue is full.
-    pub fn write(&self, record: HistoryRecord) {
+    pub fn write(&self, mut record: HistoryRecord) {
+        if !self.collection.id.is_default() {
+            record =
+                HistoryRecord::InCollection { collection: self.collection.name.to_owned(), content: record.into() };
+        }
         let sender = self.queue.lock().clone();
         if let Some(sender) = sender {
             // Sending fails only if the recorder could not write the file, and the recorder reports that error.
@@ -151,7 +194,11 @@ fn store_records(
             is_full.store(true, Ordering::Relaxed);
             continue;
         }
-        if let HistoryRecord::Operation(operation) = &mut record {
+        let content = match &mut record {
+            HistoryRecord::InCollection { content, .. } => content.as_mut(),
+            other => other,
+        };
+        if let HistoryRecord::Operation(operation) = content {
             gateway_tracker.attribute_failure(operation);
         }
         if let Some(file) = &mut file {

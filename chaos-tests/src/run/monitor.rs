@@ -23,8 +23,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The state shared by the polling threads.
 #[derive(Debug)]
 pub struct ClusterMonitor<'a> {
-    /// Records the observations.
-    pub history_writer: &'a HistoryWriter,
+    /// Records the observations of each collection.
+    pub history_writers: &'a [HistoryWriter],
     /// The nodes to poll.
     pub gateway_tracker: &'a GatewayTracker,
     pub is_stopped: &'a AtomicBool,
@@ -40,14 +40,16 @@ impl<'a> ClusterMonitor<'a> {
     pub fn spawn<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         scope.spawn(move || {
             let mut monitored_nodes = BTreeSet::new();
-            let mut recorded = RecordedPlacement::default();
+            let mut recorded = vec![RecordedPlacement::default(); self.history_writers.len()];
             while self.is_running() {
                 for (member, addr) in self.gateway_tracker.all() {
                     if monitored_nodes.insert((member, addr.clone())) {
                         scope.spawn(move || self.monitor_node(member, &addr));
                     }
                 }
-                self.poll_metadata(&mut recorded);
+                for (history_writer, recorded) in self.history_writers.iter().zip(&mut recorded) {
+                    self.poll_metadata(history_writer, recorded);
+                }
                 std::thread::sleep(METADATA_POLL_INTERVAL);
             }
         });
@@ -62,16 +64,16 @@ impl<'a> ClusterMonitor<'a> {
         let mut previous_terms = BTreeMap::new();
         let mut recorded_terms = BTreeMap::new();
         while self.is_running() {
-            self.gateway_tracker.check_recovery(member, addr, || self.history_writer.now_us());
+            self.gateway_tracker.check_recovery(member, addr, || self.history_writers[0].now_us());
             let replicas = leaders::fetch_replica_gauges(&client).unwrap_or_default();
-            let led_terms: BTreeMap<GroupName, u64> = replicas
+            let led_terms: BTreeMap<u64, u64> = replicas
                 .into_iter()
                 .filter(|(_, replica)| replica.is_leader)
-                .filter_map(|(number, replica)| Some((topology::group_from_number(number)?, replica.term)))
+                .map(|(group, replica)| (group, replica.term))
                 .collect();
             for (&group, &term) in led_terms.iter().filter(|(group, term)| previous_terms.get(*group) == Some(*term)) {
                 if recorded_terms.insert(group, term) != Some(term) {
-                    self.history_writer.record_observation(Observation::Leader { group, term, member });
+                    self.record_leader(group, term, member);
                 }
             }
             previous_terms = led_terms;
@@ -79,12 +81,21 @@ impl<'a> ClusterMonitor<'a> {
         }
     }
 
+    fn record_leader(&self, group: u64, term: u64, member: MemberName) {
+        for history_writer in self.history_writers {
+            if let Some(group) = history_writer.collection.group_name(group) {
+                history_writer.record_observation(Observation::Leader { group, term, member });
+            }
+        }
+    }
+
     /// Records started and finished splits, replica moves and membership changes, and reports departed nodes to the
     /// gateway tracker.
-    fn poll_metadata(&self, recorded: &mut RecordedPlacement) {
+    fn poll_metadata(&self, history_writer: &HistoryWriter, recorded: &mut RecordedPlacement) {
         let gateways = self.gateway_tracker.all();
         let usable = self.gateway_tracker.usable();
-        let Ok(cluster) = topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else {
+        let addrs = usable.iter().map(|(_, gateway)| gateway.addr.as_str());
+        let Ok(cluster) = topology::fetch_from_any(addrs, history_writer.collection) else {
             return;
         };
 
@@ -93,7 +104,7 @@ impl<'a> ClusterMonitor<'a> {
             splitting: cluster.shards.iter().filter(|shard| shard.split.is_some()).map(|shard| shard.id).collect(),
         };
         if recorded.shards.replace(shards.clone()).as_ref() != Some(&shards) {
-            self.history_writer.record_observation(shards);
+            history_writer.record_observation(shards);
         }
 
         let current_moves = cluster.moves();
@@ -109,7 +120,7 @@ impl<'a> ClusterMonitor<'a> {
         for (shard, replica_move, is_finished) in finished.chain(started) {
             let Some(to) = cluster.member_for_node_id(replica_move.to, &gateways) else { continue };
             let from = replica_move.from.and_then(|from| cluster.member_for_node_id(from, &gateways));
-            self.history_writer.record_observation(Observation::Move { shard, from, to, is_finished });
+            history_writer.record_observation(Observation::Move { shard, from, to, is_finished });
         }
         recorded.moves = current_moves;
         for shard in &cluster.shards {
@@ -124,7 +135,7 @@ impl<'a> ClusterMonitor<'a> {
             if recorded.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
                 let group = shard.id;
                 let learners = BTreeSet::new();
-                self.history_writer.record_observation(Observation::Membership {
+                history_writer.record_observation(Observation::Membership {
                     group,
                     index,
                     voters,
@@ -134,12 +145,12 @@ impl<'a> ClusterMonitor<'a> {
             }
         }
         let listed = cluster.nodes.iter().filter(|node| node.state != "removed").map(|node| node.query_addr.clone());
-        self.gateway_tracker.retain_listed(&listed.collect(), self.history_writer.now_us());
+        self.gateway_tracker.retain_listed(&listed.collect(), history_writer.now_us());
     }
 }
 
 /// The moves and memberships already recorded, so that only changes are added to the history.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct RecordedPlacement {
     shards: Option<Observation>,
     moves: BTreeMap<GroupName, TopologyMove>,

@@ -2,13 +2,14 @@
 //! recover.
 
 use crate::run::gateway_tracker::GatewayTracker;
-use crate::run::history_writer::HistoryWriter;
+use crate::run::history_writer::{HistoryWriter, RunCollection};
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::{self, ClusterTopology};
-use crate::run::{RunOptions, audit, describe_phase};
+use crate::run::{RunOptions, audit, collections, describe_phase};
 use crate::workload::WorkloadRunner;
 use anyhow::{Result, ensure};
-use docent_checker::history::{FaultRecord, HistoryRecord, Observation, ObservationKind};
+use docent_checker::collections::IDLE_COLLECTION;
+use docent_checker::history::{ClientCall, FaultRecord, HistoryRecord, Observation, ObservationKind};
 use docent_checker::schedule::{Nemesis, NemesisAction};
 use docent_checker::{
     BackendKind, ChaosScenario, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultSchedule, FaultTarget,
@@ -30,7 +31,8 @@ pub(super) struct PhaseRunner<'a> {
     injector: FaultInjector<'a>,
     scenario: &'a ChaosScenario,
     options: RunOptions<'a>,
-    clients: &'a WorkloadRunner<'a>,
+    /// The clients of each collection, beginning with the default one.
+    clients: &'a [WorkloadRunner<'a>],
     last_polled: Instant,
     served: BTreeMap<GroupName, bool>,
     roles: ClusterRoles,
@@ -88,7 +90,7 @@ impl<'a> PhaseRunner<'a> {
         options: RunOptions<'a>,
         history_writer: &'a HistoryWriter,
         gateway_tracker: &'a GatewayTracker,
-        clients: &'a WorkloadRunner<'a>,
+        clients: &'a [WorkloadRunner<'a>],
     ) -> PhaseRunner<'a> {
         let injector = FaultInjector { backend, history_writer, gateway_tracker, injection_times: VecDeque::new() };
         PhaseRunner {
@@ -115,6 +117,7 @@ impl<'a> PhaseRunner<'a> {
         self.record_fault(NemesisAction { step: usize::MAX, fault: heal_everything, is_end: true, result });
         let healed_us = self.injector.history_writer.now_us();
         self.start_phase(RunPhase::Converge);
+        self.write_to_idle_collection()?;
         self.converge(healed_us);
         ensure!(
             !self.injector.history_writer.is_full(),
@@ -130,15 +133,20 @@ impl<'a> PhaseRunner<'a> {
             return Ok(());
         }
         self.start_phase(RunPhase::Audit);
-        let cluster = self.topology()?;
-        audit::read_users_and_items(self.clients, &self.scenario.workload);
-        self.print_progress("audit: comparing the replicas");
-        audit::record_digests(self.injector.backend, self.injector.history_writer, &cluster)?;
-        self.print_progress("audit: exporting the events");
-        audit::record_exported_events(self.injector.backend, self.injector.history_writer, self.options.prefix)?;
+        for clients in self.clients {
+            let cluster = self.topology(clients.history_writer.collection)?;
+            audit::read_users_and_items(clients);
+            self.print_progress("audit: comparing the replicas");
+            audit::record_digests(self.injector.backend, clients.history_writer, &cluster)?;
+            self.print_progress("audit: exporting the events");
+            audit::record_exported_events(self.injector.backend, clients.history_writer, self.options.prefix)?;
+        }
+        if self.scenario.cluster.has_collections {
+            collections::record_temporary_collections(self.injector.gateway_tracker, self.injector.history_writer)?;
+        }
         audit::record_logs(self.injector.backend, self.injector.history_writer);
         if self.scenario.workload.sends_feedback {
-            self.clients.wait_for_equal_click_rates()?;
+            self.clients[0].wait_for_equal_click_rates()?;
         }
         Ok(())
     }
@@ -183,14 +191,15 @@ impl<'a> PhaseRunner<'a> {
     /// Returns true if the clients have seen fewer model versions than the scenario expects.
     fn lacks_versions(&self) -> bool {
         let expected = self.scenario.expect.observations.get(&ObservationKind::Versions);
-        expected.is_some_and(|expected| self.clients.seen_version_count() < *expected)
+        let mut busy_clients = self.clients.iter().filter(|clients| !is_idle(clients));
+        expected.is_some_and(|expected| busy_clients.any(|clients| clients.seen_version_count() < *expected))
     }
 
     fn run_chaos(&mut self, schedule: FaultSchedule) {
         let duration = Duration::from_millis(self.scenario.phases.chaos_ms);
         let max_extension = self.max_extension();
-        self.clients.start_chaos();
-        self.wait_while(max_extension, |runner| runner.clients.is_adding_items());
+        self.clients.iter().for_each(WorkloadRunner::start_chaos);
+        self.wait_while(max_extension, |runner| runner.clients.iter().any(WorkloadRunner::is_adding_items));
 
         let first_rollback = schedule.steps.iter().find(|step| step.fault == Fault::RollBack);
         let mut first_rollback_ms = first_rollback.map(|step| step.at_ms);
@@ -278,9 +287,29 @@ impl<'a> PhaseRunner<'a> {
         self.last_polled = Instant::now();
     }
 
-    fn topology(&self) -> Result<ClusterTopology> {
+    /// Sends the event after the faults that the liveness checker needs, and that rare writes might not include.
+    fn write_to_idle_collection(&self) -> Result<()> {
+        let Some(clients) = self.clients.iter().find(|clients| is_idle(clients)) else { return Ok(()) };
+        let [event_id, user, item, event_type] = ["healed", "healed", "i0", "like"].map(str::to_owned);
+        clients.send_until_acked(&[ClientCall::Event { event_id, user, item, event_type }])
+    }
+
+    /// Records the nodes' roles in the collections other than the default one, which the backend does not poll.
+    fn record_roles_in_other_collections(&self) {
+        for history_writer in self.clients[1..].iter().map(|clients| clients.history_writer) {
+            let collection = history_writer.collection;
+            let Ok(cluster) = self.topology(collection) else { continue };
+            let mut roles = ClusterRoles::default();
+            for (member, gateway) in self.injector.gateway_tracker.usable() {
+                roles.members.push(cluster.node_role(collection, member, &gateway.addr, true));
+            }
+            history_writer.record_observation(Observation::Roles { roles });
+        }
+    }
+
+    fn topology(&self, collection: RunCollection) -> Result<ClusterTopology> {
         let usable = self.injector.gateway_tracker.usable();
-        topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
+        topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str()), collection)
     }
 
     /// Waits until the cluster has been continuously healthy for `MIN_HEALTHY_DURATION`. On timeout, records the reason
@@ -294,7 +323,9 @@ impl<'a> PhaseRunner<'a> {
         self.roles = ClusterRoles::default();
         while start.elapsed() < duration && !self.is_cancelled() {
             self.poll_if_due();
-            if let Some(reason) = self.not_converged_reason(healed_us) {
+            self.record_roles_in_other_collections();
+            if let Some(reason) = self.clients.iter().find_map(|clients| self.not_converged_reason(clients, healed_us))
+            {
                 healthy_since = None;
                 last_reason = reason;
             } else if healthy_since.get_or_insert_with(Instant::now).elapsed() > MIN_HEALTHY_DURATION {
@@ -307,8 +338,8 @@ impl<'a> PhaseRunner<'a> {
         self.injector.history_writer.record_observation(Observation::Note { text });
     }
 
-    /// Returns the first reason why the cluster has not yet recovered, or `None` if it has.
-    fn not_converged_reason(&self, healed_us: u64) -> Option<String> {
+    /// Returns the first reason why the collection of these clients has not yet recovered, or `None` if it has.
+    fn not_converged_reason(&self, clients: &WorkloadRunner<'_>, healed_us: u64) -> Option<String> {
         if !self.injector.gateway_tracker.are_all_healthy() {
             return Some("a node that was down is not ready".to_owned());
         }
@@ -317,7 +348,7 @@ impl<'a> PhaseRunner<'a> {
         if let Some((member, _)) = unready {
             return Some(format!("{member} is not ready"));
         }
-        let cluster = match self.topology() {
+        let cluster = match self.topology(clients.history_writer.collection) {
             Ok(cluster) => cluster,
             Err(error) => return Some(format!("{error:#}")),
         };
@@ -340,13 +371,18 @@ impl<'a> PhaseRunner<'a> {
             return Some(format!("the coordinators still report node {} as down", node.id));
         }
         // A shard that was split acknowledges nothing any more.
-        let mut last_ack_us = self.clients.last_ack_us();
+        let mut last_ack_us = clients.last_ack_us();
         last_ack_us.retain(|group, _| cluster.shards.iter().any(|shard| shard.id == *group));
         if self.scenario.workload.writes_per_s > 0.0
+            && !is_idle(clients)
             && let Some((group, _)) = last_ack_us.into_iter().find(|(_, at_us)| *at_us < healed_us)
         {
             return Some(format!("{group} has not acknowledged an event since the faults were healed"));
         }
         None
     }
+}
+
+fn is_idle(clients: &WorkloadRunner<'_>) -> bool {
+    clients.history_writer.collection.name == IDLE_COLLECTION
 }

@@ -2,6 +2,7 @@
 
 use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
+use crate::run::history_writer::RunCollection;
 use anyhow::{Context, Result, ensure};
 use docent_checker::schedule::MovePhase;
 use docent_checker::target::MemberRole;
@@ -97,22 +98,23 @@ struct EpochProgress {
     epochs: u64,
 }
 
-/// Fetches the topology from one node.
-///
-/// # Errors
-/// Fails if the node does not respond, returns an error, or sends a body that cannot be parsed.
-pub fn fetch(client: &NodeClient) -> Result<ClusterTopology> {
-    get_json(client, "/v1/cluster")
+/// Fetches the topology from one node, with the shards of one collection.
+fn fetch(client: &NodeClient, collection: RunCollection) -> Result<ClusterTopology> {
+    let mut body: serde_json::Value = get_json(&collection.client(client), "/v1/cluster")?;
+    if let Some(shards) = body.get_mut("shards").and_then(serde_json::Value::as_array_mut) {
+        shards.retain(|shard| collection.has_shard(shard["id"].as_str().unwrap_or_default()));
+    }
+    serde_json::from_value(body).context("cannot parse the response of /v1/cluster")
 }
 
-/// Tries the addresses in order and returns the topology from the first that responds.
+/// Tries the addresses in order and returns a collection's topology from the first that responds.
 ///
 /// # Errors
 /// Returns the last error if none responds.
-pub fn fetch_from_any<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<ClusterTopology> {
+pub fn fetch_from_any<'a>(addrs: impl Iterator<Item = &'a str>, collection: RunCollection) -> Result<ClusterTopology> {
     let mut last_error = anyhow::anyhow!("no node is known");
     for addr in addrs {
-        match fetch(&NodeClient::with_timeout(addr, POLL_TIMEOUT)) {
+        match fetch(&NodeClient::with_timeout(addr, POLL_TIMEOUT), collection) {
             Ok(topology) => return Ok(topology),
             Err(error) => last_error = error.context(format!("cannot fetch the cluster topology from {addr}")),
         }
@@ -161,8 +163,10 @@ impl ClusterTopology {
         is_up: impl Fn(MemberName) -> bool,
         coordinator_leader: Option<MemberName>,
     ) -> ClusterRoles {
-        let mut members: Vec<MemberRole> =
-            gateways.iter().map(|(member, addr)| self.node_role(*member, addr, is_up(*member))).collect();
+        let mut members: Vec<MemberRole> = gateways
+            .iter()
+            .map(|(member, addr)| self.node_role(RunCollection::DEFAULT, *member, addr, is_up(*member)))
+            .collect();
         for coordinator in &self.coordinators {
             let member = MemberName::coordinator(u32::try_from(coordinator.id).unwrap_or(u32::MAX));
             let leads = if coordinator_leader == Some(member) { [GroupName::Metadata].into() } else { BTreeSet::new() };
@@ -177,7 +181,14 @@ impl ClusterTopology {
         ClusterRoles { members, moving, driver }
     }
 
-    fn node_role(&self, member: MemberName, addr: &str, is_up: bool) -> MemberRole {
+    /// Returns a node's role in the collection for which this topology was fetched.
+    pub(super) fn node_role(
+        &self,
+        collection: RunCollection,
+        member: MemberName,
+        addr: &str,
+        is_up: bool,
+    ) -> MemberRole {
         let node = self.nodes.iter().find(|node| node.query_addr == addr);
         let holds = |shard: &&TopologyShard| {
             shard.replicas.iter().any(|replica| Some(replica.node) == node.map(|node| node.id))
@@ -187,7 +198,7 @@ impl ClusterTopology {
             member,
             zone: node.map(|node| node.zone.clone()).unwrap_or_default(),
             is_up,
-            leads: leaders::led_groups(&gauges).into_iter().filter_map(group_from_number).collect(),
+            leads: leaders::led_groups(&gauges).into_iter().filter_map(|group| collection.group_name(group)).collect(),
             holds: self.shards.iter().filter(holds).map(|shard| shard.id).collect(),
         }
     }
@@ -195,11 +206,6 @@ impl ClusterTopology {
 
 fn fetch_gauges(addr: &str) -> GaugesByGroup {
     leaders::fetch_replica_gauges(&NodeClient::with_timeout(addr, POLL_TIMEOUT)).unwrap_or_default()
-}
-
-/// Converts the numeric group label of a gauge to its Raft group.
-pub fn group_from_number(number: u64) -> Option<GroupName> {
-    leaders::shard_name(number).parse().ok()
 }
 
 fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<JobListEntry> {
@@ -220,7 +226,7 @@ pub fn evaluate_trigger(trigger: &FaultTrigger, addrs: &[String]) -> Result<bool
             Ok(progress.is_some_and(|progress| progress.epoch * 100 >= progress.epochs.max(1) * u64::from(*percent)))
         }
         FaultTrigger::Move(MovePhase::Begun) => {
-            let view = fetch_from_any(node_addrs()).map_err(|error| format!("{error:#}"))?;
+            let view = fetch_from_any(node_addrs(), RunCollection::DEFAULT).map_err(|error| format!("{error:#}"))?;
             Ok(!view.moves().is_empty())
         }
         FaultTrigger::Move(phase) => {

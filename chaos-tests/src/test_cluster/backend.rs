@@ -58,6 +58,8 @@ pub struct LocalBackend {
     tearing_writes: BTreeSet<MemberName>,
     observer: ClusterObserver,
     move_trigger: MoveTriggerState,
+    /// Whether actions on shards and models are repeated in the second collection.
+    has_collections: bool,
 }
 
 /// The members that a fault targets, or the skipped result to report if there are none.
@@ -77,12 +79,13 @@ impl LocalBackend {
             tearing_writes: BTreeSet::new(),
             observer: ClusterObserver::default(),
             move_trigger: MoveTriggerState::Idle,
+            has_collections: false,
         })
     }
 
     /// Starts a cluster that meets a scenario's requirements, with TLS and keys.
     pub fn for_requirements(requirements: &ClusterRequirements) -> Result<LocalBackend> {
-        LocalBackend::start(&TestClusterOptions {
+        let mut backend = LocalBackend::start(&TestClusterOptions {
             nodes: requirements.nodes as usize,
             coordinators: requirements.coordinators as usize,
             replication: requirements.replication as usize,
@@ -97,7 +100,9 @@ impl LocalBackend {
                 requirements.repair_after_ms
             ),
             ..TestClusterOptions::default()
-        })
+        })?;
+        backend.has_collections = requirements.has_collections;
+        Ok(backend)
     }
 
     /// Returns the underlying test cluster.

@@ -114,7 +114,7 @@ impl MemberProcess {
     }
 
     /// Runs `docent recover --coordinator` in the place of this coordinator, which must be stopped.
-    pub(super) fn run_coordinator_recovery(&self) -> Result<()> {
+    pub fn run_coordinator_recovery(&self) -> Result<()> {
         let command_line = self.command_line()?;
         let mut command = Command::new(&command_line[0]);
         command.args(&command_line[1..]).args(["recover", "--accept-loss", "--coordinator"]).arg(&self.config);

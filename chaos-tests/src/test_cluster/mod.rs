@@ -46,6 +46,7 @@ use crate::client::NodeClient;
 use crate::credentials::{self, ClientCredentials, TlsTrust};
 use anyhow::{Context, Result, bail, ensure};
 use disk::DiskImages;
+use docent_types::collection::{CollectionId, DEFAULT_COLLECTION_NAME};
 use duplicating_proxy::DuplicatingProxy;
 use host_tools::path_str;
 use member::MemberSpec;
@@ -53,6 +54,7 @@ use network::BridgeNetwork;
 use nix::fcntl::{Flock, FlockArg};
 use ports::PortReservations;
 use recording_proxy::RecordingProxy;
+use serde_json::json;
 use shim::PreloadShim;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -73,6 +75,8 @@ pub struct TestClusterOptions {
     pub replication: usize,
     pub user_shards: usize,
     pub item_shards: usize,
+    /// If given, this collection is created with as many shards as the default one, and all clients name it.
+    pub collection: Option<String>,
     /// The key of the slot hash. It is fixed so that clusters of different sizes map ids to the same slots.
     pub placement_key: String,
     /// The nodes' data key in hexadecimal. It is fixed too, because a user's slot follows the user's pseudonym.
@@ -113,6 +117,7 @@ impl Default for TestClusterOptions {
             replication: 3,
             user_shards: 8,
             item_shards: 4,
+            collection: None,
             placement_key: "000102030405060708090a0b0c0d0e0f".to_owned(),
             data_key: "42".repeat(32),
             node_settings: String::new(),
@@ -189,6 +194,30 @@ pub fn lock_machine() -> Result<Flock<File>> {
     Ok(lock)
 }
 
+/// Creates a collection through the first of these nodes, waits until all of them serve it, and returns its id.
+pub fn create_collection(addrs: &[String], name: &str, user_shards: usize, item_shards: usize) -> Result<CollectionId> {
+    let request = json!({ "name": name, "user_shards": user_shards, "item_shards": item_shards });
+    let (status, body) = NodeClient::new(&addrs[0]).post("/v1/collections", &request)?;
+    ensure!(status == 200, "cannot create collection {name}: {body}");
+    let start = Instant::now();
+    for addr in addrs {
+        let client = NodeClient::new(addr).with_collection(name);
+        while client.get("/v1/items")?.0 != 200 {
+            ensure!(start.elapsed() < Duration::from_secs(60), "{addr} does not serve collection {name}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    Ok(serde_json::from_value(body["id"].clone())?)
+}
+
+/// Returns the arguments with which the CLI runs a command in a collection. The default collection is not named.
+pub fn in_collection<'a>(collection: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
+    if collection == DEFAULT_COLLECTION_NAME {
+        return arguments.to_vec();
+    }
+    [arguments, &["--collection", collection]].concat()
+}
+
 fn run_docent(binary: &Path, arguments: &[&str]) -> Result<String> {
     let output = Command::new(binary).args(arguments).output()?;
     ensure!(output.status.success(), "docent {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -214,6 +243,10 @@ impl TestCluster {
     fn start_members(mut self) -> Result<TestCluster> {
         self.members().try_for_each(MemberProcess::start)?;
         self.wait_ready(Duration::from_secs(90))?;
+        if let Some(name) = self.options.collection.clone() {
+            create_collection(&self.addresses(), &name, self.options.user_shards, self.options.item_shards)?;
+            self.select_collection(&name);
+        }
         Ok(self)
     }
 
@@ -461,6 +494,14 @@ impl TestCluster {
     /// Returns a client for the node at `index`.
     pub fn client(&self, index: usize) -> NodeClient {
         NodeClient::new(&self.nodes[index].query_addr)
+    }
+
+    /// Makes all clients and runs of the CLI that are created from now on name this collection.
+    pub fn select_collection(&mut self, name: &str) {
+        self.credentials.collection = Some(name.to_owned());
+        for node in &self.nodes {
+            credentials::register(&node.query_addr, &self.credentials);
+        }
     }
 
     /// Returns the query addresses of all nodes, in the form that `--node` accepts.

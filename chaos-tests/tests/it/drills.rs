@@ -41,10 +41,12 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
         run::RunOptions { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_verbose: false };
     let result = run::run(&mut backend, &scenario, &options).unwrap();
     // Only the simulation's workload has merges, backups, and changes of keys.
-    for checker in CheckerKind::ALL
-        .iter()
-        .filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups | CheckerKind::Metadata))
-    {
+    for checker in CheckerKind::ALL.iter().filter(|checker| {
+        !matches!(
+            checker,
+            CheckerKind::Merges | CheckerKind::Backups | CheckerKind::Metadata | CheckerKind::Collections
+        )
+    }) {
         let verdict = result.check_results.verdict(*checker).unwrap();
         assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", backend.cluster().log_tails(10));
     }

@@ -20,6 +20,7 @@ mod client_faults;
 mod client_tls;
 mod clients;
 mod cluster_kills;
+mod collections;
 mod collector;
 mod collector_sdks;
 mod concurrent_updates;

@@ -111,7 +111,9 @@ fn every_counter_exists_from_the_start_and_lists_and_models_are_reported() {
     let initial_series = counter_series(&at_start);
     for (name, ..) in METRICS.iter().filter(|(_, kind, _)| *kind == MetricKind::Counter) {
         let exists = initial_series.iter().any(|series| metric_name(series) == *name);
-        assert!(exists, "create {name} at startup, with `telemetry::register_counter`");
+        // A cluster without further collections has no series about them.
+        let is_per_collection = name.starts_with("docent_collection_");
+        assert!(exists != is_per_collection, "create {name} at startup, with `telemetry::register_counter`");
     }
     assert_eq!(sample(&at_start, "docent_model_trained_timestamp_seconds", ""), None);
 

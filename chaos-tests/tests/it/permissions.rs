@@ -130,6 +130,19 @@ const MATRIX: &str = "
     GetSchema                                      | ingest query catalog train operate personal-data
     ApplySchema                                    | catalog operate
 
+    POST /v1/collections                           | operate
+    GET /v1/collections                            | any
+    GET /v1/collections/{name}                     | any
+    PATCH /v1/collections/{name}                   | operate
+    DELETE /v1/collections/{name}                  |
+    POST /v1/collections/{name}:undrop             |
+    CreateCollection                               | operate
+    ListCollections                                | any
+    GetCollection                                  | any
+    SetCollectionLimits                            | operate
+    DropCollection                                 |
+    UndropCollection                               |
+
     POST /v1/keys                                  |
     GET /v1/keys                                   |
     DELETE /v1/keys/{key_id}                       |

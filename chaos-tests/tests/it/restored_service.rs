@@ -51,7 +51,7 @@ fn assert_block_prints(cluster: &TestCluster, dir: &Path, name: &str, expected: 
 }
 
 /// Returns the top 20 of the sampled users with their scores, versions and arms.
-fn top_lists(client: &NodeClient, at_ms: i64) -> Vec<Value> {
+pub(crate) fn top_lists(client: &NodeClient, at_ms: i64) -> Vec<Value> {
     let mut lists = Vec::new();
     for user in 0..SAMPLED_USERS {
         let request = json!({ "user_id": format!("u{user}"), "n": 20, "at": at_ms, "deadline_ms": DEADLINE_MS });

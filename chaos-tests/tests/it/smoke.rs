@@ -34,3 +34,8 @@ fn replicas_agree_after_events_were_taken_back_and_the_schema_changed_while_node
 fn killing_every_process_at_once_loses_nothing_that_was_acknowledged() {
     assert_scenario_passes("whole-cluster-kill");
 }
+
+#[test]
+fn collections_with_the_same_ids_keep_every_guarantee_while_nodes_fail() {
+    assert_scenario_passes("collections-node-loss");
+}

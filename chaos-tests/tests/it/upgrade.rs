@@ -2,6 +2,7 @@
 //! restarted under load. No query or event may fail, and no acknowledged write may be lost.
 
 use crate::backup::digests;
+use crate::collections::create_collection;
 use crate::support::{eventually, must};
 use docent_chaos::client::item_ids;
 use docent_chaos::gateway_pool::GatewayPool;
@@ -318,6 +319,12 @@ fn assert_old_format_is_written(cluster: &TestCluster, stage: &str) {
         let row = json!({ "store_code": "north", "attributes": { "price": 1 } });
         let (status, body) = cluster.client(index).patch("/v1/items/before", &row).unwrap();
         assert!(status == 400 || body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
+        let (status, body) = cluster.client(index).post("/v1/collections", &json!({ "name": "outlet" })).unwrap();
+        if cluster.nodes[index].binary == docent_binary().unwrap() {
+            assert!(body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
+        } else {
+            assert_eq!(status, 404, "{body}");
+        }
     }
     let shard_count = digests(cluster).unwrap().len();
     println!("{stage}: the replicas of all {shard_count} shards have equal digests");
@@ -387,9 +394,22 @@ fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, ne
         let item = take_down_new_item(cluster, 0, "finalized");
         assert!(item["taken_down_at"].is_string(), "{item}");
         assert_eq!(must(cluster.client(0).get("/v1/items?title=recalled"))["items"][0]["title"], "Recalled");
+        must(create_collection(cluster, "outlet").put("/v1/items/before", &json!({ "title": "Reduced" })));
         wait_for_more_acks(traffic);
     });
     digests(cluster).unwrap();
+}
+
+/// Asserts that a key from before the upgrade still finds its data, and that the new collection has only its own.
+fn assert_old_data_is_in_default_collection(cluster: &TestCluster, old_key: &str) {
+    let client = cluster.client(1).with_key(Some(old_key));
+    assert_eq!(must(client.get("/v1/items/before"))["title"], "Recalled");
+    assert_eq!(must(client.with_collection("default").get("/v1/items/before"))["title"], "Recalled");
+
+    let outlet = cluster.client(1).with_collection("outlet");
+    assert_eq!(must(outlet.get("/v1/items/before"))["title"], "Reduced");
+    assert_eq!(outlet.get("/v1/items/i0").unwrap().0, 404);
+    assert_eq!(must(outlet.get("/v1/models"))["models"], json!([]));
 }
 
 #[test]
@@ -403,6 +423,7 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
     seed_histories(&cluster);
     train_default_model(&cluster, &[]);
     take_down_new_item(&cluster, 0, "before");
+    let old_key = must(cluster.client(0).post("/v1/keys", &json!({ "roles": ["catalog"] })));
 
     let backups = tempfile::tempdir().unwrap();
     let mut backup_command = std::process::Command::new(&old_binary);
@@ -418,6 +439,7 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
     cluster.kill_all_and_restart().unwrap();
     assert_eq!(must(cluster.client(1).get("/v1/items/before"))["is_taken_down"], true);
     assert!(must(cluster.client(1).get("/v1/items/finalized"))["taken_down_at"].is_string());
+    assert_old_data_is_in_default_collection(&cluster, old_key["secret"].as_str().unwrap());
     // The parent of the incremental version has the old format.
     train_default_model(&cluster, &["--incremental"]);
     assert_nodes_exchange_queries(&cluster);

@@ -1,17 +1,19 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
+use crate::collection_flag;
 use crate::commands::{
-    audience, backup, completions, connect, data_key, data_quality, demo, evaluate, experiments, export, features,
-    generate, import, imports, items, jobs, keys, manpages, models, placement, profile, purge, recommend, recover,
-    report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users, verify,
+    apply, audience, backup, collections, completions, connect, data_key, data_quality, demo, evaluate, experiments,
+    export, features, generate, import, imports, items, jobs, keys, manpages, models, placement, profile, purge,
+    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users,
+    verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
 use crate::help;
-use crate::member_flags::{ConfigCommand, DataDirCommand, MemberArgs};
+use crate::member_flags::{CheckArgs, ConfigCommand, DataDirCommand, MemberArgs};
 use crate::output;
 use crate::path_arguments;
-use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use docent_api::errors::ErrorResponse;
 use futures::future::LocalBoxFuture;
 use std::path::PathBuf;
@@ -23,7 +25,7 @@ use std::time::Duration;
 #[command(
     name = "docent",
     after_help = "Exit codes: 0 success, 1 failed, 2 wrong usage, 3 cluster unreachable or not ready, \
-                  4 too many rejected lines."
+                  4 too many rejected lines, 5 apply --dry-run found differences."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -42,7 +44,7 @@ enum CliCommand {
     Coordinator(MemberArgs),
     /// Run one node
     Node(MemberArgs),
-    /// Validate the settings of a node or a coordinator
+    /// Validate the settings of a node or a coordinator, or export a cluster's configuration
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Create or rotate the cluster secret, or print its CA certificate
@@ -56,6 +58,11 @@ enum CliCommand {
     Token(secret::TokenCommand),
     /// Show members, shards, the live model and readiness
     Status(status::StatusArgs),
+    /// Create, list, limit or drop collections, which are independent catalogs
+    #[command(subcommand)]
+    Collections(collections::CollectionsCommand),
+    /// Make the cluster match a configuration file
+    Apply(apply::ApplyArgs),
     /// Create, list or revoke API keys
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -178,8 +185,8 @@ pub trait BinaryCommands {
     fn run_coordinator<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
     /// Runs `docent node`.
     fn run_node<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
-    /// Runs `docent config`.
-    fn check_config(&self, flags: &GlobalFlags, command: &ConfigCommand) -> Result<()>;
+    /// Runs `docent config check`.
+    fn check_config(&self, flags: &GlobalFlags, args: &CheckArgs) -> Result<()>;
     /// Runs `docent data-dir`.
     fn search_data_dir(&self, flags: &GlobalFlags, command: &DataDirCommand) -> Result<()>;
     /// Runs `docent recover --coordinator` with a coordinator's settings file and the nodes of `--give-up`.
@@ -204,9 +211,9 @@ fn root_command(binary: &dyn BinaryCommands) -> Command {
 pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
     let command = help::with_grouped_commands(path_arguments::reject_urls(root_command(binary)));
     let matches = command.get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.flags.is_json();
-    match run_in_runtime(cli, binary) {
+    match check_collection_flag(&mut cli.flags, &matches).and_then(|()| run_in_runtime(cli, binary)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if is_json {
@@ -218,6 +225,19 @@ pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
             ExitCode::from(failure.exit_code as u8)
         }
     }
+}
+
+/// Refuses `--collection` where it would have no effect. The variable is meant for a whole session, so such commands
+/// only disregard it.
+fn check_collection_flag(flags: &mut GlobalFlags, matches: &ArgMatches) -> Result<()> {
+    let Some((command, arguments)) = matches.subcommand() else { return Ok(()) };
+    flags.is_cluster_wide = !collection_flag::applies_to(command, arguments.subcommand_name().unwrap_or_default());
+    let Some(name) = flags.collection.clone() else { return Ok(()) };
+    if flags.is_cluster_wide {
+        return Err(CliError::usage("this command does not act in one collection; leave out --collection"));
+    }
+    collection_flag::remember(name);
+    Ok(())
 }
 
 fn run_in_runtime(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
@@ -247,7 +267,10 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
         CliCommand::Demo(args) => demo::run(&args).await,
         CliCommand::Coordinator(args) => binary.run_coordinator(&args).await,
         CliCommand::Node(args) => binary.run_node(&args).await,
-        CliCommand::Config(command) => binary.check_config(flags, &command),
+        CliCommand::Config(ConfigCommand::Check(args)) => binary.check_config(flags, &args),
+        CliCommand::Config(ConfigCommand::Export) => apply::run_export(flags).await,
+        CliCommand::Apply(args) => apply::run(flags, &args).await,
+        CliCommand::Collections(command) => collections::run(flags, command).await,
         CliCommand::DataKey(command) => data_key::run(flags, &command),
         CliCommand::Secret(command) => secret::run_secret(flags, &command),
         CliCommand::Token(command) => secret::run_token(flags, &command).await,

@@ -20,6 +20,8 @@ pub enum ExitStatusCode {
     Unreachable = 3,
     /// More lines were rejected than `--max-errors` allows.
     Rejected = 4,
+    /// `docent apply --dry-run` has found differences.
+    Differs = 5,
 }
 
 /// A command's error, with its exit code and optional advice.
@@ -59,6 +61,11 @@ impl CliError {
     /// Creates the error for an import that rejected too many lines.
     pub fn rejected(message: impl Into<String>) -> CliError {
         CliError::new(ExitStatusCode::Rejected, ErrorKind::Invalid, message)
+    }
+
+    /// Creates the error for a cluster that does not match its configuration file.
+    pub fn differs(message: impl Into<String>) -> CliError {
+        CliError::new(ExitStatusCode::Differs, ErrorKind::Conflict, message)
     }
 
     /// Creates the error for a failed file operation. `action` is a verb, such as `read`.
@@ -111,6 +118,10 @@ impl From<Error> for CliError {
             ),
             ErrorKind::Overloaded if error.field.as_deref() == Some("rate_limit") => {
                 (ExitStatusCode::Failed, Some("try again later, or use a key with a higher limit"))
+            }
+            // The messages about a collection's limits name their remedies.
+            ErrorKind::Overloaded if matches!(error.field.as_deref(), Some("stored_bytes" | "requests_per_second")) => {
+                (ExitStatusCode::Failed, None)
             }
             ErrorKind::Overloaded => {
                 (ExitStatusCode::Unreachable, Some("the cluster is overloaded and nothing was done; try again later"))

@@ -8,7 +8,7 @@ use crate::error::{CliError, Result};
 use crate::output::{self, OutputFormat};
 use crate::profiles::{ClusterProfile, ProfileFile};
 use clap::Args;
-use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient};
+use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient, CollectionName};
 use docent_security::api_key::{API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,7 @@ pub(crate) const CONNECTION_HEADING: &str = "Connection options";
 const NODES_VARIABLE: &str = "DOCENT_NODES";
 const CA_FILE_VARIABLE: &str = "DOCENT_CA_FILE";
 const KEY_VARIABLE: &str = "DOCENT_KEY";
+const COLLECTION_VARIABLE: &str = "DOCENT_COLLECTION";
 const PROFILE_VARIABLE: &str = "DOCENT_PROFILE";
 /// The first node of `docent up`.
 const DEFAULT_NODE: &str = "127.0.0.1:7501";
@@ -49,6 +50,13 @@ pub struct GlobalFlags {
     #[arg(id = "profile_name", long = "profile", global = true, value_name = "NAME")]
     #[arg(help_heading = CONNECTION_HEADING)]
     pub profile: Option<String>,
+    /// Collection to act in. Default: DOCENT_COLLECTION, the API key's collection, or `default`
+    #[arg(long, global = true, value_name = "NAME", value_parser = parse_collection_name)]
+    #[arg(help_heading = CONNECTION_HEADING)]
+    pub collection: Option<CollectionName>,
+    /// Whether the command acts in no collection.
+    #[arg(skip)]
+    pub is_cluster_wide: bool,
     /// Output format
     #[arg(long, global = true, env = "DOCENT_OUTPUT", value_enum, default_value_t, display_order = 900)]
     pub output: OutputFormat,
@@ -84,8 +92,20 @@ impl GlobalFlags {
         let ca = ca.map_err(|error| CliError::usage(format!("the profile's CA: {error}")))?;
         let key = target.key.map(|key| key.parse()).transpose();
         let key = key.map_err(|error| CliError::usage(format!("the profile's key: {error}")))?;
-        let options = ClientOptions::new(timeout).with_ca(ca).with_key(key);
+        let options = ClientOptions::new(timeout).with_ca(ca).with_key(key).with_collection(self.collection()?);
         Ok(ClusterClient::with_options(&target.nodes, options)?)
+    }
+
+    /// Returns the collection that the flag or the variable names.
+    ///
+    /// # Errors
+    /// Fails if the variable is invalid or empty, so that a script that failed to set it does not act in `default`.
+    pub fn collection(&self) -> Result<Option<CollectionName>> {
+        if self.collection.is_some() || self.is_cluster_wide {
+            return Ok(self.collection.clone());
+        }
+        let name = std::env::var_os(COLLECTION_VARIABLE).map(|name| parse_collection_name(&name.to_string_lossy()));
+        name.transpose().map_err(|message| CliError::usage(format!("{COLLECTION_VARIABLE}: {message}")))
     }
 
     /// Returns the addresses to call, with as much of the profile as applies to them.
@@ -124,6 +144,10 @@ impl GlobalFlags {
     pub fn is_json(&self) -> bool {
         self.output == OutputFormat::Json
     }
+}
+
+fn parse_collection_name(text: &str) -> Result<CollectionName, String> {
+    CollectionName::new(text).map_err(|error| error.message)
 }
 
 /// Returns the value of an environment variable, unless it is unset or empty.

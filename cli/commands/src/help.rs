@@ -32,13 +32,26 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Operate a cluster",
-        &["status", "keys", "nodes", "shards", "upgrade", "verify", "purge", "data-dir", "backup", "recover"],
+        &[
+            "status",
+            "collections",
+            "apply",
+            "keys",
+            "nodes",
+            "shards",
+            "upgrade",
+            "verify",
+            "purge",
+            "data-dir",
+            "backup",
+            "recover",
+        ],
     ),
     ("Set up your shell", &["profile", "completions", "manpages"]),
 ];
 
-/// The commands that are not clients of a running cluster.
-const LOCAL_COMMANDS: &[&str] = &[
+/// The commands that are not clients of a running cluster, except for `config export`.
+pub(crate) const LOCAL_COMMANDS: &[&str] = &[
     "demo",
     "up",
     "coordinator",
@@ -59,7 +72,10 @@ pub fn hide_unused_connection_flags(mut root: Command) -> Command {
     let hidden_flags: Vec<Arg> = connection_flags.map(|flag| flag.clone().hide(true)).collect();
     for name in LOCAL_COMMANDS {
         // A command's own flag takes the place of the global one with the same id.
-        root = root.mut_subcommand(name, |command| command.args(&hidden_flags));
+        root = root.mut_subcommand(name, |command| match *name {
+            "config" => command.mut_subcommand("check", |check| check.args(&hidden_flags)),
+            _ => command.args(&hidden_flags),
+        });
     }
     root
 }

@@ -7,6 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
+//! | `collection_flag`, `byte_size` | where `--collection` applies, and sizes with units |
 //! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
 //! | [`member_flags`] | the flags of the commands that run a member or read its files |
 //! | [`signals`] | the signals that stop a command |
@@ -25,7 +26,9 @@
 //! | [`generate`] | the deterministic data generator |
 //! | [`local`] | the local cluster of `docent up` and `docent demo` |
 
+mod byte_size;
 pub mod cli;
+mod collection_flag;
 pub mod commands;
 pub mod erasures;
 pub mod error;

@@ -21,6 +21,8 @@ pub enum ConfigCommand {
     /// Validate a member's settings and the files that they name, and show where each value comes from; run it as the
     /// member's user and with its environment
     Check(CheckArgs),
+    /// Print the limits, schemas, scenarios and training schedules of a running cluster, for `docent apply`
+    Export,
 }
 
 /// Arguments of `docent config check`.

@@ -2,6 +2,7 @@
 //!
 //! Ids, titles and names may come from strangers, so control characters are escaped in everything that is printed.
 
+use crate::collection_flag::add_to_suggestions;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use docent_backup::observer::{BackupObserver, StepProgress};
 use docent_ingest::escaping::escape_controls;
@@ -38,9 +39,15 @@ pub fn print_line(text: impl AsRef<str>) {
     let _ = writeln!(out, "{}", escape_controls(text.as_ref(), &['\n', '\t']));
 }
 
+/// Writes a line to stdout that suggests a command in backticks.
+pub fn print_suggestion(text: impl AsRef<str>) {
+    print_line(add_to_suggestions(text.as_ref()));
+}
+
 /// Writes a line to stderr, which carries progress, notes and errors.
 pub fn print_note(text: impl AsRef<str>) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", escape_controls(text.as_ref(), &['\n', '\t']));
+    let _ =
+        writeln!(std::io::stderr().lock(), "{}", escape_controls(&add_to_suggestions(text.as_ref()), &['\n', '\t']));
 }
 
 /// Escapes line breaks too, for text that must not be able to pose as further lines or rows.

@@ -84,11 +84,11 @@ pub(super) struct KafkaConfig {
 }
 
 impl KafkaConfig {
-    /// Reads the files and the variable that the flags refer to.
+    /// Reads the files and the variable that the flags refer to. `collection` is `None` for the default one.
     ///
     /// # Errors
     /// A file is unreadable, or a setting is unknown, invalid, missing, or in conflict with a flag or a guarantee.
-    pub(super) fn from_args(args: &KafkaArgs) -> Result<KafkaConfig> {
+    pub(super) fn from_args(args: &KafkaArgs, collection: Option<&str>) -> Result<KafkaConfig> {
         let mut topics = args.topics.clone();
         topics.sort();
         topics.dedup();
@@ -99,7 +99,9 @@ impl KafkaConfig {
         };
         apply_broker_flags(&mut settings, &args.connection, variable(PASSWORD_VARIABLE))?;
         set_from_flag(&mut settings, "group.id", "--group", args.group.clone())?;
-        set_default(&mut settings, "group.id", &format!("docent-{}", topics.join("-")));
+        // In one group, the connectors of two collections would each get only a part of the records.
+        let prefix = collection.map_or("docent-".to_owned(), |name| format!("docent.{name}."));
+        set_default(&mut settings, "group.id", &format!("{prefix}{}", topics.join("-")));
         if args.until_end {
             set_default(&mut settings, "auto.commit.interval.ms", UNTIL_END_COMMIT_INTERVAL_MS);
         }

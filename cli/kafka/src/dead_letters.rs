@@ -76,12 +76,15 @@ impl fmt::Display for RecordCopy {
 
 /// A record of which something could not be stored.
 pub(super) struct DeadLetter<'a> {
+    pub(super) collection: Option<&'a str>,
     pub(super) record: &'a RecordCopy,
     pub(super) reason: RejectReason,
 }
 
 /// Where dead letters go.
 pub(super) struct DeadLetterSink {
+    /// The collection that the letters name, unless it is the default one. Several may share a destination.
+    pub(super) collection: Option<String>,
     destination: Destination,
     report: Arc<ConnectorReport>,
 }
@@ -97,7 +100,11 @@ impl DeadLetterSink {
         if let Some(name) = &args.dead_letter_topic {
             let context = KafkaContext::new(report.clone());
             let producer = config.client_config().create_with_context(context).map_err(client_creation_failed)?;
-            return Ok(DeadLetterSink { destination: Destination::Topic { name: name.clone(), producer }, report });
+            return Ok(DeadLetterSink {
+                collection: None,
+                destination: Destination::Topic { name: name.clone(), producer },
+                report,
+            });
         }
         // Records hold personal data that no erasure reaches in a file, so they are copied only on request.
         let has_content = args.dead_letter_file.is_some();
@@ -111,7 +118,7 @@ impl DeadLetterSink {
 
     /// Creates a sink that appends to a file. `has_content` says whether the records' keys and values are written.
     pub(super) fn for_file(path: PathBuf, has_content: bool, report: Arc<ConnectorReport>) -> DeadLetterSink {
-        DeadLetterSink { destination: Destination::File { path, has_content }, report }
+        DeadLetterSink { collection: None, destination: Destination::File { path, has_content }, report }
     }
 
     /// Returns once the letters are durable. Failures are reported and retried, because giving up would lose records.
@@ -186,6 +193,7 @@ impl DeadLetter<'_> {
         let record = self.record;
         let entries = [
             ("docent.reason", Some(self.reason.to_string())),
+            ("docent.collection", self.collection.map(str::to_owned)),
             ("docent.topic", Some(record.topic.clone())),
             ("docent.partition", Some(record.partition.to_string())),
             ("docent.offset", Some(record.offset.to_string())),
@@ -208,6 +216,9 @@ impl DeadLetter<'_> {
             "offset": record.offset,
             "timestamp_ms": record.timestamp_ms,
         });
+        if let Some(collection) = self.collection {
+            line["collection"] = json!(collection);
+        }
         match &record.content {
             _ if !has_content => {}
             None => line["too_large"] = json!(true),
@@ -260,7 +271,8 @@ mod tests {
     fn letter_as_json(value: &[u8], has_content: bool) -> Value {
         let message = StreamMessage { topic: "clicks", partition: 1, offset: 2, timestamp_ms: Some(3), value };
         let record = RecordCopy::new(&message, Some(b"ada"));
-        DeadLetter { record: &record, reason: RejectReason::for_field("item_id", "is missing") }.to_json(has_content)
+        DeadLetter { collection: None, record: &record, reason: RejectReason::for_field("item_id", "is missing") }
+            .to_json(has_content)
     }
 
     #[test]

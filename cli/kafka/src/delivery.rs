@@ -107,9 +107,10 @@ impl<S> BatchDelivery<'_, S> {
             }
         }
 
+        let collection = self.dead_letters.collection.as_deref();
         let letters: Vec<DeadLetter<'_>> = rejections
             .into_iter()
-            .map(|(index, reason)| DeadLetter { record: &records[index as usize], reason })
+            .map(|(index, reason)| DeadLetter { collection, record: &records[index as usize], reason })
             .collect();
         self.dead_letters.write(&letters).await;
         self.report.record_dead_letters(&letters, self.dead_letters);

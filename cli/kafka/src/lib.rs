@@ -32,7 +32,7 @@ use config::KafkaConfig;
 use dead_letters::DeadLetterSink;
 use delivery::DeliveryOptions;
 use docent_backup::schema;
-use docent_client::ClusterClient;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_commands::cli::CommandFuture;
 use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
 use docent_commands::error::{CliError, Result, is_transient};
@@ -40,9 +40,12 @@ use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::sender::{BatchSender, ImportTarget};
 use docent_commands::signals::ShutdownSignals;
 use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader};
+use docent_proto::v1;
 use docent_runtime::Supervisor;
 use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
+use docent_types::collection::DEFAULT_COLLECTION_NAME;
 use docent_types::schema::AttributeSchema;
+use docent_types::{Error, ErrorKind};
 use group_member::GroupMember;
 use monitor::LagMonitor;
 use offsets::OffsetClient;
@@ -79,7 +82,7 @@ where
     R: StreamReader<Record: dry_run::Describe>,
     for<'a> ImportTarget<'a>: BatchSender<R::Record>,
 {
-    let config = KafkaConfig::from_args(args)?;
+    let mut config = KafkaConfig::from_args(args, None)?;
     let cluster = Arc::new(flags.cluster_client()?);
     let log_format = if flags.is_json() { LogFormat::Json } else { LogFormat::Text };
     let log_settings = TelemetrySettings { format: log_format, ..TelemetrySettings::default() };
@@ -97,9 +100,16 @@ where
     }
     let mut signals = ShutdownSignals::listen()?;
     let startup = async {
+        // Mistakes that concern Kafka are reported without waiting for the cluster.
+        let mut offsets = check_topics(args, offsets).await?;
+        let mut dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
+        let attributes = wait_for_cluster(&report, async || schema::fetch_attribute_types(&cluster).await).await?;
+        if let Some(collection) = wait_for_cluster(&report, async || fetch_collection(&cluster).await).await? {
+            config = KafkaConfig::from_args(args, Some(&collection))?;
+            offsets = OffsetClient::new(&config, report.clone(), cluster.timeout())?;
+            dead_letters.collection = Some(collection);
+        }
         let monitor = prepare_topics(args, offsets, report.clone(), supervisor.clone()).await?;
-        let dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
-        let attributes = wait_for_cluster(&cluster, &report).await?;
         Ok::<_, CliError>((monitor, dead_letters, attributes))
     };
     let (monitor, dead_letters, attributes) = tokio::select! {
@@ -145,19 +155,23 @@ where
     result
 }
 
-/// Checks that the topics exist, and applies `--start`. Returns the monitor of their lag, or `None` if `--until-end`
-/// has nothing to read.
+/// Checks that the topics exist, and hands the client back.
+async fn check_topics(args: &KafkaArgs, offsets: OffsetClient) -> Result<OffsetClient> {
+    let dead_letter_topic = args.dead_letter_topic.clone();
+    let check = spawn_blocking(move || offsets.check_topics(dead_letter_topic.as_deref()).map(|()| offsets));
+    check.await.map_err(thread_failed)?
+}
+
+/// Applies `--start`. Returns the monitor of the topics' lag, or `None` if `--until-end` has nothing to read.
 async fn prepare_topics(
     args: &KafkaArgs,
     offsets: OffsetClient,
     report: Arc<ConnectorReport>,
     supervisor: Supervisor,
 ) -> Result<Option<LagMonitor>> {
-    let dead_letter_topic = args.dead_letter_topic.clone();
     let starts_at_end = args.start == StartPosition::Latest;
     let stops_at_end = args.until_end;
     let preparation = spawn_blocking(move || {
-        offsets.check_topics(dead_letter_topic.as_deref())?;
         if starts_at_end {
             offsets.skip_to_end_of_new_topics()?;
         }
@@ -168,14 +182,25 @@ async fn prepare_topics(
     preparation.await.map_err(thread_failed)?
 }
 
-/// Waits until the cluster responds, and returns the attribute types of its schema.
+/// Returns the name of the collection that the flags or the key select, or `None` for the default one.
+async fn fetch_collection(cluster: &ClusterClient) -> Result<Option<String>, Error> {
+    let request = v1::GetCollectionRequest { name: String::new(), without_usage: true };
+    match cluster.call_idempotent(GrpcClient::get_collection, request).await {
+        Ok(collection) => Ok(Some(collection.name).filter(|name| name != DEFAULT_COLLECTION_NAME)),
+        // Release 0.1.0 has no other collection.
+        Err(error) if error.kind == ErrorKind::Unsupported && cluster.collection().is_none() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Repeats a call until the cluster responds.
 ///
 /// # Errors
 /// The cluster refuses the key, or disagrees about TLS.
-async fn wait_for_cluster(cluster: &ClusterClient, report: &ConnectorReport) -> Result<AttributeSchema> {
+async fn wait_for_cluster<T>(report: &ConnectorReport, call: impl AsyncFn() -> Result<T, Error>) -> Result<T> {
     loop {
-        match schema::fetch_attribute_types(cluster).await {
-            Ok(attributes) => return Ok(attributes),
+        match call().await {
+            Ok(response) => return Ok(response),
             Err(error) if is_transient(&error) => {
                 report.record_problem(ProblemSource::Cluster, "start", &format!("{error}; trying again"));
             }

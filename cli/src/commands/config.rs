@@ -4,7 +4,7 @@ use crate::member_settings::{self, LoadedSettings, MemberSettings, values_by_key
 use crate::trace_export;
 use docent_commands::error::{CliError, Result};
 use docent_commands::global_flags::GlobalFlags;
-use docent_commands::member_flags::{CheckArgs, ConfigCommand, MemberRole};
+use docent_commands::member_flags::{CheckArgs, MemberRole};
 use docent_commands::output;
 use docent_coordinator::CoordinatorSettings;
 use docent_node::NodeSettings;
@@ -31,9 +31,8 @@ struct SettingRow {
     source: String,
 }
 
-/// Runs `docent config`. Invalid settings end it with the exit code of a usage error, as they end a member.
-pub fn run(flags: &GlobalFlags, command: &ConfigCommand) -> Result<()> {
-    let ConfigCommand::Check(args) = command;
+/// Runs `docent config check`. Invalid settings end it with the exit code of a usage error, as they end a member.
+pub fn run(flags: &GlobalFlags, args: &CheckArgs) -> Result<()> {
     let platform = Platform::real();
     match args.role {
         MemberRole::Node => {

@@ -10,7 +10,7 @@ use docent_commands::cli::{BinaryCommands, CommandFuture};
 use docent_commands::commands::connect::KafkaArgs;
 use docent_commands::error::Result;
 use docent_commands::global_flags::GlobalFlags;
-use docent_commands::member_flags::{ConfigCommand, DataDirCommand, MemberArgs};
+use docent_commands::member_flags::{CheckArgs, DataDirCommand, MemberArgs};
 use std::path::PathBuf;
 
 /// Supplies these commands to the command line.
@@ -33,8 +33,8 @@ impl BinaryCommands for DocentBinary {
         Box::pin(member::run_node(args))
     }
 
-    fn check_config(&self, flags: &GlobalFlags, command: &ConfigCommand) -> Result<()> {
-        config::run(flags, command)
+    fn check_config(&self, flags: &GlobalFlags, args: &CheckArgs) -> Result<()> {
+        config::run(flags, args)
     }
 
     fn search_data_dir(&self, flags: &GlobalFlags, command: &DataDirCommand) -> Result<()> {

@@ -32,7 +32,7 @@ use docent_types::split::{
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
-use docent_types::{ErrorKind, Keyspace};
+use docent_types::{ErrorKind, Keyspace, ShardId, UserId};
 use serde::Deserialize;
 use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 use std::collections::BTreeSet;
@@ -109,7 +109,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         experiment::ExperimentChange
     );
     inner!(FieldName, FieldValue, PriorState);
-    inner!(docent_types::api_key::ApiKeyKind);
+    inner!(docent_types::api_key::ApiKeyKind, docent_types::collection::CollectionChange);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
     inner!(docent_rules::filter::ReferenceComparison, docent_proto::internal::reasons::ExplainedHistory);
     let name = std::any::type_name::<T>();
@@ -205,6 +205,25 @@ fn describe_fields(fields: &[Named<Format>]) -> String {
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
+/// Rewrites a line of release 0.1.0 for the two declarations that have changed since without changing any bytes.
+fn with_current_declarations(line: &str) -> String {
+    // An integer's bytes depend only on its value.
+    if line.starts_with("struct ShardId ") {
+        return line.replace("index: u16", "index: u64");
+    }
+    // `codec::after_namespace` writes this constant field and the next one as a pair.
+    let Some((head, rest)) = line.split_once("tenant: str, ") else { return line.to_owned() };
+    let (name, rest) = rest.split_once(": ").unwrap();
+    let type_length = match rest.split_once(": ") {
+        Some((type_and_next_name, _)) => type_and_next_name.rfind(", "),
+        None => rest.rfind(" }"),
+    };
+    let (field_type, tail) = rest.split_at(type_length.unwrap());
+    // The tracer describes a pair of equal types as an array.
+    let pair = if field_type == "str" { "[str; 2]".to_owned() } else { format!("(str, {field_type})") };
+    format!("{head}{name}: {pair}{tail}")
+}
+
 fn describe_tuple(elements: &[Format]) -> String {
     format!("({})", elements.iter().map(describe_type).collect::<Vec<_>>().join(", "))
 }
@@ -254,6 +273,7 @@ fn current_layouts() -> BTreeSet<String> {
         // types.
         layout::<coordinator::CoordinatorRequest>(),
         layout::<coordinator::CoordinatorResponse>(),
+        layout::<docent_proto::internal::metadata_stream::MetadataChunk>(),
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
@@ -285,7 +305,7 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
     let text = std::fs::read_to_string(RELEASED_LAYOUTS).unwrap();
     let mut lines = text.lines();
     let released_format: u8 = lines.next().unwrap().strip_prefix("format ").unwrap().parse().unwrap();
-    let released: BTreeSet<String> = lines.map(str::to_owned).collect();
+    let released: BTreeSet<String> = lines.map(with_current_declarations).collect();
 
     let changed: Vec<&String> = released.difference(&current).collect();
     let added: Vec<&String> = current.difference(&released).collect();
@@ -302,6 +322,14 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
     for line in added.iter().filter(|line| line.starts_with("field ")) {
         assert!(line.ends_with(&format!(" since {FORMAT_VERSION}")), "a new field needs the newest format: {line}");
     }
+}
+
+#[test]
+fn a_write_has_the_bytes_of_the_first_release() {
+    let shard = ShardId::in_default_collection(Keyspace::Users, 300);
+    let command = UserCommand::DeleteUser { user_id: UserId::new("u").unwrap(), erased_ms: 1 };
+    let request = shard::ShardRequest::WriteUsers { shard, command };
+    assert_eq!(*request.encode(), *b"\x21\x00\x00\xac\x02\x06\x07default\x01u\x02");
 }
 
 #[test]

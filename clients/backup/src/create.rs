@@ -1,5 +1,6 @@
 //! Creates a backup. Its files are written to a [`PendingBackup`], which is committed when they are complete.
 
+use crate::collections::{CollectionManifest, fetch_placement};
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, ManifestHash, ShardFile};
 use crate::observer::{BackupObserver, StepProgress};
@@ -15,7 +16,10 @@ use docent_client::{ClusterClient, GrpcClient, ResponseStream, is_transient};
 use docent_proto::v1;
 use docent_runtime::entropy;
 use docent_storage::Location;
+use docent_storage::collection_folders::{COLLECTIONS_FOLDER, collection_folder};
 use docent_types::backup::ClusterLineage;
+use docent_types::codec::BASE_FORMAT;
+use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::{Error, ErrorKind};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -27,8 +31,8 @@ const MAX_CONCURRENT_SHARDS: usize = 3;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's location and
-/// manifest. A failure leaves no partial backup.
+/// Backs up the client's collection as `name` into its folder of `dir`, writes its erasure list beside that, and
+/// returns the backup's location and manifest. A failure leaves no partial backup.
 ///
 /// The future is boxed, so that it is compiled here and not again in each crate that awaits it.
 pub fn create_backup<'a>(
@@ -50,7 +54,8 @@ async fn write_backup(
 ) -> Result<(Location, BackupManifest)> {
     check_name(name)?;
     let id = u64::from_be_bytes(entropy::bytes().map_err(|error| BackupError::failed(error.to_string()))?);
-    let pending = PendingBackup::start(dir, name, id)?;
+    let collection = CollectionManifest::from_placement(&fetch_placement(cluster).await?)?;
+    let pending = PendingBackup::start(dir, &collection.name, name, id)?;
 
     // The models come first, so that the backup has every item that they know.
     let serving_state = serving_state::download(cluster, observer, pending.files(), id).await?;
@@ -72,12 +77,15 @@ async fn write_backup(
     let imports = cluster.call_idempotent(GrpcClient::list_imports, v1::ListImportsRequest {}).await?.imports;
     let imports = imports.into_iter().map(Into::into).collect();
     // An upgrade may have been finalized during the download, and no record has a newer format than this.
-    let format = cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await?.format;
+    let format = fetch_format(cluster).await?;
+    let knows_collections = format >= u32::from(COLLECTIONS_FORMAT) && !placement.is_collection_key;
     let manifest = BackupManifest {
         format,
         id,
         name: name.to_owned(),
         cluster_id: placement.cluster_id,
+        collection,
+        other_collections: knows_collections.then_some(placement.other_collections),
         lineage: ClusterLineage::try_from(placement.lineage).map_err(BackupError::failed)?,
         created_ms,
         sealed_placement_key: encode_hex(&placement.sealed_placement_key),
@@ -91,10 +99,15 @@ async fn write_backup(
     let (manifest_text, manifest_hash) = manifest.encode()?;
     write_settings_and_hashes(cluster, pending.files(), &settings, manifest_hash).await?;
     // The list is written before the backup appears, so that there is never a backup that is newer than the list.
-    let list = erasure_list::write_list(cluster, observer, dir).await;
+    let list = erasure_list::write_list(cluster, observer, &collection_folder(dir, &manifest.collection.name)).await;
     list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
     let target = pending.commit(&manifest, &manifest_text)?;
     Ok((target, manifest))
+}
+
+/// Returns the format that the cluster writes. A node of release 0.1.0 does not state it, and writes only its own.
+pub(crate) async fn fetch_format(cluster: &ClusterClient) -> Result<u32> {
+    Ok(fetch_placement(cluster).await?.format.max(BASE_FORMAT.into()))
 }
 
 /// Returns the name of a backup that starts at `now_ms`, such as `2026-11-22T10-00-00Z`.
@@ -102,13 +115,19 @@ pub fn default_name(now_ms: i64) -> String {
     format_time(now_ms).replace(':', "-")
 }
 
-/// Tells the cluster that a backup is complete, for its status and its metrics.
-pub async fn record_backup(cluster: &ClusterClient, location: &Location, manifest: &BackupManifest) -> Result<()> {
+/// Tells the cluster, for its status and its metrics, that these backups in `dir` cover all its collections.
+pub async fn record_backups(
+    cluster: &ClusterClient,
+    dir: &Location,
+    backups: &[(Location, BackupManifest)],
+) -> Result<()> {
+    let location = if let [(only, _)] = backups { only } else { dir };
     let location = match location {
         Location::Local(path) => std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string(),
         Location::Bucket(_) => location.to_string(),
     };
-    let request = v1::RecordBackupRequest { location, bytes: manifest.total_bytes() };
+    let bytes = backups.iter().map(|(_, manifest)| manifest.total_bytes()).sum();
+    let request = v1::RecordBackupRequest { location, bytes, covers_all_collections: true };
     cluster.call_idempotent(GrpcClient::record_backup, request).await?;
     Ok(())
 }
@@ -144,6 +163,9 @@ async fn download_all_shards(
 
 /// Checks that a backup's name is a single path component and does not make a hidden directory.
 fn check_name(name: &str) -> Result<()> {
+    if name == COLLECTIONS_FOLDER {
+        return Err(BackupError::invalid_input(format!("--name {name:?} is reserved; choose another")));
+    }
     let has_valid_characters = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
     if !(1..=100).contains(&name.len()) || !has_valid_characters || name.starts_with('.') {
         return Err(BackupError::invalid_input(format!(
@@ -199,8 +221,7 @@ enum ShardDownloadOutcome {
 
 /// Returns the shards that have replaced `shard`, or none if it has not been split.
 async fn fetch_successors(cluster: &ClusterClient, shard: &v1::Shard) -> Result<Vec<v1::Shard>> {
-    let request = v1::DescribePlacementRequest { with_key: false };
-    let mut shards = cluster.call_idempotent(GrpcClient::describe_placement, request).await?.shards;
+    let mut shards = fetch_placement(cluster).await?.shards;
     shards.retain(|other| {
         let is_within = shard.slot_first <= other.slot_first && other.slot_end <= shard.slot_end;
         is_within && other.id != shard.id && other.id.starts_with("users/") == shard.id.starts_with("users/")
@@ -305,7 +326,7 @@ mod tests {
         for good in ["monday", "2026-11-22T10-00-00Z", "a.b_c"] {
             assert!(check_name(good).is_ok(), "{good}");
         }
-        for bad in ["", ".", "..", ".hidden", "a/b", "a b", "\u{e9}"] {
+        for bad in ["", ".", "..", ".hidden", "collections", "a/b", "a b", "\u{e9}"] {
             assert!(check_name(bad).is_err(), "{bad:?}");
         }
     }

@@ -1,5 +1,6 @@
 //! Writes a cluster's erasure list to the backup location, and chooses, verifies and sends the lists for a restore.
 
+use crate::collections::{client_for, fetch_placement};
 use crate::error::{BackupError, Result};
 use crate::manifest::BackupManifest;
 use crate::observer::BackupObserver;
@@ -244,6 +245,24 @@ fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation 
     } else {
         ListRelation::Additional
     }
+}
+
+/// Returns the present list of the collection that was backed up, if that runs beside the copy that `target` is a
+/// client for. The stored list may be a day old.
+pub(crate) async fn fetch_list_of_original(
+    target: &ClusterClient,
+    observer: &dyn BackupObserver,
+    backup: &BackupManifest,
+) -> Result<Option<ErasureListFile>> {
+    let name = &backup.collection.name;
+    if !fetch_placement(target).await?.other_collections.contains(&name.to_string()) {
+        return Ok(None);
+    }
+    let dir = tempfile::Builder::new().prefix(&format!("docent-running-{name}-")).tempdir();
+    let dir = dir.map_err(|error| write_error(&std::env::temp_dir().as_path().into(), &error))?;
+    let list = ErasureListFile::open(&write_list(&client_for(target, name), observer, &dir.path().into()).await?)?;
+    // The name may belong to another collection by now.
+    Ok(Some(list).filter(|list| relation(&list.summary, backup) != ListRelation::Unrelated))
 }
 
 /// Returns the lists to apply to the backup in `backup_dir`.

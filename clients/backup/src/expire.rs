@@ -1,10 +1,12 @@
 //! Chooses and removes the backups that have passed their retention period, and those that were never finished.
 
+use crate::collections;
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE, StoredBackup};
 use crate::pending::{self, IncompleteBackup};
 use crate::scheduled::SCHEDULED_PREFIX;
 use docent_storage::Location;
+use docent_storage::collection_folders::DELETION_MARKER_SUFFIX;
 
 /// What an expiry does with the backups in a location.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,14 +19,14 @@ pub struct ExpiryPlan {
     pub notes: Vec<String>,
 }
 
-/// Chooses the backups in `location` that were created before `cutoff_ms`.
+/// Chooses the backups of all collections in `location` that were created before `cutoff_ms`.
 ///
 /// A backup expires only if a newer one of the same cluster is intact. Backups of a restored copy do not count, because
 /// the original may still be in use. An incomplete backup expires if none of its files was written since `cutoff_ms`.
 pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
     let mut plan = ExpiryPlan::default();
     let mut backups = Vec::new();
-    let paths = manifest::list_backups(location)?;
+    let paths = manifest::list_all_backups(location)?;
     if paths.is_empty() {
         plan.notes.push(format!("{location} holds no backup"));
     }
@@ -34,7 +36,11 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
             Err(failure) => plan.notes.push(unknown_age_note(&path, &failure)),
         }
     }
-    for incomplete in pending::find_incomplete_backups(location)? {
+    let mut incomplete_backups = Vec::new();
+    for folder in collections::list_folders(location)? {
+        incomplete_backups.extend(pending::find_incomplete_backups(&folder)?);
+    }
+    for incomplete in incomplete_backups {
         if incomplete.modified_ms < cutoff_ms {
             plan.abandoned.push(incomplete);
         } else {
@@ -49,31 +55,56 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
 /// backups and those of other clusters are left to the operator.
 pub fn plan_scheduled_expiry(location: &Location, cutoff_ms: i64, newest: &BackupManifest) -> Result<ExpiryPlan> {
     let mut plan = ExpiryPlan::default();
-    let mut backups = Vec::new();
-    for path in manifest::list_backups(location)?.iter().filter(|path| path.name().starts_with(SCHEDULED_PREFIX)) {
-        match manifest::read(path) {
-            Ok(backup) if is_same_cluster(newest, &backup.manifest) => backups.push(backup),
-            Ok(_) => {}
-            Err(failure) => plan.notes.push(unknown_age_note(path, &failure)),
-        }
-    }
+    let mut backups = read_scheduled_backups(location, &mut plan)?;
+    backups.retain(|backup| is_same_cluster(newest, &backup.manifest));
     plan.abandoned = pending::find_incomplete_backups(location)?;
     plan.abandoned.retain(|backup| backup.has_name_prefix(SCHEDULED_PREFIX) && backup.modified_ms < cutoff_ms);
     choose_expired(backups, cutoff_ms, &mut plan);
     Ok(plan)
 }
 
+/// Chooses the scheduled backups from before `cutoff_ms` of the collections that this cluster has deleted.
+pub fn plan_expiry_of_deleted_collections(root: &Location, cutoff_ms: i64, cluster_id: &str) -> Result<ExpiryPlan> {
+    let mut plan = ExpiryPlan::default();
+    for folder in collections::list_folders(root)? {
+        let files = folder.list_files().map_err(|error| BackupError::storage("read", &folder, &error))?;
+        if !files.iter().any(|file| file.location.name().ends_with(DELETION_MARKER_SUFFIX)) {
+            continue;
+        }
+        for backup in read_scheduled_backups(&folder, &mut plan)? {
+            let is_too_old = backup.manifest.created_ms < cutoff_ms;
+            if is_too_old && backup.manifest.cluster_id == cluster_id && backup.is_of_deleted_collection() {
+                plan.expired.push(backup.location);
+            }
+        }
+    }
+    Ok(plan)
+}
+
+/// Reads the manifests of the scheduled backups in a folder, and adds a note to `plan` for each unreadable one.
+fn read_scheduled_backups(folder: &Location, plan: &mut ExpiryPlan) -> Result<Vec<StoredBackup>> {
+    let mut backups = Vec::new();
+    for path in manifest::list_backups(folder)?.iter().filter(|path| path.name().starts_with(SCHEDULED_PREFIX)) {
+        match manifest::read(path) {
+            Ok(backup) => backups.push(backup),
+            Err(failure) => plan.notes.push(unknown_age_note(path, &failure)),
+        }
+    }
+    Ok(backups)
+}
+
 fn unknown_age_note(backup: &Location, failure: &BackupError) -> String {
     format!("keeping {backup}, whose age is unknown; remove it yourself: {}", failure.error.message)
 }
 
-/// Adds those of `backups` to the plan that are older than `cutoff_ms` and that an intact one has replaced.
+/// Adds those of `backups` to the plan that are older than `cutoff_ms` and that an intact one has replaced, or
+/// whose collection was deleted.
 fn choose_expired(mut backups: Vec<StoredBackup>, cutoff_ms: i64, plan: &mut ExpiryPlan) {
     backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.created_ms));
     let mut intact: Vec<&BackupManifest> = Vec::new();
     for backup in &backups {
         let is_too_old = backup.manifest.created_ms < cutoff_ms;
-        if intact.iter().any(|newer| replaces(newer, &backup.manifest)) {
+        if intact.iter().any(|newer| replaces(newer, &backup.manifest)) || backup.is_of_deleted_collection() {
             if is_too_old {
                 plan.expired.push(backup.location.clone());
             }

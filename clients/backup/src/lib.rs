@@ -11,6 +11,7 @@
 //! DIR/NAME/serving.part      the encrypted records of the serving versions, the experiments and the API keys
 //! DIR/NAME/model-HASH.part   one encrypted part of a model version
 //! DIR/ID.erasures            the latest encrypted list of one cluster's erasures and opt-outs
+//! DIR/collections/SHOP/      the same as DIR, for a collection other than the default one
 //! ```
 //!
 //! In a bucket, all files of a backup but its manifest lie in `DIR/NAME/upload-ID/`; [`pending`] explains why.
@@ -27,8 +28,9 @@
 //! | [`serving_state`] | the models, experiments and API keys |
 //! | [`erasure_list`] | writing the erasure list, and choosing the lists for a restore |
 //! | [`pending`] | making a backup appear at once, and finding incomplete ones |
-//! | [`create`] | backing up a cluster into a directory or a bucket |
-//! | [`restore`] | restoring a backup into an empty cluster |
+//! | [`collections`] | the collections that a command covers, and their folders |
+//! | [`create`] | backing up a collection into a directory or a bucket |
+//! | [`restore`] | restoring a backup into a new or empty collection |
 //! | [`expire`] | removing old backups |
 //! | [`scheduled`] | the backups that a node takes by itself |
 //! | [`schema`], [`scenarios`], [`schedules`] | the text forms of these settings, which exports and the CLI share |
@@ -36,6 +38,7 @@
 //! | [`shard_splits`] | splitting shards, until a cluster has those of a backup |
 //! | [`error`], [`observer`] | how failures, notes and progress reach the caller |
 
+pub mod collections;
 pub mod create;
 pub mod erasure_list;
 pub mod error;

@@ -1,5 +1,6 @@
 //! The manifest of a backup, and the functions that find, read and verify backups.
 
+use crate::collections::{self, CollectionManifest};
 use crate::error::{BackupError, Result};
 use crate::shard_file::ShardFileSummary;
 use crate::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
@@ -7,9 +8,10 @@ use docent_placement::split::initial_shard_count;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_storage::Location;
+use docent_storage::collection_folders::deletion_marker;
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::{is_readable_format, unsupported_format_error};
-use docent_types::{Keyspace, SlotRange};
+use docent_types::{Keyspace, ShardId, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,6 +42,13 @@ pub struct BackupManifest {
     pub name: String,
     /// The id of the cluster that was backed up.
     pub cluster_id: String,
+    /// The collection that was backed up. The default value is left out, so that release 0.1.0 can read the manifest.
+    #[serde(default, skip_serializing_if = "CollectionManifest::is_default")]
+    pub collection: CollectionManifest,
+    /// The cluster's other collections that were not dropped. It is absent in a backup with a collection's key, and in
+    /// one from before the cluster could have collections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_collections: Option<Vec<String>>,
     /// Decides which erasure lists belong to the backup.
     pub lineage: ClusterLineage,
     /// Start time in milliseconds since 1970.
@@ -201,7 +210,8 @@ impl BackupManifest {
             return Err(BackupError::invalid_input(message).with_hint(hint));
         }
         let sealed = decode_hex_bytes(&self.sealed_placement_key).unwrap_or_default();
-        Ok(encode_hex(&BackupKey::new(&data_key).open(PageContext::PlacementKey, &sealed)?))
+        let key = BackupKey::new(&data_key, &self.collection.pseudonym_scope);
+        Ok(encode_hex(&key.open(PageContext::PlacementKey, &sealed)?))
     }
 
     /// Returns the text of `manifest.json` and its hash.
@@ -256,6 +266,12 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
+    /// Returns true if a node has marked the backup's collection as deleted. If that cannot be read, it has not.
+    pub fn is_of_deleted_collection(&self) -> bool {
+        let marker = self.location.parent().map(|folder| deletion_marker(&folder, &self.manifest.lineage));
+        marker.and_then(|marker| marker.find_file()).is_ok_and(|file| file.is_some())
+    }
+
     /// Checks the size and hash of every file, calling `progress` with the bytes of each read.
     ///
     /// # Errors
@@ -277,6 +293,7 @@ pub fn slot_range(first: u32, end: u32) -> SlotRange {
 /// Returns a shard's file name, such as `users-3.part` for `users/3`, or `None` if `shard` is not a valid shard id.
 pub fn shard_file_name(shard: &str) -> Option<String> {
     let shard = docent_proto::convert::parse_shard_id(shard).ok()?;
+    let shard = ShardId::in_default_collection(shard.keyspace, shard.index);
     Some(format!("{}.part", shard.to_string().replace('/', "-")))
 }
 
@@ -301,7 +318,7 @@ pub fn is_backup(folder: &Location) -> Result<bool> {
 
 /// Returns `dir` if it is a backup, or else the only backup in it. It fails if there is none or more than one.
 pub fn locate_backup(dir: &Location) -> Result<Location> {
-    match list_backups(dir)?.as_slice() {
+    match list_all_backups(dir)?.as_slice() {
         [backup] => Ok(backup.clone()),
         [] => Err(BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})"))),
         several => {
@@ -312,14 +329,26 @@ pub fn locate_backup(dir: &Location) -> Result<Location> {
     }
 }
 
-/// Returns `dir` if it is a backup, or else the newest backup in it.
+/// Returns `dir` if it is a backup, or else the newest backup of each collection in it.
 ///
 /// # Errors
 /// Fails if there is none, or if a manifest cannot be read, because that backup might be the newest.
-pub fn read_newest(dir: &Location) -> Result<StoredBackup> {
-    let backups: Vec<StoredBackup> = list_backups(dir)?.iter().map(read).collect::<Result<_>>()?;
-    let newest = backups.into_iter().max_by_key(|backup| backup.manifest.created_ms);
-    newest.ok_or_else(|| BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})")))
+pub fn read_newest(dir: &Location) -> Result<Vec<StoredBackup>> {
+    let mut newest = Vec::new();
+    for folder in collections::list_folders(dir)? {
+        let backups: Vec<StoredBackup> = list_backups(&folder)?.iter().map(read).collect::<Result<_>>()?;
+        newest.extend(backups.into_iter().max_by_key(|backup| backup.manifest.created_ms));
+    }
+    if newest.is_empty() {
+        return Err(BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})")));
+    }
+    Ok(newest)
+}
+
+/// Like [`list_backups`], but adds the backups of all collections in `dir`.
+pub fn list_all_backups(dir: &Location) -> Result<Vec<Location>> {
+    let backups: Result<Vec<_>> = collections::list_folders(dir)?.iter().map(list_backups).collect();
+    Ok(backups?.concat())
 }
 
 /// Lists the backups in `dir`, sorted by name. If `dir` is itself a backup, it is the only result.
@@ -417,6 +446,8 @@ pub(crate) mod tests {
             id: 1,
             name: "monday".into(),
             cluster_id: "c".into(),
+            collection: CollectionManifest::default(),
+            other_collections: None,
             lineage: ClusterLineage::new(docent_types::ClusterId(1)),
             created_ms: 1,
             sealed_placement_key: "00".into(),

@@ -8,9 +8,12 @@
 //!
 //! Each attempt has a folder of its own, so it cannot change the files of another attempt with the same name.
 
+use crate::collections;
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, MANIFEST_FILE};
 use docent_storage::Location;
+use docent_storage::collection_folders::COLLECTIONS_FOLDER;
+use docent_types::collection::CollectionName;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -43,13 +46,14 @@ pub struct PendingBackup {
 }
 
 impl PendingBackup {
-    /// Starts the backup `folder/name`.
+    /// Starts the backup `name` in a collection's folder of `root`.
     ///
     /// # Errors
     /// Such a backup exists, or the folder cannot be used.
-    pub fn start(folder: &Location, name: &str, id: u64) -> Result<PendingBackup> {
-        let unusable = |error: io::Error| BackupError::storage("use", folder, &error);
-        folder.create_folders(PRIVATE_FOLDER_MODE).map_err(unusable)?;
+    pub fn start(root: &Location, collection: &CollectionName, name: &str, id: u64) -> Result<PendingBackup> {
+        let unusable = |error: io::Error| BackupError::storage("use", root, &error);
+        root.create_folders(PRIVATE_FOLDER_MODE).map_err(unusable)?;
+        let folder = collections::create_folder(root, collection)?;
         let target = folder.join(name);
         let is_taken = match &target {
             Location::Local(path) => path.exists(),
@@ -156,7 +160,7 @@ pub fn find_incomplete_backups(folder: &Location) -> Result<Vec<IncompleteBackup
     for subfolder in list_folders(folder)? {
         if is_partial_folder(&subfolder) {
             candidates.push(subfolder);
-        } else if matches!(subfolder, Location::Bucket(_)) {
+        } else if matches!(subfolder, Location::Bucket(_)) && subfolder.name() != COLLECTIONS_FOLDER {
             candidates.extend(list_folders(&subfolder)?.into_iter().filter(is_upload_folder));
         }
     }

@@ -1,6 +1,8 @@
-//! Restores a backup into an empty cluster. Nothing is changed before every file is authenticated and every shard is
-//! found to be empty, and no record is sent before the shards hold the erasure list.
+//! Restores a backup into a new or empty collection. Nothing is sent before every file is authenticated and every shard
+//! is found to be empty, and no record is sent before the shards hold the erasure list.
 
+use crate::collections::{CollectionManifest, client_for, fetch_placement};
+use crate::create::fetch_format;
 use crate::erasure_list::{self, ErasureListFile, ErasureListOptions};
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, ShardFile, StoredBackup};
@@ -14,6 +16,7 @@ use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
 use docent_types::backup::{RestoreId, restore_id, restored_backup_id};
+use docent_types::collection::{CollectionLimits, CollectionName};
 use docent_types::{Error, ErrorKind, Keyspace};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -29,6 +32,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay between two attempts, during which an election may finish.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
+
+const NEW_CLUSTER_HINT: &str = "start a new cluster with the coordinator settings that `docent backup show DIR \
+                                --settings` prints, or a local one with `docent up --from-backup DIR`";
+const NEW_COLLECTION_HINT: &str = "give --collection a name that is not in use, and the restore creates it";
 
 /// The outcome of a restore.
 pub enum RestoreResult {
@@ -71,6 +78,8 @@ impl ByteProgress {
 /// Restores a backup, or resumes an interrupted restore of the same backup. It returns once the backup's live version
 /// serves. The API keys are restored only if `with_api_keys` is set.
 ///
+/// The target is the collection that `cluster` names, or else the one that was backed up. It is created if necessary.
+///
 /// # Errors
 /// Fails before sending anything if a file is not authentic, if there is no current erasure list, or if the cluster has
 /// other data, other shards, an older format, or another placement key or data key.
@@ -82,10 +91,16 @@ pub async fn restore_backup(
     with_api_keys: bool,
 ) -> Result<RestoreResult> {
     let StoredBackup { files: dir, manifest, .. } = backup;
+    let target = cluster.collection().unwrap_or(&manifest.collection.name);
+    if with_api_keys && *target != manifest.collection.name {
+        return Err(BackupError::invalid_input("a copy of a collection cannot have the original's keys")
+            .with_hint(format!("leave out --with-api-keys, and run `docent keys create --collection {target}`")));
+    }
     let mut progress = ByteProgress::new(observer, "verifying", manifest.total_bytes());
     backup.verify_files(&mut |bytes| progress.add(bytes))?;
     drop(progress);
-    check_format(cluster, manifest).await?;
+    prepare_target(&cluster.without_collection(), observer, manifest, target).await?;
+    let cluster = &client_for(cluster, target);
     let shards = check_target(cluster, manifest).await?;
     let settings = BackupSettings::read(cluster, dir, backup.manifest_hash).await?;
     let saved_schedules = schedules::parse(&dir.join(manifest::SETTINGS_FILE).to_path_buf(), &settings.schedules)?;
@@ -94,7 +109,8 @@ pub async fn restore_backup(
     let result = if statuses.values().all(|status| status.state == "restored" && is_from_backup(status, manifest.id)) {
         RestoreResult::AlreadyRestored
     } else {
-        let lists = erasure_list::choose_lists(observer, list_options, &backup.location, manifest)?;
+        let mut lists = erasure_list::choose_lists(observer, list_options, &backup.location, manifest)?;
+        lists.extend(erasure_list::fetch_list_of_original(cluster, observer, manifest).await?);
         for list in &lists {
             list.authenticate(cluster).await?;
         }
@@ -102,15 +118,59 @@ pub async fn restore_backup(
         RestoreResult::Restored(lists)
     };
     // Do the rest even if the shards were already restored, because an earlier run may have stopped just after them.
-    let request = v1::DescribePlacementRequest { with_key: false };
-    if cluster.call_idempotent(GrpcClient::describe_placement, request).await?.is_restoring {
+    if fetch_placement(cluster).await?.is_restoring {
         serving_state::upload_model_parts(cluster, observer, backup).await?;
     }
     serving_state::restore_records(cluster, observer, backup, with_api_keys).await?;
     for note in schedules::restore(cluster, saved_schedules).await? {
         observer.note(&note);
     }
+    restore_limits(cluster, observer, manifest.collection.limits).await?;
     Ok(result)
+}
+
+/// Checks that the cluster can hold the backup, and creates the collection `name` unless it exists.
+async fn prepare_target(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    manifest: &BackupManifest,
+    name: &CollectionName,
+) -> Result<()> {
+    check_format(cluster, manifest).await?;
+    let placement = fetch_placement(cluster).await?;
+    if placement.is_collection_key {
+        return Err(BackupError::failed("a restore needs a key of the whole cluster; nothing was sent"));
+    }
+    check_keys(&placement, manifest)?;
+    if *name == CollectionName::default() || placement.other_collections.contains(&name.to_string()) {
+        return Ok(());
+    }
+    let (user_shards, item_shards) = manifest.shard_counts();
+    let request = v1::CreateCollectionRequest {
+        name: name.to_string(),
+        limits: None,
+        user_shards: Some(user_shards as u32),
+        item_shards: Some(item_shards as u32),
+        pseudonym_scope: Some(manifest.collection.pseudonym_scope.to_string()),
+    };
+    cluster.call_idempotent(GrpcClient::create_collection, request).await?;
+    observer.note(&format!("created collection {name}"));
+    Ok(())
+}
+
+/// Sets the backup's limits unless the target has its own. They come last, because the backup may exceed them.
+async fn restore_limits(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    limits: CollectionLimits,
+) -> Result<()> {
+    let target = CollectionManifest::from_placement(&fetch_placement(cluster).await?)?;
+    if target.limits == CollectionLimits::default() && limits != target.limits {
+        let request = v1::SetCollectionLimitsRequest { name: target.name.to_string(), limits: Some(limits.into()) };
+        cluster.call_idempotent(GrpcClient::set_collection_limits, request).await?;
+        observer.note(&format!("collection {} now has the limits that the backup records", target.name));
+    }
+    Ok(())
 }
 
 /// Returns true if the shard's restore reads this backup, with whichever erasure lists.
@@ -129,7 +189,7 @@ async fn restore_shards(
     let restore_id = restore_id(manifest.id, erasure_list::digest_lists(lists));
     let mut shards = check_target(cluster, manifest).await?;
     let mut statuses = fetch_restore_statuses(cluster, &shards).await?;
-    check_empty(restore_id, &statuses)?;
+    check_empty(cluster.collection(), restore_id, &statuses)?;
     for list in lists {
         observer.note(&list.describe(SystemClock::default().now_ms()));
     }
@@ -195,7 +255,7 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
 /// Checks that the cluster writes the backup's format or a newer one. Otherwise a member that goes back to its previous
 /// binary could not read the restored records.
 async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
-    let format = cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await?.format;
+    let format = fetch_format(cluster).await?;
     if format < manifest.format {
         let message =
             format!("the backup has format {}, but the cluster has format {format}; nothing was sent", manifest.format);
@@ -204,11 +264,8 @@ async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     Ok(())
 }
 
-/// Checks that the cluster has the backup's keys and suitable shards, and returns those shards.
-async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<Vec<v1::Shard>> {
-    let target = cluster
-        .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: false })
-        .await?;
+/// Checks that the cluster has the backup's data key and placement key.
+fn check_keys(target: &v1::Placement, manifest: &BackupManifest) -> Result<()> {
     if target.data_key_fingerprint != manifest.data_key_fingerprint {
         let message = format!(
             "the backup needs data key {}, but the cluster has data key {}; nothing was sent",
@@ -219,18 +276,35 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
              with `docent up --from-backup DIR --data-key-file FILE`",
         ));
     }
-    let hint = "start a new cluster with the coordinator settings that `docent backup show DIR --settings` prints, \
-                or a local one with `docent up --from-backup DIR`";
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {
-        return Err(BackupError::failed("the cluster has a different placement key than the backup").with_hint(hint));
+        let message = "the cluster has a different placement key than the backup";
+        return Err(BackupError::failed(message).with_hint(NEW_CLUSTER_HINT));
     }
+    Ok(())
+}
+
+/// Checks that the collection has the backup's pseudonym scope and suitable shards, and returns those shards.
+async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<Vec<v1::Shard>> {
+    let target = fetch_placement(cluster).await?;
+    let collection = CollectionManifest::from_placement(&target)?;
+    if collection.pseudonym_scope != manifest.collection.pseudonym_scope {
+        let message = format!(
+            "the backup has the pseudonym scope {}, but collection {} has the scope {}; nothing was sent",
+            manifest.collection.pseudonym_scope, collection.name, collection.pseudonym_scope
+        );
+        return Err(BackupError::failed(message).with_hint(NEW_COLLECTION_HINT));
+    }
+    let (subject, hint) = match cluster.collection() {
+        Some(_) => ("collection", NEW_COLLECTION_HINT),
+        None => ("cluster", NEW_CLUSTER_HINT),
+    };
     if ![Keyspace::Users, Keyspace::Items]
         .into_iter()
         .all(|keyspace| can_restore_keyspace(manifest, &target.shards, keyspace))
     {
         let (users, items) = manifest.shard_counts();
         let message = format!(
-            "the cluster's {} shards do not match the backup's: {users} of users and {items} of items",
+            "the {subject}'s {} shards do not match the backup's: {users} of users and {items} of items",
             target.shards.len()
         );
         return Err(BackupError::failed(message).with_hint(hint));
@@ -252,8 +326,15 @@ pub(crate) async fn fetch_restore_statuses(
 }
 
 /// Checks that every shard is empty or belongs to this restore, because a restore never overwrites data.
-fn check_empty(restore_id: RestoreId, statuses: &RestoreStatusByShard) -> Result<()> {
-    let hint = "a restore never overwrites: start a new, empty cluster for it";
+fn check_empty(
+    collection: Option<&CollectionName>,
+    restore_id: RestoreId,
+    statuses: &RestoreStatusByShard,
+) -> Result<()> {
+    let (subject, hint) = match collection {
+        Some(name) => (format!("collection {name}"), NEW_COLLECTION_HINT),
+        None => ("the cluster".to_owned(), "start a new, empty cluster for it"),
+    };
     for (shard, status) in statuses {
         let is_same_backup = *status.backup == restore_id;
         let reason = match status.state.as_str() {
@@ -268,8 +349,8 @@ fn check_empty(restore_id: RestoreId, statuses: &RestoreStatusByShard) -> Result
             "restored" => "was restored from another backup",
             _ => "has data of its own",
         };
-        let message = format!("the cluster is not empty: shard {shard} {reason}; nothing was sent");
-        return Err(BackupError::failed(message).with_hint(hint));
+        let message = format!("{subject} is not empty: shard {shard} {reason}; nothing was sent");
+        return Err(BackupError::failed(message).with_hint(format!("a restore never overwrites: {hint}")));
     }
     Ok(())
 }
@@ -352,7 +433,7 @@ mod tests {
     fn check_shard_status(state: &str, backup: RestoreId, next_seq: u64) -> Result<()> {
         let status = v1::RestoreStatus { state: state.to_owned(), backup: backup.to_vec().into(), next_seq };
         let statuses = RestoreStatusByShard::from([("users/0".to_owned(), status)]);
-        check_empty(THIS_BACKUP, &statuses)
+        check_empty(None, THIS_BACKUP, &statuses)
     }
 
     #[test]

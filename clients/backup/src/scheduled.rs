@@ -1,13 +1,16 @@
 //! Takes a scheduled backup inside a node, and applies the retention. It uses the same calls as `docent backup create`.
 
+use crate::collections::{self, CollectionSelection, fetch_placement};
 use crate::error::{BackupError, Result};
-use crate::manifest::BackupManifest;
+use crate::manifest::{self, BackupManifest, StoredBackup};
 use crate::observer::LogObserver;
 use crate::{create, expire, restore};
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::ClusterClient;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
+use docent_types::backup::schedule::BackupSchedule;
+use docent_types::collection::CollectionName;
 use docent_types::{Error, ErrorKind};
 use std::time::Duration;
 use tokio::io::DuplexStream;
@@ -18,13 +21,14 @@ use tokio::sync::oneshot;
 pub const SCHEDULED_PREFIX: &str = "scheduled-";
 /// The timeout of one call to the node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The interval at which an empty cluster is checked for data.
+/// The interval at which an empty cluster is checked for data, for each collection that it has.
 const DATA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes a backup and removes the expired ones. It blocks, and must run on a blocking thread of the node's runtime.
+/// Backs up every collection that has data, and removes their expired backups. It blocks, and must run on a blocking
+/// thread of the node's runtime.
 ///
-/// `connection` leads to the node's gRPC API, and `number` makes the backup's name unique. Earlier scheduled backups
-/// expire after `retention_s` seconds. Closing `cancellation` abandons the work.
+/// `connection` leads to the node's gRPC API, and `number` makes the backup's name unique. Closing `cancellation`
+/// abandons the work.
 ///
 /// # Errors
 /// Fails if the backup was not written, was not recorded, or if an expired one could not be removed.
@@ -32,13 +36,13 @@ pub fn write_scheduled_backup(
     connection: DuplexStream,
     dir: &Location,
     number: u64,
-    retention_s: u64,
+    schedule: BackupSchedule,
     cancellation: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let work = async {
         let cluster = ClusterClient::from_connection(connection, CALL_TIMEOUT).await?;
         // The hints of these errors are for somebody at a terminal.
-        back_up_and_expire(&cluster, dir, number, retention_s).await.map_err(|failure| *failure.error)
+        back_up_and_expire(&cluster, dir, number, schedule).await.map_err(|failure| *failure.error)
     };
     Handle::current().block_on(async {
         tokio::select! {
@@ -49,35 +53,94 @@ pub fn write_scheduled_backup(
     })
 }
 
-async fn back_up_and_expire(cluster: &ClusterClient, dir: &Location, number: u64, retention_s: u64) -> Result<()> {
+async fn back_up_and_expire(
+    cluster: &ClusterClient,
+    dir: &Location,
+    number: u64,
+    schedule: BackupSchedule,
+) -> Result<()> {
     // If its volume is not mounted, creating the directory would put the backups on the node's own disk.
     if let Location::Local(path) = dir
         && !path.is_dir()
     {
         return Err(BackupError::failed(format!("backup_dir {dir} does not exist or is not a directory")));
     }
-    while !has_data_to_back_up(cluster).await? {
-        tokio::time::sleep(DATA_POLL_INTERVAL).await;
+    loop {
+        let selection = CollectionSelection::fetch(cluster).await?;
+        let started_ms = SystemClock::default().now_ms();
+        let run = ScheduledRun { dir, number, schedule, started_ms, reuses_backups: selection.included.len() > 1 };
+        let backups = selection.run_for_each(cluster, async |client, name| run.back_up(client, name).await).await;
+        let cluster_id = fetch_placement(cluster).await?.cluster_id;
+        remove_expired(&expire::plan_expiry_of_deleted_collections(dir, run.cutoff_ms(), &cluster_id)?)?;
+        let backups: Vec<_> = backups?.into_iter().flatten().collect();
+        if !backups.is_empty() {
+            return create::record_backups(cluster, dir, &backups).await;
+        }
+        tokio::time::sleep(DATA_POLL_INTERVAL * selection.included.len() as u32).await;
     }
-
-    let now_ms = SystemClock::default().now_ms();
-    let name = format!("{SCHEDULED_PREFIX}{}-{number}", create::default_name(now_ms));
-    let (location, manifest) = create::create_backup(cluster, &LogObserver, dir, &name, now_ms).await?;
-    tracing::info!(%location, bytes = manifest.total_bytes(), "wrote a scheduled backup");
-    create::record_backup(cluster, &location, &manifest).await?;
-
-    let cutoff_ms = now_ms.saturating_sub_unsigned(retention_s.saturating_mul(1_000));
-    remove_expired(dir, cutoff_ms, &manifest).map_err(|failure| {
-        let cause = failure.error.message;
-        BackupError::failed(format!("{location} was written, but expired backups were not removed: {cause}"))
-    })
 }
 
-/// Returns false while the cluster is empty or being restored. An empty cluster may be the replacement of a lost one,
+/// One attempt to back up all collections.
+struct ScheduledRun<'a> {
+    dir: &'a Location,
+    number: u64,
+    schedule: BackupSchedule,
+    started_ms: i64,
+    /// Whether a recent backup of a collection is enough. Otherwise the retries for one collection that keeps failing
+    /// would fill the location with backups of the others.
+    reuses_backups: bool,
+}
+
+impl ScheduledRun<'_> {
+    /// Returns the time before which backups have passed the retention.
+    fn cutoff_ms(&self) -> i64 {
+        self.started_ms.saturating_sub_unsigned(self.schedule.retention_s.saturating_mul(1_000))
+    }
+
+    /// Backs up one collection and applies the retention to it. Returns `None` if it has no data.
+    async fn back_up(
+        &self,
+        cluster: &ClusterClient,
+        collection: &CollectionName,
+    ) -> Result<Option<(Location, BackupManifest)>> {
+        let placement = fetch_placement(cluster).await?;
+        if !has_data_to_back_up(cluster, &placement).await? {
+            return Ok(None);
+        }
+        let folder = collections::create_folder(self.dir, collection)?;
+        let (location, manifest) = match self.find_reusable_backup(&folder, &placement)? {
+            Some(backup) => (backup.location, backup.manifest),
+            None => {
+                let name = format!("{SCHEDULED_PREFIX}{}-{}", create::default_name(self.started_ms), self.number);
+                create::create_backup(cluster, &LogObserver, self.dir, &name, self.started_ms).await?
+            }
+        };
+        tracing::info!(%location, bytes = manifest.total_bytes(), "wrote a scheduled backup");
+
+        let plan = expire::plan_scheduled_expiry(&folder, self.cutoff_ms(), &manifest);
+        plan.and_then(|plan| remove_expired(&plan)).map_err(|failure| {
+            let cause = failure.error.message;
+            BackupError::failed(format!("{location} was written, but expired backups were not removed: {cause}"))
+        })?;
+        Ok(Some((location, manifest)))
+    }
+
+    /// Returns the collection's last scheduled backup if it is from the last half of an interval.
+    fn find_reusable_backup(&self, folder: &Location, placement: &v1::Placement) -> Result<Option<StoredBackup>> {
+        if !self.reuses_backups {
+            return Ok(None);
+        }
+        let last = manifest::list_backups(folder)?.into_iter().rfind(|path| path.name().starts_with(SCHEDULED_PREFIX));
+        let Some(Ok(backup)) = last.as_ref().map(manifest::read) else { return Ok(None) };
+        let age_s = self.started_ms.abs_diff(backup.manifest.created_ms) / 1_000;
+        let is_own = Vec::<String>::from(backup.manifest.lineage.clone()) == placement.lineage;
+        Ok((is_own && age_s < self.schedule.interval_s / 2).then_some(backup))
+    }
+}
+
+/// Returns false while the collection is empty or being restored. An empty one may be the replacement of a lost one,
 /// with the same `backup_dir`, and its backup would look like the newest of that one.
-async fn has_data_to_back_up(cluster: &ClusterClient) -> Result<bool> {
-    let request = v1::DescribePlacementRequest { with_key: false };
-    let placement = cluster.call_idempotent(GrpcClient::describe_placement, request).await?;
+async fn has_data_to_back_up(cluster: &ClusterClient, placement: &v1::Placement) -> Result<bool> {
     if placement.is_restoring && placement.live_model.is_none() {
         return Ok(false);
     }
@@ -86,8 +149,7 @@ async fn has_data_to_back_up(cluster: &ClusterClient) -> Result<bool> {
     Ok(!is_empty && statuses.values().all(|status| status.state != "restoring"))
 }
 
-fn remove_expired(dir: &Location, cutoff_ms: i64, newest: &BackupManifest) -> Result<()> {
-    let plan = expire::plan_scheduled_expiry(dir, cutoff_ms, newest)?;
+fn remove_expired(plan: &expire::ExpiryPlan) -> Result<()> {
     for note in &plan.notes {
         tracing::info!("{note}");
     }

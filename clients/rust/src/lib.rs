@@ -56,6 +56,7 @@ pub use address::NodeAddress;
 pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient, GrpcMethod};
 pub use docent_proto::client::{GrpcCall, ResponseStream};
 pub use docent_proto::v1;
+pub use docent_types::collection::CollectionName;
 pub use docent_types::{Error, ErrorKind};
 pub use error::{AddressError, is_cluster_unreachable, is_refusal, is_tls_misconfigured, is_transient, server_error};
 pub use options::{ClientKey, ClientOptions, KeyInterceptor, MalformedKeyError};

@@ -1,6 +1,7 @@
 //! The options of a client, and the API key that it presents.
 
 use crate::tls::CaCertificates;
+use docent_types::collection::CollectionName;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -26,12 +27,13 @@ pub struct ClientOptions {
     pub(crate) timeout: Duration,
     pub(crate) key: Option<ClientKey>,
     pub(crate) ca: Option<CaCertificates>,
+    pub(crate) collection: Option<CollectionName>,
 }
 
 impl ClientOptions {
     /// Creates options without a key. `timeout` limits each attempt on one node.
     pub fn new(timeout: Duration) -> ClientOptions {
-        ClientOptions { timeout, key: None, ca: None }
+        ClientOptions { timeout, key: None, ca: None, collection: None }
     }
 
     /// Sets the CAs whose certificates are accepted from nodes, in place of the operating system's.
@@ -44,6 +46,12 @@ impl ClientOptions {
     #[must_use]
     pub fn with_key(self, key: Option<ClientKey>) -> ClientOptions {
         ClientOptions { key, ..self }
+    }
+
+    /// Sets the collection that every call names. Without one, calls act in the key's collection, or else in `default`.
+    #[must_use]
+    pub fn with_collection(self, collection: Option<CollectionName>) -> ClientOptions {
+        ClientOptions { collection, ..self }
     }
 }
 

@@ -31,6 +31,7 @@ pub struct Cluster {
     pub format: u32,
     pub coordinators: Vec<Member>,
     pub nodes: Vec<Member>,
+    /// The shards of the request's collection, or of all if the caller may reach all and has named none.
     pub shards: Vec<Shard>,
     /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<HealthProblem>,
@@ -48,6 +49,9 @@ pub struct HealthProblem {
     /// Kind of the problem.
     #[schema(value_type = external_schemas::HealthProblemKind)]
     pub kind: HealthProblemKind,
+    /// The affected collection. Absent for a problem of the cluster, and while `default` is the only collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<String>,
     /// The affected shard, such as `users/3`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
@@ -62,9 +66,10 @@ pub struct HealthProblem {
 
 impl From<health::HealthProblem> for HealthProblem {
     fn from(problem: health::HealthProblem) -> HealthProblem {
-        let health::HealthProblem { kind, shard, member, message } = problem;
+        let health::HealthProblem { kind, shard, member, message, .. } = problem;
         HealthProblem {
             kind,
+            collection: None,
             shard: shard.map(|shard| shard.to_string()),
             member: member.map(|member| member.0),
             message,
@@ -143,6 +148,9 @@ impl From<&metadata::ClusterMember> for Member {
 pub struct Shard {
     /// Name, such as `users/3` or `items/0`.
     pub id: String,
+    /// The shard's collection. Absent while `default` is the only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<String>,
     /// First slot that the shard owns.
     pub slot_first: u16,
     /// End of the shard's slot range, exclusive.
@@ -166,6 +174,7 @@ impl Shard {
         let replica = |replica: &metadata::ReplicaPlacement| Replica { id: replica.id.0, node: replica.node.0 };
         Shard {
             id: shard.id.to_string(),
+            collection: None,
             slot_first: shard.slots.first,
             slot_end: shard.slots.end,
             nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),

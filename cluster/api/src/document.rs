@@ -40,7 +40,10 @@ fn description() -> String {
          `%3A`. In a body, an id may also be an integer. Positions in a list count from 1. The length of a string is \
          limited in bytes of UTF-8.\n\n\
          Bodies are strict JSON of at most {} MiB: an unknown field is rejected with an error that names it, as is an \
-         unexpected parameter or body. The `Content-Type` may be left out.",
+         unexpected parameter or body. The `Content-Type` may be left out.\n\n\
+         The key of a collection selects that collection. With a key of the cluster, or without a key, every route \
+         takes a collection's name in the header `docent-collection` or in the query parameter `collection`, and \
+         otherwise acts in `default`. An unknown or dropped collection gives 404 with the field `collection`.",
         MAX_REQUEST_BYTES >> 20
     )
 }
@@ -151,9 +154,10 @@ fn add_permission(
         // An empty requirement allows requests without any credential.
         operation = operation.security(SecurityRequirement::default());
     }
+    let key_kind = if permission.needs_cluster_key() { " on a key of the cluster" } else { "" };
     let refusals = [
         ("401", "The API key is missing, wrong, expired or revoked".to_owned()),
-        ("403", format!("The caller is not allowed; this route needs {}", permission.describe_roles())),
+        ("403", format!("The caller is not allowed; this route needs {}{key_kind}", permission.describe_roles())),
     ];
     for (status, description) in refusals {
         let content = json_content(&JsonType::for_type::<ErrorResponse>(), schemas);

@@ -192,7 +192,7 @@ pub struct ItemChange {
 }
 
 /// Parses a field that is present, so that `null` (`Some(None)`) can be distinguished from an omitted field (`None`).
-fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<T>, D::Error> {
+pub(crate) fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<T>, D::Error> {
     T::deserialize(value).map(Some)
 }
 

@@ -1,6 +1,7 @@
 //! API keys, with which clients authenticate.
 
 use docent_types::api_key::{self, ApiKeySpec, BrowserScope, RoleSet};
+use docent_types::collection::CollectionMap;
 use docent_types::{Error, Result};
 use jiff::{Span, SpanRelativeTo};
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,7 @@ impl CreateKeyRequest {
             },
             expires_in_ms: self.expires_in.as_deref().map(parse_lifetime_ms).transpose()?,
             rate_limit: self.rate_limit,
+            collection: None,
         })
     }
 }
@@ -83,6 +85,9 @@ pub struct ApiKey {
     /// One of `secret`, `publishable` and `signing`.
     pub kind: String,
     pub roles: Vec<String>,
+    /// The collection to which the key belongs. Absent for a key of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<String>,
     /// One of `active`, `expired` and `revoked`.
     pub state: String,
     pub created_ms: i64,
@@ -112,12 +117,13 @@ pub struct ApiKey {
 
 impl ApiKey {
     /// Describes a stored key as it is at `now_ms`.
-    pub fn new(key: &api_key::ApiKey, now_ms: i64) -> ApiKey {
+    pub fn new(key: &api_key::ApiKey, collections: &CollectionMap, now_ms: i64) -> ApiKey {
         ApiKey {
             id: key.id.to_string(),
             name: key.name.clone(),
             kind: key.kind.name().to_owned(),
             roles: key.roles.names(),
+            collection: key.collection.and_then(|id| collections.get(id)).map(|owner| owner.name.to_string()),
             state: key.state(now_ms).name().to_owned(),
             created_ms: key.created_ms,
             expires_ms: key.expires_ms,
@@ -177,6 +183,9 @@ pub struct Caller {
     /// The key that the caller presented, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<CallerKey>,
+    /// The only collection that the caller's key reaches. Absent for a key of the cluster, and without a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<String>,
     /// Names of the caller's roles. `admin` includes all others.
     pub roles: Vec<String>,
     /// Names of the operations that these roles allow, such as `start_training`.

@@ -22,6 +22,7 @@
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
 //! | [`overview`] | the health, size and traffic of the whole cluster |
+//! | [`collections`] | collections, their limits and their usage |
 //! | [`keys`] | API keys, and the caller of a request |
 //! | `permission` | the roles that may use an operation, and whether it is audited |
 //! | [`purges`] | purges, and the receipts of erasures |
@@ -43,6 +44,7 @@ pub mod audience;
 pub mod backups;
 mod batch_entries;
 pub mod cluster;
+pub mod collections;
 pub mod collector;
 mod conditions;
 pub mod data_quality;

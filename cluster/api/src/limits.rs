@@ -17,9 +17,9 @@ use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
-    MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES,
-    MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
-    MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
+    MAX_CATEGORIES, MAX_COLLECTION_NAME_BYTES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS,
+    MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS,
+    MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
@@ -112,6 +112,7 @@ pub(crate) enum Limit {
 const LABEL: Limit = Text(1, MAX_NAME_BYTES);
 /// The name of a scenario, a schedule, a study, an experiment, an arm or a key.
 const NAME: Limit = All(&[LABEL, Pattern(patterns::NAME)]);
+const COLLECTION_NAME: Limit = All(&[Text(1, MAX_COLLECTION_NAME_BYTES), Pattern(patterns::COLLECTION_NAME)]);
 /// A field or an attribute of items by which a rule groups them.
 const ITEM_FIELD: Limit = All(&[LABEL, Keywords(|| not_matching(patterns::FILTER_ONLY_NAME))]);
 /// A session whose visitor gets a list. Its id becomes part of a user id.
@@ -260,6 +261,16 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("ChangePlacementRequest", "node", AtLeast(0)),
     ("ChangePlacementRequest", "from", AtLeast(0)),
     ("ChangePlacementRequest", "to", AtLeast(0)),
+    ("CreateCollectionRequest", "name", COLLECTION_NAME),
+    ("CreateCollectionRequest", "pseudonym_scope", COLLECTION_NAME),
+    ("CreateCollectionRequest", "user_shards", Integer(1, 64)),
+    ("CreateCollectionRequest", "item_shards", Integer(1, 64)),
+    ("CollectionLimits", "requests_per_second", Integer(1, MAX_RATE_LIMIT)),
+    ("CollectionLimits", "stored_bytes", AtLeast(1)),
+    ("CollectionLimits", "model_bytes", AtLeast(1)),
+    ("CollectionLimitsChange", "requests_per_second", Integer(1, MAX_RATE_LIMIT)),
+    ("CollectionLimitsChange", "stored_bytes", AtLeast(1)),
+    ("CollectionLimitsChange", "model_bytes", AtLeast(1)),
     ("CreateKeyRequest", "kind", Choice(key_kinds)),
     ("CreateKeyRequest", "roles", Each(&Choice(|| Role::ALL.map(Role::name).into()))),
     ("CreateKeyRequest", "name", All(&[NAME, Keywords(|| json!({"not": {"const": BOOTSTRAP_KEY_NAME}}))])),
@@ -292,6 +303,10 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         ("get_audience", "scan_ms") => Integer(1, MAX_AUDIENCE_SCAN_MS),
         ("get_recommendation_history", "n") => Integer(1, MAX_STORED_RECOMMENDATIONS),
         (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
+        ("get_collection" | "patch_collection" | "drop_collection" | "undrop_collection", "name" | "confirm") => {
+            COLLECTION_NAME
+        }
+        (_, "keep") => BuiltPattern(patterns::drop_keep_time),
         (_, "title") => Text(1, MAX_TITLE_QUERY_BYTES),
         (_, "event_id" | "after") => Text(1, MAX_EVENT_ID_BYTES),
         (_, "session_id") => SESSION_ID,

@@ -5,7 +5,7 @@
 //! following are derived from it:
 //!
 //! - the gateway's HTTP router, and which routes accept a query string or `If-Match`;
-//! - the check of the caller's roles, the audit log, and the `method` label of the request metrics;
+//! - the check of the caller's roles and collection, the audit log, and the `method` label of the request metrics;
 //! - what the credentials of browsers may call, and the routes that pages may call across origins (CORS);
 //! - the OpenAPI document ([`document`](crate::document())) and `docs/api.md` ([`reference_page`](crate::reference_page)).
 //!
@@ -24,7 +24,7 @@
 
 mod table;
 
-pub use crate::permission::{AccessKind, AuditCategory, Permission};
+pub use crate::permission::{AccessKind, AuditCategory, OperationScope, Permission};
 pub use crate::route::{HttpMethod, RouteSpec};
 pub(crate) use table::GROUPS;
 pub use table::{Operation, Route};

@@ -2,6 +2,7 @@
 //!
 //! They use only syntax that JavaScript, Python and Rust share, because validators are written in all of these.
 
+use docent_types::collection::MAX_DROP_KEEP_MS;
 use docent_types::experiment::MAX_ATTRIBUTION_WINDOW_HOURS;
 use docent_types::limits::{MAX_BUY_AGAIN_TYPES, MAX_NAME_BYTES, MAX_WINDOW_HOURS};
 use docent_types::schema::MAX_HIDE_DAYS;
@@ -9,6 +10,8 @@ use docent_types::schema::attribute::MAX_VECTOR_LENGTH;
 
 /// The name of a scenario, a schedule, a study, an experiment, an arm or a key.
 pub(crate) const NAME: &str = "^[a-z0-9_-]+$";
+/// The name of a collection.
+pub(crate) const COLLECTION_NAME: &str = "^[a-z0-9][a-z0-9_-]*$";
 /// The cursor of a list or a listing: URL-safe Base64 without padding.
 pub(crate) const CURSOR: &str = "^[A-Za-z0-9_-]+$";
 /// A session token: bytes in hexadecimal.
@@ -100,6 +103,12 @@ pub(crate) fn schedule_interval() -> String {
 pub(crate) fn key_lifetime() -> String {
     let max_hours = 3_660 * 24;
     format!("^({}|{})$", seconds_or_minutes(max_hours), hours_days_or_weeks(max_hours))
+}
+
+/// The time for which a dropped collection is kept.
+pub(crate) fn drop_keep_time() -> String {
+    let max_hours = (MAX_DROP_KEEP_MS / 3_600_000) as u32;
+    format!("^(0[smhd]|{}|{})$", seconds_or_minutes(max_hours), hours_days_or_weeks(max_hours))
 }
 
 /// How long an event hides its item.

@@ -14,6 +14,17 @@ pub enum AccessKind {
     Stream,
 }
 
+/// What an operation acts on, which determines whether the key of a collection may use it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OperationScope {
+    /// It acts in the request's collection.
+    Collection,
+    /// It places or replaces the shards of the request's collection, which needs a key of the cluster.
+    Hosting,
+    /// It acts on the whole cluster, whichever collection the request names, and needs a key of the cluster.
+    Cluster,
+}
+
 /// A file of the audit log. Each is rotated by itself, so that many records of one kind cannot displace the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditCategory {
@@ -44,6 +55,7 @@ impl AuditCategory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permission {
     pub kind: AccessKind,
+    pub scope: OperationScope,
     /// A caller needs any one of these roles, or `admin`. `None` means that the operation needs no key.
     pub roles: Option<&'static [Role]>,
     /// Whether a publishable key or a user token may use the operation, and pages may call it across origins.
@@ -53,8 +65,13 @@ pub struct Permission {
 }
 
 /// Anybody may call the operation, even without a key.
-pub(crate) const PUBLIC: Permission =
-    Permission { kind: AccessKind::Read, roles: None, is_open_to_browsers: false, audit: None };
+pub(crate) const PUBLIC: Permission = Permission {
+    kind: AccessKind::Read,
+    scope: OperationScope::Collection,
+    roles: None,
+    is_open_to_browsers: false,
+    audit: None,
+};
 
 pub(crate) const fn read(roles: &'static [Role]) -> Permission {
     Permission { roles: Some(roles), ..PUBLIC }
@@ -74,6 +91,16 @@ impl Permission {
         Permission { is_open_to_browsers: true, ..self }
     }
 
+    /// Sets the scope [`OperationScope::Hosting`].
+    pub(crate) const fn for_hosting(self) -> Permission {
+        Permission { scope: OperationScope::Hosting, ..self }
+    }
+
+    /// Sets the scope [`OperationScope::Cluster`].
+    pub(crate) const fn for_cluster(self) -> Permission {
+        Permission { scope: OperationScope::Cluster, ..self }
+    }
+
     /// Records each call as an administrative one.
     pub(crate) const fn audit_admin(self) -> Permission {
         Permission { audit: Some(AuditCategory::Administration), ..self }
@@ -87,6 +114,11 @@ impl Permission {
     /// Returns true if a caller with these roles may use the operation.
     pub fn allows(self, held: RoleSet) -> bool {
         self.roles.is_none_or(|roles| roles.iter().any(|role| held.grants(*role)))
+    }
+
+    /// Returns true if no key of a collection may use the operation, whatever its roles.
+    pub fn needs_cluster_key(self) -> bool {
+        self.scope != OperationScope::Collection
     }
 
     /// Describes what a caller needs, as in "the role ingest or catalog".

@@ -1,6 +1,7 @@
 //! Purges, and the receipts of erasures.
 
 use crate::Timestamp;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use serde::{Deserialize, Serialize};
@@ -119,9 +120,15 @@ pub struct ReceiptReplica {
 
 impl ErasureReceipt {
     /// Combines a stored receipt with the current state of the cluster.
-    pub fn new(id: ReceiptId, record: ReceiptRecord, metadata: &ClusterMetadata) -> ErasureReceipt {
+    pub fn new(
+        id: ReceiptId,
+        record: ReceiptRecord,
+        metadata: &ClusterMetadata,
+        collection: &CollectionState,
+    ) -> ErasureReceipt {
         let purges = &metadata.purges;
-        let mut entries: Vec<_> = purges.replicas.iter().collect();
+        let mut entries: Vec<_> =
+            purges.replicas.iter().filter(|(_, replica)| replica.shard.collection == collection.id).collect();
         entries.sort_by_key(|(_, replica)| (replica.shard, replica.node));
         let replicas = entries.into_iter().map(|(id, replica)| ReceiptReplica {
             shard: replica.shard.to_string(),
@@ -131,7 +138,7 @@ impl ErasureReceipt {
             is_former: !metadata.is_replica_hosted(replica.shard, *id),
         });
         let removed = purges.removed_nodes.iter().filter(|(_, purged_through)| **purged_through < record.purge);
-        let models = metadata.collection.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
+        let models = collection.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
 
         ErasureReceipt {
             receipt_id: id.to_string(),

@@ -15,7 +15,7 @@ The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and 
 
 A caller's [API key](security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
 the file of the audit log that records each call. A *browser credential* is a publishable key or a user token; pages may
-call those routes [from other origins](browsers.md).
+call those routes [from other origins](browsers.md). An operation acts in the request's [collection](collections.md).
 ";
 
 /// Renders all operations and their routes as Markdown.
@@ -47,6 +47,9 @@ fn operation_row(operation: Operation) -> String {
     let mut roles = permission.describe_roles();
     if permission.is_open_to_browsers {
         roles += ", or a browser credential";
+    }
+    if permission.needs_cluster_key() {
+        roles += ", on a key of the cluster";
     }
     let audit = permission.audit.map_or("", |category| category.name());
     let rpcs = code_list(operation.rpcs().iter().copied());

@@ -321,7 +321,7 @@ groups:
     rules:
       - alert: DocentTrainingFailed
         expr: |
-          max by (cluster_id, cluster, namespace) (
+          max by (cluster_id, cluster, namespace, collection) (
             max_over_time(docent_training_last_job_failed[1m]) or max_over_time(docent_training_schedule_failed[1m])
           ) > 0
         for: 1m
@@ -333,7 +333,7 @@ groups:
 
       - alert: DocentTrainingOverdue
         expr: |
-          max by (cluster_id, cluster, namespace) (
+          max by (cluster_id, cluster, namespace, collection) (
             time() - last_over_time(docent_training_schedule_due_timestamp_seconds[1m]) > 3600
             or
             time() - last_over_time(docent_training_oldest_job_timestamp_seconds[1m]) > 6 * 3600
@@ -367,7 +367,10 @@ groups:
 
       - alert: DocentModelOld
         expr: |
-          time() - max by (cluster_id, cluster, namespace) (last_over_time(docent_model_trained_timestamp_seconds[2m]))
+          time()
+          - max by (cluster_id, cluster, namespace, collection) (
+            last_over_time(docent_model_trained_timestamp_seconds[2m])
+          )
           > 7 * 86400
         for: 1h
         labels:
@@ -379,9 +382,9 @@ groups:
       # The figures of a version are noisy, so this ignores a near tie, and waits for many incremental versions.
       - alert: DocentModelBelowBaseline
         expr: |
-          max by (cluster_id, cluster, namespace) (last_over_time(docent_model_ndcg[2m]))
+          max by (cluster_id, cluster, namespace, collection) (last_over_time(docent_model_ndcg[2m]))
           <
-          0.8 * max by (cluster_id, cluster, namespace) (last_over_time(docent_model_baseline_ndcg[2m]))
+          0.8 * max by (cluster_id, cluster, namespace, collection) (last_over_time(docent_model_baseline_ndcg[2m]))
         for: 1d
         labels:
           severity: info
@@ -391,7 +394,7 @@ groups:
 
       # The gauge is absent while an item shard does not report, which must not restart the waiting time.
       - alert: DocentListsNarrow
-        expr: max by (cluster_id, cluster, namespace) (last_over_time(docent_exposure_narrow[15m])) == 1
+        expr: max by (cluster_id, cluster, namespace, collection) (last_over_time(docent_exposure_narrow[15m])) == 1
         for: 1h
         labels:
           severity: warning

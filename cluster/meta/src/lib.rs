@@ -89,17 +89,24 @@ impl LocalMetaStore {
 
     /// Stores `value` under `key` atomically. The write is durable when this returns.
     pub fn put<T: Serialize>(&self, key: &str, value: &T) -> Result<(), MetaStoreError> {
-        let bytes = codec::encode(value);
-        if bytes.len() > MAX_VALUE_BYTES {
-            return Err(MetaStoreError::TooLarge { key: key.to_owned(), bytes: bytes.len() });
-        }
+        self.write_encoded(&[(key.to_owned(), codec::encode(value))])
+    }
 
-        // Delete the old chunks first, because the new value may have fewer.
-        let mut batch = self.removal_batch(key)?;
-        for (chunk_number, chunk) in (0u32..).zip(bytes.chunks(CHUNK_BYTES)) {
-            let mut chunk_key = key_prefix(key);
-            chunk_key.extend_from_slice(&chunk_number.to_be_bytes());
-            batch.push((chunk_key, Some(chunk.to_vec())));
+    /// Stores results of [`codec::encode`] under distinct keys, in one atomic write. An empty value removes its key.
+    pub fn write_encoded(&self, records: &[(String, impl AsRef<[u8]>)]) -> Result<(), MetaStoreError> {
+        let mut batch = Vec::new();
+        for (key, bytes) in records {
+            let bytes = bytes.as_ref();
+            if bytes.len() > MAX_VALUE_BYTES {
+                return Err(MetaStoreError::TooLarge { key: key.clone(), bytes: bytes.len() });
+            }
+            // Delete the old chunks first, because the new value may have fewer.
+            batch.extend(self.removal_batch(key)?);
+            for (chunk_number, chunk) in (0u32..).zip(bytes.chunks(CHUNK_BYTES)) {
+                let mut chunk_key = key_prefix(key);
+                chunk_key.extend_from_slice(&chunk_number.to_be_bytes());
+                batch.push((chunk_key, Some(chunk.to_vec())));
+            }
         }
         self.commit(batch)
     }

@@ -4,8 +4,12 @@
 //! total cost is a sum of squared loads. That sum is smallest exactly when the loads are as even as the arcs allow,
 //! which gives an optimal semi-matching (Harvey, Ladner, Lovasz, Tamir, "Semi-matchings for bipartite graphs and load
 //! balancing", 2006).
+//!
+//! One network holds one collection, so the work grows only linearly with their number. A collection's own shards are
+//! spread first, because it may be the only busy one. The load of the others decides among equally even choices.
 
-use crate::flow::{ArcId, Cost, FlowNetwork, Vertex, ZERO_COST, cost};
+use crate::flow::{ArcId, Cost, FlowNetwork, Vertex, ZERO_COST, add_costs, cost};
+use crate::moves::ShardAssignment;
 use docent_types::{Keyspace, NodeId, ShardId};
 use std::collections::BTreeMap;
 
@@ -17,6 +21,32 @@ const CHANGE_LEVEL: usize = 3;
 
 /// The cost of a choice that differs from the current placement.
 pub(crate) const CHANGE_COST: Cost = cost(CHANGE_LEVEL, 1);
+
+/// The number of replicas, or of leaders, that each node has in each keyspace.
+#[derive(Default)]
+pub(crate) struct ClusterLoad(BTreeMap<(Keyspace, NodeId), i64>);
+
+impl ClusterLoad {
+    /// Adds `amount`, which may be negative, for each assignment of a shard to a node.
+    pub(crate) fn add(&mut self, assignments: impl IntoIterator<Item = (ShardId, NodeId)>, amount: i64) {
+        for (shard, node) in assignments {
+            *self.0.entry((shard.keyspace, node)).or_default() += amount;
+        }
+    }
+
+    fn get(&self, keyspace: Keyspace, node: NodeId) -> i64 {
+        self.0.get(&(keyspace, node)).copied().unwrap_or(0)
+    }
+}
+
+/// Groups shards by their collection.
+pub(crate) fn by_collection(shards: &[ShardAssignment]) -> impl Iterator<Item = Vec<&ShardAssignment>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for assignment in shards {
+        groups.entry(assignment.shard.collection).or_default().push(assignment);
+    }
+    groups.into_values()
+}
 
 /// A flow network from shards to nodes, in which each unit of flow assigns a shard to a node.
 pub(crate) struct BalanceNetwork {
@@ -35,14 +65,21 @@ struct CandidateArc {
 }
 
 impl BalanceNetwork {
-    /// Creates a network with these nodes and no shards.
-    pub(crate) fn new(nodes: impl Iterator<Item = NodeId>) -> BalanceNetwork {
+    /// Creates a network with these nodes and no shards. `others` is the load of the other collections.
+    pub(crate) fn new(nodes: impl Iterator<Item = NodeId>, others: &ClusterLoad) -> BalanceNetwork {
         let mut network = FlowNetwork::default();
         let sink = network.add_vertex();
         let mut loads = BTreeMap::new();
         for node in nodes {
             let total_load = network.add_vertex();
-            network.add_arc(total_load, sink, i64::MAX, cost(TOTAL_LOAD_LEVEL, 1), cost(TOTAL_LOAD_LEVEL, 2));
+            let other_load = others.get(Keyspace::Users, node) + others.get(Keyspace::Items, node);
+            network.add_arc(
+                total_load,
+                sink,
+                i64::MAX,
+                cost(TOTAL_LOAD_LEVEL, 2 * other_load + 1),
+                cost(TOTAL_LOAD_LEVEL, 2),
+            );
             for keyspace in [Keyspace::Users, Keyspace::Items] {
                 let keyspace_load = network.add_vertex();
                 // Successive units of flow cost 1, 3, 5 and so on, so n units cost n squared. This favors an even load.
@@ -50,7 +87,7 @@ impl BalanceNetwork {
                     keyspace_load,
                     total_load,
                     i64::MAX,
-                    cost(KEYSPACE_LOAD_LEVEL, 1),
+                    add_costs(cost(KEYSPACE_LOAD_LEVEL, 1), cost(TOTAL_LOAD_LEVEL, 2 * others.get(keyspace, node))),
                     cost(KEYSPACE_LOAD_LEVEL, 2),
                 );
                 loads.insert((keyspace, node), keyspace_load);

@@ -19,7 +19,7 @@ impl ExperimentHasher {
     /// Creates the hasher from the cluster's placement key, which clients do not know.
     pub fn new(placement: &SlotHasher, experiment: ExperimentId) -> ExperimentHasher {
         let mut state = SipHasher24::new_with_key(&placement.key());
-        // Tenants and ids are UTF-8, which never contains this byte, so no other use of the key has this input.
+        // Ids are UTF-8, which never contains this byte, so no other use of the key has this input.
         state.write(b"\xfeexperiment");
         state.write(&experiment.0.to_be_bytes());
         ExperimentHasher { state }

@@ -19,7 +19,7 @@ pub(crate) const fn cost(level: usize, amount: i64) -> Cost {
     cost
 }
 
-fn add_costs(a: Cost, b: Cost) -> Cost {
+pub(crate) fn add_costs(a: Cost, b: Cost) -> Cost {
     std::array::from_fn(|level| a[level] + b[level])
 }
 

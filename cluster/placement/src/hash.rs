@@ -1,17 +1,16 @@
-//! Stable hashes of ids and records. The most important is an id's slot, `SipHash-2-4(placement_key, tenant 0x1F id) >>
-//! 52`.
+//! Stable hashes of ids and records. The most important is an id's slot,
+//! `SipHash-2-4(placement_key, "default" 0x1F id) >> 52`.
 //!
 //! The hash is keyed so that a client cannot direct its ids to one slot. It is a published algorithm, so a library
 //! update cannot change it (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012).
 
 use docent_types::item::ItemState;
 use docent_types::user::User;
-use docent_types::{Slot, TenantId, codec};
+use docent_types::{Slot, codec};
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 
-/// Separates the tenant from the id. A tenant name cannot contain this byte, so different pairs never hash the same
-/// bytes.
+/// Separates the namespace from the id.
 const SEPARATOR: u8 = 0x1f;
 
 /// Hashes ids to slots under a cluster's placement key.
@@ -32,9 +31,9 @@ impl SlotHasher {
     }
 
     /// Returns the slot of a user or item id, from 0 to 4,095.
-    pub fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
+    pub fn slot(&self, id: &str) -> Slot {
         let mut hasher = self.key;
-        hasher.write(tenant.as_str().as_bytes());
+        hasher.write(codec::NAMESPACE.as_bytes());
         hasher.write(&[SEPARATOR]);
         hasher.write(id.as_bytes());
         // The slot is the top 12 of the 64 bits, so it is always below 4,096.
@@ -45,11 +44,11 @@ impl SlotHasher {
     ///
     /// With the placement key, a given id can be tested against the hash, but the id cannot be recovered from it. With
     /// 10^8 users and 10^7 erased ones, the probability of any collision in both slot and hash is about 10^-7.
-    pub fn erasure_hash(&self, tenant: &TenantId, id: &str) -> u64 {
+    pub fn erasure_hash(&self, id: &str) -> u64 {
         let mut hasher = self.key;
-        // No tenant starts with the separator, so this input can never equal the input of a slot.
+        // The namespace does not start with the separator, so this input can never equal the input of a slot.
         hasher.write(&[SEPARATOR]);
-        hasher.write(tenant.as_str().as_bytes());
+        hasher.write(codec::NAMESPACE.as_bytes());
         hasher.write(&[SEPARATOR]);
         hasher.write(id.as_bytes());
         hasher.finish()
@@ -97,12 +96,11 @@ mod tests {
     /// Changing these numbers would move every record of every cluster to another slot.
     #[test]
     fn slots_never_change() {
-        let tenant = TenantId::default();
         for (id, slot) in FROZEN {
-            assert_eq!(hasher().slot(&tenant, id), Slot(slot), "the slot of {id:?} has changed");
+            assert_eq!(hasher().slot(id), Slot(slot), "the slot of {id:?} has changed");
         }
         let digest = (0..1_000u32).fold(0u64, |digest, i| {
-            let slot = u64::from(hasher().slot(&tenant, &i.to_string()).0);
+            let slot = u64::from(hasher().slot(&i.to_string()).0);
             digest.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(slot)
         });
         assert_eq!(digest, FROZEN_DIGEST);
@@ -136,33 +134,22 @@ mod tests {
 
     #[test]
     fn erasure_hashes_never_change_and_are_independent_of_the_slot() {
-        let tenant = TenantId::default();
         assert_eq!(
-            hasher().erasure_hash(&tenant, "user-42"),
+            hasher().erasure_hash("user-42"),
             16_788_330_856_782_444_941,
             "the hash differs from an independently computed value"
         );
         let agreeing = (0..10_000)
             .map(|i: u32| i.to_string())
-            .filter(|id| hasher().erasure_hash(&tenant, id) >> 52 == u64::from(hasher().slot(&tenant, id).0));
+            .filter(|id| hasher().erasure_hash(id) >> 52 == u64::from(hasher().slot(id).0));
         assert!(agreeing.count() < 20, "erasure hashes should match slots only by chance, 1 in 4,096");
     }
 
     #[test]
-    fn tenants_do_not_share_slots() {
-        let a = TenantId::new("a").unwrap();
-        let b = TenantId::new("b").unwrap();
-        let differing =
-            (0..100).filter(|i| hasher().slot(&a, &i.to_string()) != hasher().slot(&b, &i.to_string())).count();
-        assert!(differing > 90, "only {differing} of 100 hashes differ");
-    }
-
-    #[test]
     fn ids_spread_evenly_over_shards() {
-        let tenant = TenantId::default();
         let mut counts = [0u32; 8];
         for i in 0..80_000u32 {
-            counts[usize::from(hasher().slot(&tenant, &format!("user-{i}")).0) / 512] += 1;
+            counts[usize::from(hasher().slot(&format!("user-{i}")).0) / 512] += 1;
         }
         assert!(counts.iter().all(|&count| (9_500..10_500).contains(&count)), "{counts:?}");
     }

@@ -1,8 +1,11 @@
-//! The initial placement of a cluster: equal slot ranges, with replicas on distinct nodes and, if there are enough, in
-//! distinct zones.
+//! The initial placement of a cluster or a collection: equal slot ranges, with replicas on distinct nodes and, if there
+//! are enough, in distinct zones.
 
+use crate::balance::ClusterLoad;
+use crate::leaders::{collection_leaders, first_eligible};
+use crate::moves::{ShardAssignment, stable_placement};
 use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
-use docent_types::{Keyspace, NodeId, ReplicaId, SLOTS, ShardId, SlotRange};
+use docent_types::{CollectionId, Keyspace, NodeId, ReplicaId, SLOTS, ShardId, SlotRange};
 use std::collections::BTreeSet;
 
 /// The number of virtual workers in a keyspace. Shard boundaries are aligned with theirs, so a virtual worker's input
@@ -76,7 +79,7 @@ pub fn place_shards(
                 next_replica_id += 1;
             }
             shards.push(ShardPlacement {
-                id: ShardId { keyspace, index },
+                id: ShardId::in_default_collection(keyspace, index),
                 slots,
                 replicas,
                 membership_index: 0,
@@ -85,6 +88,44 @@ pub fn place_shards(
         }
     }
     Ok(shards)
+}
+
+/// Gives the result of [`place_shards`] to a new collection, and moves its replicas and leaders to the candidates that
+/// the `existing` shards load least. The planners would choose the same, so nothing moves afterwards.
+pub fn place_in_collection(
+    shards: &mut [ShardPlacement],
+    collection: CollectionId,
+    candidates: &[CandidateNode],
+    existing: &[ShardAssignment],
+) {
+    for shard in shards.iter_mut() {
+        shard.id.collection = collection;
+    }
+    let mut replica_load = ClusterLoad::default();
+    replica_load.add(existing.iter().flat_map(ShardAssignment::replicas), 1);
+    let zones = candidates.iter().map(|candidate| (candidate.node, candidate.zone.as_str())).collect();
+    let proposed = shards.iter().map(|shard| (shard.id, shard.replicas.iter().map(|replica| replica.node).collect()));
+    // Each shard keeps the number of replicas that it has.
+    let placed = stable_placement(&proposed.collect(), &zones, 1, &replica_load);
+    let assignments: Vec<ShardAssignment> = placed
+        .iter()
+        .map(|(&shard, nodes)| ShardAssignment { shard, nodes: nodes.iter().copied().collect() })
+        .collect();
+
+    let eligible = candidates.iter().map(|candidate| candidate.node).collect();
+    let mut leader_load = ClusterLoad::default();
+    leader_load.add(existing.iter().filter_map(|assignment| first_eligible(assignment, &eligible)), 1);
+    let leaders = collection_leaders(&Vec::from_iter(&assignments), &eligible, &leader_load);
+
+    for shard in shards {
+        let mut nodes = Vec::from_iter(&placed[&shard.id]);
+        nodes.sort_by_key(|node| **node != leaders[&shard.id]);
+        // The replica with the highest id wins the first election, so the preferred leader gets that one.
+        shard.replicas.reverse();
+        for (replica, node) in shard.replicas.iter_mut().zip(nodes) {
+            replica.node = *node;
+        }
+    }
 }
 
 /// The load that has been placed on one candidate so far.

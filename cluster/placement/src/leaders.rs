@@ -3,7 +3,7 @@
 //! This is an optimal semi-matching of shards and eligible nodes (see `balance`). If an overloaded node has no shard in
 //! common with an underloaded one, augmenting paths find a chain of transfers through other nodes.
 
-use crate::balance::{BalanceNetwork, CHANGE_COST};
+use crate::balance::{BalanceNetwork, CHANGE_COST, ClusterLoad, by_collection};
 use crate::flow::ZERO_COST;
 use crate::moves::ShardAssignment;
 use docent_types::{NodeId, ShardId};
@@ -14,9 +14,33 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// The choice minimizes, in this order: the sum of squared leader counts per keyspace, the same sum over both
 /// keyspaces, and the number of shards whose leader is not their first eligible replica. Leader counts in a keyspace
-/// therefore differ by at most 1 whenever the placement allows it.
+/// therefore differ by at most 1 whenever the placement allows it. Several collections are decided one after another.
 pub fn preferred_leaders(shards: &[ShardAssignment], eligible: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
-    let mut network = BalanceNetwork::new(eligible.iter().copied());
+    let mut load = ClusterLoad::default();
+    load.add(shards.iter().filter_map(|assignment| first_eligible(assignment, eligible)), 1);
+    let mut leaders = BTreeMap::new();
+    for collection in by_collection(shards) {
+        load.add(collection.iter().filter_map(|assignment| first_eligible(assignment, eligible)), -1);
+        let chosen = collection_leaders(&collection, eligible, &load);
+        load.add(chosen.clone(), 1);
+        leaders.extend(chosen);
+    }
+    leaders
+}
+
+/// Returns a shard with the node that leads it unless the balance needs another.
+pub(crate) fn first_eligible(assignment: &ShardAssignment, eligible: &BTreeSet<NodeId>) -> Option<(ShardId, NodeId)> {
+    let node = assignment.nodes.iter().find(|node| eligible.contains(node))?;
+    Some((assignment.shard, *node))
+}
+
+/// Chooses the leaders of one collection, given those of the `others`.
+pub(crate) fn collection_leaders(
+    shards: &[&ShardAssignment],
+    eligible: &BTreeSet<NodeId>,
+    others: &ClusterLoad,
+) -> BTreeMap<ShardId, NodeId> {
+    let mut network = BalanceNetwork::new(eligible.iter().copied(), others);
     let mut shard_vertices = Vec::new();
     for assignment in shards {
         let shard_vertex = network.add_shard();
@@ -47,7 +71,10 @@ mod tests {
     type Leaders = BTreeMap<ShardId, NodeId>;
 
     fn assignment(keyspace: Keyspace, index: u16, nodes: &[u64]) -> ShardAssignment {
-        ShardAssignment { shard: ShardId { keyspace, index }, nodes: nodes.iter().copied().map(NodeId).collect() }
+        ShardAssignment {
+            shard: ShardId::in_default_collection(keyspace, index),
+            nodes: nodes.iter().copied().map(NodeId).collect(),
+        }
     }
 
     fn users(nodes: &[&[u64]]) -> Vec<ShardAssignment> {

@@ -15,8 +15,11 @@
 //!
 //! The plan can be longer than the count of evacuated, missing and surplus replicas. If every underloaded node already
 //! holds a shard, another shard's replica has to move first.
+//!
+//! All this holds for one collection. Several are planned one after another, each against the load of the others. Every
+//! balancing plan lowers a sum of squared loads that all of them share, so repeated planning comes to an end.
 
-use crate::balance::{BalanceNetwork, CHANGE_COST};
+use crate::balance::{BalanceNetwork, CHANGE_COST, ClusterLoad, by_collection};
 use crate::flow::ZERO_COST;
 use crate::initial::CandidateNode;
 use docent_types::{NodeId, ShardId};
@@ -29,6 +32,12 @@ pub struct ShardAssignment {
     pub shard: ShardId,
     /// The nodes that hold a replica of the shard.
     pub nodes: Vec<NodeId>,
+}
+
+impl ShardAssignment {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (ShardId, NodeId)> {
+        self.nodes.iter().map(|node| (self.shard, *node))
+    }
 }
 
 /// One step of a plan, which moves a replica to another node or adds a replica.
@@ -60,7 +69,17 @@ pub fn plan(shards: &[ShardAssignment], candidates: &[CandidateNode], replicatio
     for assignment in shards {
         current.entry(assignment.shard).or_default().extend(&assignment.nodes);
     }
-    let target = stable_placement(&current, &zones, replication);
+    let mut load = ClusterLoad::default();
+    load.add(shards.iter().flat_map(ShardAssignment::replicas), 1);
+    let mut target = BTreeMap::<ShardId, NodeSet>::new();
+    for collection in by_collection(shards) {
+        load.add(collection.iter().flat_map(|assignment| assignment.replicas()), -1);
+        let own = collection.iter().map(|assignment| (assignment.shard, current[&assignment.shard].clone())).collect();
+        for (shard, nodes) in stable_placement(&own, &zones, replication, &load) {
+            load.add(nodes.iter().map(|node| (shard, *node)), 1);
+            target.insert(shard, nodes);
+        }
+    }
     let no_nodes = NodeSet::new();
     let shard_plans = current
         .iter()
@@ -68,13 +87,14 @@ pub fn plan(shards: &[ShardAssignment], candidates: &[CandidateNode], replicatio
     order_by_priority(shard_plans.collect(), &current, &zones)
 }
 
-/// Returns the candidates that hold each shard once the plan has been executed.
-fn stable_placement(
+/// Returns the candidates that hold each shard of one collection once the plan has been executed.
+pub(crate) fn stable_placement(
     current: &BTreeMap<ShardId, NodeSet>,
     zones: &ZonesByNode<'_>,
     replication: u8,
+    others: &ClusterLoad,
 ) -> BTreeMap<ShardId, NodeSet> {
-    let mut network = BalanceNetwork::new(zones.keys().copied());
+    let mut network = BalanceNetwork::new(zones.keys().copied(), others);
     let mut shard_demands = Vec::new();
     for (&shard, nodes) in current {
         let shard_vertex = network.add_shard();
@@ -213,6 +233,7 @@ fn order_by_priority(
         *loads.entry(step.to).or_default() += 1;
     }
 
+    shard_plans.retain(|plan| !plan.balance.is_empty());
     while let Some(step) = pop_best_balance_step(&mut shard_plans, &loads) {
         if let Some(from) = step.from {
             *loads.entry(from).or_default() -= 1;

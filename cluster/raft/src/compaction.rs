@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use docent_journal::GroupLog;
 use docent_runtime::BlockingExecutor;
+use futures::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
@@ -61,6 +62,7 @@ impl LogCompactor {
     /// Periodically builds a snapshot if one is due, and purges the log. It runs until its future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut bytes_at_window_start = 0;
+        let mut raft_changes = self.raft.metrics();
         for interval_number in 1_u64.. {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
             let mut is_due = self.is_snapshot_due();
@@ -76,8 +78,16 @@ impl LogCompactor {
                 self.metrics.snapshots_failed.increment(1);
                 tracing::warn!(group = self.group, %error, "cannot build a raft snapshot; will retry");
             }
+            let may_retain_for_replicas = self.replicated_index().is_some();
             if let Err(error) = self.purge().await {
                 tracing::warn!(group = self.group, %error, "cannot purge the raft log; will retry");
+                continue;
+            }
+
+            // A sleeping group needs no timer, unless time alone can make a snapshot or a purge possible.
+            let is_unchanged = raft_changes.changed().now_or_never().is_none();
+            if is_unchanged && !is_due && !may_retain_for_replicas && !self.has_burst_ended(0) {
+                raft_changes.changed().await.ok();
             }
         }
     }

@@ -57,7 +57,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Campaigns once per round until there is a new leader or the normal election timeout takes over. Returns false if the
+/// Campaigns once per round until a new term begins or the normal election timeout takes over. Returns false if the
 /// group has been closed.
 async fn campaign_after_leader_exit(
     group: &RaftGroup,
@@ -71,21 +71,19 @@ async fn campaign_after_leader_exit(
     let deadline = Instant::now() + Duration::from_millis(options.election_timeout_max_ms);
 
     let mut next_turn_at = Instant::now() + turn_duration * turn.rank;
-    let mut is_first_round = true;
     while next_turn_at < deadline {
-        let new_leader =
-            leader_watch.wait_for(|current| current.leader.as_ref().is_some_and(|leader| leader != old_leader));
-        if let Ok(result) = timeout_at(next_turn_at, new_leader).await {
+        // A voter that has passed its pre-vote is left to win. When many groups fail over together, that takes several
+        // rounds, and each further campaign would start its election again.
+        let election =
+            leader_watch.wait_for(|current| current.term != old_term || current.leader.as_ref() != Some(old_leader));
+        if let Ok(result) = timeout_at(next_turn_at, election).await {
             return result.is_ok();
         }
 
-        // A higher term means that another voter is already campaigning. Give it one round to win.
-        let should_wait = is_first_round && leader_watch.borrow().term != old_term;
-        if !should_wait && group.campaign().await.is_err() {
+        if group.campaign().await.is_err() {
             return false;
         }
-        is_first_round = false;
-        next_turn_at += turn_duration * turn.candidate_count;
+        next_turn_at = Instant::now() + turn_duration * turn.candidate_count;
     }
     true
 }
@@ -108,10 +106,13 @@ async fn revoke_leader_lease(group: &RaftGroup, old_leader: &RaftMember) -> Opti
 
     // Pretend that the old leader announced a leadership transfer, which ends its lease here. openraft compares the
     // vote, so the lease of a newer leader is unaffected.
+    group.sleep().revoke_leader_lease(vote.leader_id.term);
     let request = TransferLeaderRequest::new(vote, old_leader.replica, None);
     group.raft().handle_transfer_leader(request).await.ok()?.ok()?;
     tracing::info!(group = group.id(), node = old_leader.node, "the leader's process has exited; starting an election");
 
-    let rank = (position + group.id() as usize) % candidates.len();
+    // Groups may differ in either half of their ids alone.
+    let rotation = (group.id() ^ (group.id() >> 32)) as u32;
+    let rank = (position + rotation as usize) % candidates.len();
     Some(CampaignTurn { rank: u32::try_from(rank).ok()?, candidate_count: u32::try_from(candidates.len()).ok()? })
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,8 +12,9 @@ use docent_journal::{GroupLog, Journal};
 use docent_runtime::disk::DiskSpaceLevel;
 use futures::future::BoxFuture;
 use openraft::ChangeMembers;
-use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
+use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
+use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -24,14 +25,12 @@ use crate::leader_contact::LeaderContact;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_barrier::{self, PassedBarrier, ReadGuard};
 use crate::read_leases::ReadLeases;
+use crate::sleep::ReplicaSleep;
 use crate::type_config::{
     LogId, OpaquePayload, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, leader_hint,
 };
 use crate::{GroupError, GroupStatus, LogEntryId, ProposeError, RaftMember, RaftOptions, ReadError, log_store, record};
 
-/// The first wait before resubmitting a proposal that found the leader's lease expired. It doubles with each retry.
-const MIN_LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(2);
-const MAX_LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The retry delay suggested when the group is overloaded: about one journal sync and one round trip.
 const OVERLOAD_RETRY_AFTER_MS: u64 = 20;
 /// The retry delay suggested when the disk is full, and the interval between probes of a full journal.
@@ -73,6 +72,9 @@ pub(crate) struct RaftGroupInner {
     /// Tracks the last time this replica had everything its leader had committed.
     pub(crate) leader_contact: Mutex<LeaderContact>,
     pub(crate) leases: Arc<ReadLeases>,
+    pub(crate) sleep: Arc<ReplicaSleep>,
+    /// True if another of the initial voters has a higher id, and should become the first leader.
+    pub(crate) defers_first_election: Arc<AtomicBool>,
     pub(crate) last_barrier: Mutex<Option<PassedBarrier>>,
     pub(crate) journal_space: JournalSpace,
     pub(crate) disk_full_replicas: DiskFullReplicas,
@@ -169,6 +171,16 @@ impl RaftGroup {
         &self.inner.leases
     }
 
+    pub(crate) fn sleep(&self) -> &ReplicaSleep {
+        &self.inner.sleep
+    }
+
+    /// Returns true if this replica's timers are off because its group is idle. All methods work as usual meanwhile,
+    /// but a proposal or a read barrier may take one more round trip to the followers.
+    pub fn is_asleep(&self) -> bool {
+        self.sleep().is_asleep()
+    }
+
     /// Returns true if this replica has started a leadership transfer in `term` or later.
     pub(crate) fn is_transferring(&self, term: u64) -> bool {
         self.inner.last_transfer_term.load(Ordering::Acquire) >= term
@@ -191,10 +203,11 @@ impl RaftGroup {
         }
     }
 
-    /// Returns true if this replica restarted so recently that a leader may still rely on its earlier acknowledgement.
-    /// After a restart, openraft has forgotten its promise not to vote for another candidate.
+    /// Returns true if a leader may rely on a promise not to vote that openraft does not know of, because this replica
+    /// gave it before a restart or while asleep.
     pub(crate) fn should_reject_votes(&self) -> bool {
-        self.leases().is_in_election_blackout(Instant::now())
+        let now = Instant::now();
+        self.leases().is_in_election_blackout(now) || self.sleep().has_leader_lease(now)
     }
 
     /// Returns an upper bound on this replica's staleness in milliseconds, or `None` if it has had no contact with a
@@ -208,6 +221,7 @@ impl RaftGroup {
         self.record_own_leader_contact();
         let caught_up_at =
             self.inner.leader_contact.lock().last_caught_up_at(crate::status::current_applied_index(self.raft()));
+        let caught_up_at = caught_up_at.max(self.sleep().caught_up_at());
         let since_caught_up_ms = caught_up_at.map(|time| u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX));
         // A quorum acknowledgement counts by itself too, because if all disks are full, a new leader cannot commit an
         // entry of its own.
@@ -228,6 +242,11 @@ impl RaftGroup {
     /// Returns a copy of the current status.
     pub fn status(&self) -> GroupStatus {
         self.inner.status.borrow().clone()
+    }
+
+    /// Returns true if this replica believes that it is the leader. It is cheaper than [`RaftGroup::status`].
+    pub fn is_leader(&self) -> bool {
+        self.inner.status.borrow().is_leader()
     }
 
     /// Returns the applied index, or 0 if nothing has been applied. It is cheaper than [`RaftGroup::status`].
@@ -272,6 +291,8 @@ impl RaftGroup {
         Box::pin(async move {
             let members: BTreeMap<u64, ReplicaAddress> =
                 members.iter().map(|member| (member.replica, ReplicaAddress::from_member(member))).collect();
+            let has_higher_voter = members.keys().any(|replica| *replica > self.replica_id());
+            self.inner.defers_first_election.store(has_higher_voter, Ordering::Release);
             match self.raft().initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
                 Err(RaftError::APIError(InitializeError::NotInMembers(error))) => Err(self.membership_error(&error)),
@@ -305,19 +326,28 @@ impl RaftGroup {
         // Without a quorum the leader's lease is never renewed, so limit the retries and let the caller try another
         // replica.
         let retry_deadline = Instant::now() + Duration::from_millis(2 * self.options().election_timeout_max_ms);
-        let mut backoff = MIN_LEASE_RETRY_BACKOFF;
+        let _pending_call = self.sleep().begin_call();
         loop {
             let outcome = self.submit(payload.clone(), Arc::clone(&permits), deadline).await?;
             if let SubmitOutcome::Committed(committed) = outcome {
                 return self.wait_for_previous_lease(committed, deadline).await;
             }
 
-            if Instant::now() + backoff >= deadline.min(retry_deadline) {
+            if !self.renew_leader_lease(deadline.min(retry_deadline)).await {
                 return Err(ProposeError::NotLeader { group: self.id(), hint: None });
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
         }
+    }
+
+    /// Sends heartbeats and waits for a quorum, which openraft requires before a write after an election or after
+    /// sleep. Returns false if none responds in time. Any other failure shows when the write is submitted again.
+    async fn renew_leader_lease(&self, deadline: Instant) -> bool {
+        // Giving up early lets the caller learn before its deadline that nothing was written.
+        let timeout = deadline.saturating_duration_since(Instant::now()) * 7 / 8;
+        let max_ack_age = Duration::from_millis(self.options().election_timeout_min_ms);
+        let option = LinearizerOption::new(Some(max_ack_age), true).with_wait_timeout(timeout);
+        let result = timeout_at(deadline, self.raft().get_read_linearizer(option)).await;
+        !matches!(result, Err(_) | Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))))
     }
 
     /// Delays the acknowledgement of a write until the previous leader's read lease has expired. Otherwise that leader
@@ -470,7 +500,7 @@ impl RaftGroup {
         Box::pin(async move {
             let group = self.id();
             let deadline = Instant::now() + timeout;
-            let mut backoff = MIN_LEASE_RETRY_BACKOFF;
+            let _pending_call = self.sleep().begin_call();
             loop {
                 let changed = timeout_at(deadline, self.raft().change_membership(change.clone(), retain)).await;
                 let error = match changed {
@@ -481,11 +511,9 @@ impl RaftGroup {
                 };
                 match error {
                     ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired => {
-                        if Instant::now() + backoff >= deadline {
+                        if !self.renew_leader_lease(deadline).await {
                             return Err(GroupError::NotLeader { group, hint: None });
                         }
-                        tokio::time::sleep(backoff).await;
-                        backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
                     }
                     ClientWriteError::ForwardToLeader(forward) => {
                         return Err(GroupError::NotLeader { group, hint: leader_hint(forward) });
@@ -542,6 +570,7 @@ impl RaftGroup {
 
             // This stops lease reads on this replica before any other can become the leader.
             self.inner.last_transfer_term.fetch_max(status.term, Ordering::AcqRel);
+            self.sleep().revoke_leader_lease(status.term);
             self.raft().trigger().transfer_leader(target).await.map_err(|error| self.fatal_error(&error))?;
             self.wait_for_status(&mut status_watch, deadline, "transfer its leadership", |status| {
                 is_led_by(status, target)

@@ -14,6 +14,7 @@
 //! | `leader_contact` | how stale a follower's state can be |
 //! | `log_tail` | reading unapplied entries without a leader |
 //! | `fast_failover` | electing a new leader as soon as the old one's process exits |
+//! | `sleep`, `node_heartbeats` | stopping the timers of idle groups, and the messages that replace their heartbeats |
 //! | `recovery` | forcing a sole voter after a majority is lost |
 //! | `compaction`, `lagging_replicas` | when to build snapshots, and how far to purge the log |
 //! | `snapshot_store` | snapshot files |
@@ -41,6 +42,7 @@ mod log_store;
 mod log_tail;
 mod multi_raft;
 mod network;
+mod node_heartbeats;
 mod options;
 mod raft_metrics;
 mod read_barrier;
@@ -48,6 +50,7 @@ mod read_leases;
 mod record;
 mod recovery;
 mod runtime;
+mod sleep;
 mod snapshot_store;
 mod standby;
 mod state_machine;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -30,14 +30,15 @@ use crate::network::ReplicaLinkFactory;
 use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
+use crate::sleep::ReplicaSleep;
 use crate::snapshot_store::{self, RaftSnapshotFile, RaftSnapshotStore};
 use crate::standby::choose_standbys;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::type_config::{Raft, RaftSnapshot, openraft_config};
-use crate::wire::{SnapshotStreamHeader, dispatch, encode_snapshot_response};
+use crate::wire::{self, SnapshotStreamHeader, encode_snapshot_response};
 use crate::{
     GroupError, GroupStatus, GroupTransport, RaftMember, RaftMessageKind, RaftOptions, StateMachine, TransportError,
-    fast_failover, record, recovery, status,
+    fast_failover, node_heartbeats, record, recovery, status,
 };
 
 /// Receiving a snapshot is aborted after this long without a chunk, because it holds one of only a few permits.
@@ -117,7 +118,11 @@ impl MultiRaft {
             disk_reserve: Arc::new(OnceLock::new()),
             pacing_origin: Instant::now(),
         };
-        Ok(MultiRaft { inner: Arc::new(inner) })
+        let inner = Arc::new(inner);
+        let interval = Duration::from_millis(inner.options.heartbeat_interval_ms);
+        let heartbeats = send_node_heartbeats(Arc::downgrade(&inner), interval);
+        inner.supervisor.spawn_cancellable("raft node heartbeats", OnExit::FatalIfFailed, heartbeats);
+        Ok(MultiRaft { inner })
     }
 
     /// Makes the groups respect a disk reserve. With less than the reserve free, they reject entries and snapshots from
@@ -198,6 +203,8 @@ impl MultiRaft {
             window: options.pacing_window(),
             standbys: senders.standbys.subscribe(),
         });
+        let sleep = Arc::new(ReplicaSleep::new(group, replica, &options));
+        let defers_first_election = Arc::new(AtomicBool::new(false));
         let network = ReplicaLinkFactory {
             group,
             replica,
@@ -208,6 +215,8 @@ impl MultiRaft {
             disk_full_replicas: disk_full_replicas.clone(),
             outgoing_snapshots: outgoing_snapshots.clone(),
             leases: Arc::clone(&leases),
+            sleep: Arc::clone(&sleep),
+            defers_first_election: Arc::clone(&defers_first_election),
             pacing,
         };
         let raft = Raft::new(replica, openraft_config(group, &options)?, network, log, adapter).await;
@@ -244,6 +253,8 @@ impl MultiRaft {
             last_transfer_term: AtomicU64::new(0),
             leader_contact: Mutex::new(LeaderContact::default()),
             leases,
+            sleep,
+            defers_first_election,
             last_barrier: Mutex::new(None),
             journal_space: self.journal_space(group_log),
             disk_full_replicas,
@@ -377,8 +388,16 @@ impl MultiRaft {
         kind: RaftMessageKind,
         body: Bytes,
     ) -> Result<Bytes, GroupError> {
-        let open_group = self.group_for_replica(group, to_replica)?;
-        dispatch(&open_group.group, kind, &body).await
+        let addressee = self.group_for_replica(group, to_replica).map(|open_group| open_group.group);
+        match kind {
+            RaftMessageKind::Append | RaftMessageKind::Heartbeat => wire::handle_append(&addressee?, &body).await,
+            RaftMessageKind::Vote => wire::handle_vote(&addressee?, &body).await,
+            RaftMessageKind::PreVote => wire::handle_pre_vote(&addressee?, &body).await,
+            RaftMessageKind::TransferLeader => wire::handle_transfer_leader(&addressee?, &body).await,
+            RaftMessageKind::NodeHeartbeat => {
+                node_heartbeats::handle(self, &body, disk_space::is_disk_low(&self.inner.disk_reserve))
+            }
+        }
     }
 
     /// Receives and installs a snapshot that another node sent with [`GroupTransport::send_snapshot`], and returns the
@@ -565,6 +584,24 @@ impl MultiRaft {
     }
 }
 
+/// Runs the one timer that all sleeping groups share, until the [`MultiRaft`] is dropped.
+async fn send_node_heartbeats(multi_raft: Weak<MultiRaftInner>, interval: Duration) -> docent_types::Result<()> {
+    loop {
+        tokio::time::sleep(interval).await; // Between two heartbeats.
+        let Some(multi_raft) = multi_raft.upgrade().map(|inner| MultiRaft { inner }) else { return Ok(()) };
+        let inner = &multi_raft.inner;
+        // A late response still counts, because waking all groups would make a slow node slower.
+        let timeout = Duration::from_millis(inner.options.election_timeout_max_ms);
+        for message in node_heartbeats::tick(&multi_raft.open_groups()) {
+            let transport = Arc::clone(&inner.transport);
+            inner.supervisor.spawn_cancellable("raft node heartbeat", OnExit::Log, async move {
+                message.send(transport, timeout).await;
+                Ok(())
+            });
+        }
+    }
+}
+
 fn storage_error(group: u64, error: std::io::Error) -> GroupError {
     GroupError::Storage { group, message: error.to_string() }
 }
@@ -629,7 +666,12 @@ async fn publish_status(group: &RaftGroup, senders: &StatusSenders, supervisor: 
     loop {
         let previous = senders.status.borrow().clone();
         group.record_own_leader_contact();
-        let current = status::from_metrics(group.id(), &openraft_metrics.borrow_watched(), &previous);
+        let current = {
+            let latest = openraft_metrics.borrow_watched();
+            let current = status::from_metrics(group.id(), &latest, &previous);
+            group.sleep().observe(group.raft(), &latest, &current);
+            current
+        };
         status::report_log_regressions(&previous, &current);
         if current.is_joint && !previous.is_joint {
             // The chaos tests wait for this line.

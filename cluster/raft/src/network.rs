@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use crate::lagging_replicas::OutgoingSnapshots;
 use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
+use crate::sleep::ReplicaSleep;
 use crate::snapshot_store::RaftSnapshotFile;
 use crate::type_config::{RaftSnapshot, ReplicaAddress, TypeConfig, Vote};
 use crate::wire::{
@@ -41,6 +43,8 @@ use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportE
 /// The interval for reporting a replica's progress to openraft while more entries are in flight. Commits wait for that
 /// report if the replica completes the majority.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which a candidate in a new group asks again for the vote of a replica that is not open yet.
+const FIRST_VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 type AppendResponseStream<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
@@ -55,6 +59,8 @@ pub(crate) struct ReplicaLinkFactory {
     pub(crate) disk_full_replicas: DiskFullReplicas,
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
     pub(crate) leases: Arc<ReadLeases>,
+    pub(crate) sleep: Arc<ReplicaSleep>,
+    pub(crate) defers_first_election: Arc<AtomicBool>,
     /// `None` if the group's followers must not lag.
     pub(crate) pacing: Option<AppendPacing>,
 }
@@ -74,6 +80,8 @@ impl ReplicaLinkFactory {
             outgoing_snapshots: self.outgoing_snapshots.clone(),
             append_sizer: AppendSizer::new(MAX_APPEND_BYTES),
             leases: Arc::clone(&self.leases),
+            sleep: Arc::clone(&self.sleep),
+            defers_first_election: self.defers_first_election.load(Ordering::Acquire),
             pacing: self.pacing.clone(),
         }
     }
@@ -106,6 +114,8 @@ pub(crate) struct ReplicaLink {
     outgoing_snapshots: OutgoingSnapshots,
     append_sizer: AppendSizer,
     leases: Arc<ReadLeases>,
+    sleep: Arc<ReplicaSleep>,
+    defers_first_election: bool,
     pacing: Option<AppendPacing>,
 }
 
@@ -187,9 +197,38 @@ impl ReplicaLink {
         }
     }
 
+    /// Asks for a vote in the first term of a group, whose replicas open at slightly different times and all campaign.
+    ///
+    /// The one with the highest id has the highest vote and would depose any other, so the others give it a head start.
+    /// The request is repeated until the election is over or openraft's timeout cancels this call.
+    async fn request_first_vote(
+        &self,
+        request: &VoteRequestWithLease,
+        timeout: Duration,
+    ) -> Result<VoteResponseWithLease, RPCError<TypeConfig>> {
+        if self.defers_first_election {
+            tokio::time::sleep(Duration::from_millis(self.options.heartbeat_interval_ms)).await; // The head start.
+        }
+        while !self.sleep.is_election_over(request.request.vote) {
+            if let Ok(response) = self.call(RaftMessageKind::Vote, request, timeout).await {
+                return Ok(response);
+            }
+            tokio::time::sleep(FIRST_VOTE_RETRY_INTERVAL).await; // Between two attempts.
+        }
+        Err(self.withheld_error("the election is over"))
+    }
+
+    /// Returns the error for a message that this replica does not send.
+    fn withheld_error(&self, reason: &str) -> RPCError<TypeConfig> {
+        let error = TransportError::Unreachable { node: self.target.node, message: reason.to_owned() };
+        RPCError::Unreachable(Unreachable::new(&error))
+    }
+
     fn to_rpc_error(&self, error: &TransportError, kind: RaftMessageKind, timeout: Duration) -> RPCError<TypeConfig> {
         let action = match kind {
-            RaftMessageKind::Append | RaftMessageKind::Heartbeat => RPCTypes::AppendEntries,
+            RaftMessageKind::Append | RaftMessageKind::Heartbeat | RaftMessageKind::NodeHeartbeat => {
+                RPCTypes::AppendEntries
+            }
             RaftMessageKind::Vote | RaftMessageKind::PreVote => RPCTypes::Vote,
             RaftMessageKind::TransferLeader => RPCTypes::TransferLeader,
         };
@@ -241,6 +280,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         // the link and the follower's disk, and timing out early would only make openraft send them again.
         match self.append_kind {
             RaftMessageKind::Append => self.send_append_in_batches(request).await,
+            _ if self.sleep.should_withhold_heartbeat(Instant::now(), request.vote) => {
+                Err(self.withheld_error("this leader has lost its quorum"))
+            }
             _ => self.send_append(&request, option.soft_ttl()).await,
         }
     }
@@ -271,8 +313,11 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         let (term, _) = candidate;
         let released = self.leases.campaign(Instant::now(), candidate);
         let request = VoteRequestWithLease { request, released };
-        let VoteResponseWithLease { response, remaining_lease_ms } =
-            self.call(RaftMessageKind::Vote, &request, option.soft_ttl()).await?;
+        let VoteResponseWithLease { response, remaining_lease_ms } = if term == 1 {
+            self.request_first_vote(&request, option.soft_ttl()).await?
+        } else {
+            self.call(RaftMessageKind::Vote, &request, option.soft_ttl()).await?
+        };
         if response.vote_granted {
             self.leases.record_vote(Instant::now(), term, Duration::from_millis(remaining_lease_ms));
         }
@@ -287,9 +332,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         // A candidate votes for itself, so it must not campaign while an old leader may rely on its promise not to
         // vote.
         if self.leases.is_in_election_blackout(Instant::now()) {
-            let message = "this replica has just restarted and cannot campaign yet".to_owned();
-            let error = TransportError::Unreachable { node: self.target.node, message };
-            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+            return Err(self.withheld_error("this replica has just restarted and cannot campaign yet"));
         }
         self.call(RaftMessageKind::PreVote, &request, option.soft_ttl()).await
     }

@@ -26,13 +26,17 @@ pub(crate) struct RaftMetrics {
 impl RaftMetrics {
     pub(crate) fn for_group(group: u64) -> Self {
         // Use the shard's name as the CLI prints it. The only group that is not a shard holds the cluster metadata.
-        let shard = ShardId::from_group(group).map_or_else(|| "metadata".to_owned(), |shard| shard.to_string());
+        let shard_id = ShardId::from_group(group);
+        let shard = shard_id.map_or_else(|| "metadata".to_owned(), |shard| shard.to_string());
+        // A histogram has many series and needs periodic upkeep, so the shards of further collections share theirs.
+        let has_own_histograms = shard_id.is_none_or(|shard| shard.collection.is_default());
+        let histogram_label = if has_own_histograms { shard.clone() } else { "other_collections".to_owned() };
         Self {
             proposals_committed: proposal_counter(&shard, "committed"),
             proposals_rejected: proposal_counter(&shard, "rejected"),
             proposals_unknown: proposal_counter(&shard, "unknown"),
-            propose_seconds: histogram!("docent_raft_propose_seconds", "shard" => shard.clone()),
-            apply_batch_size: histogram!("docent_raft_apply_batch_commands", "shard" => shard.clone()),
+            propose_seconds: histogram!("docent_raft_propose_seconds", "shard" => histogram_label.clone()),
+            apply_batch_size: histogram!("docent_raft_apply_batch_commands", "shard" => histogram_label),
             leader_changes: counter!("docent_raft_leader_changes_total", "shard" => shard.clone()),
             is_leader: gauge!("docent_raft_is_leader", "shard" => shard.clone()),
             term: gauge!("docent_raft_term", "shard" => shard.clone()),

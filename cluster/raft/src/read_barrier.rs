@@ -149,6 +149,7 @@ fn share_last_barrier(group: &RaftGroup, max_ack_age: Duration, deadline: Instan
 /// Waits until a quorum has acknowledged this leader at most `max_ack_age` ago, and the state machine has applied
 /// everything committed before that. Returns the read index.
 async fn confirm_leadership(group: &RaftGroup, max_ack_age: Duration, deadline: Instant) -> Result<u64, ReadError> {
+    let _pending_call = group.sleep().begin_call();
     let group_id = group.id();
     let time_left = || deadline.saturating_duration_since(Instant::now());
 

@@ -167,6 +167,12 @@ pub trait StateMachine: Send + Sync + 'static {
     fn can_followers_lag(&self) -> bool {
         false
     }
+
+    /// Returns true if the group may sleep while it is idle. All its nodes must then understand
+    /// [`crate::RaftMessageKind::NodeHeartbeat`]. It is called in every heartbeat interval, and must not block.
+    fn can_sleep(&self) -> bool {
+        false
+    }
 }
 
 /// A consistent view of a state machine's state, read in chunks. See [`StateMachine`] for an example.

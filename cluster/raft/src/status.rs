@@ -63,7 +63,8 @@ pub struct GroupStatus {
     pub is_joint: bool,
     /// The voters' replica ids. In joint consensus, these are the new voters.
     pub voters: Arc<[u64]>,
-    /// On the leader: milliseconds since a quorum last acknowledged it, as of the last change of this status.
+    /// On the leader: milliseconds since a quorum last acknowledged it, as of the last change of this status. The
+    /// heartbeats of a sleeping group count only in [`crate::RaftGroup::millis_since_leader_contact`].
     pub millis_since_quorum_ack: Option<u64>,
     /// On the leader: the highest index known to be replicated on each other replica, or `None` if that is not known
     /// yet.

@@ -32,12 +32,14 @@ pub enum RaftMessageKind {
     PreVote = 4,
     /// The leader's announcement of a leadership transfer.
     TransferLeader = 5,
+    /// The heartbeats of all sleeping groups between two nodes. The group and replica that it is sent to are ignored.
+    NodeHeartbeat = 6,
 }
 
 impl RaftMessageKind {
     /// Decodes a kind from its byte, or returns `None` if the byte is unknown.
     pub fn from_wire(byte: u8) -> Option<Self> {
-        [Self::Append, Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeader]
+        [Self::Append, Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeader, Self::NodeHeartbeat]
             .into_iter()
             .find(|kind| kind.to_wire() == byte)
     }
@@ -175,7 +177,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             match RaftMessageKind::from_wire(byte) {
                 Some(kind) => assert_eq!(kind.to_wire(), byte),
-                None => assert!(!(1..=5).contains(&byte)),
+                None => assert!(!(1..=6).contains(&byte)),
             }
         }
     }

@@ -155,9 +155,8 @@ pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<C
         notification_channel_size: Some(4_096),
         backoff: "100ms 200ms 400ms ...1s".to_owned(),
         enable_pre_vote: Some(true),
-        // Without this, a leader that has lost its quorum can keep its one reachable follower from voting forever. The
-        // minimum allowed is the lease plus the maximum election timeout.
-        quorum_loss_probe_interval: Some(options.election_timeout_max_ms * 2),
+        // `ReplicaSleep::should_withhold_heartbeat` takes its place.
+        quorum_loss_probe_interval: None,
         // A restarted leader must win a new election, because it may have lost state that it had applied.
         enable_leader_restore: Some(false),
         // Let the leader resend entries to a replica that has lost them, for example after a restore of an old data
@@ -177,7 +176,6 @@ mod tests {
         for options in [RaftOptions::default(), RaftOptions::fast()] {
             let config = openraft_config(1, &options).unwrap();
             assert_eq!(config.enable_pre_vote, Some(true));
-            assert!(config.quorum_loss_probe_interval.is_some());
             assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
         }
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::read_leases::{LeaseHolder, lease_holder};
 use crate::record::{decode, encode, malformed};
 use crate::type_config::{Raft, SnapshotMeta, TypeConfig, Vote};
-use crate::{GroupError, RaftGroup, RaftMessageKind};
+use crate::{GroupError, RaftGroup};
 
 /// The first message of a snapshot stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,17 +87,7 @@ fn authoritative_commit_index(request: &AppendRequest) -> Option<u64> {
     (commit.leader_id == request.vote.leader_id).then_some(commit.index)
 }
 
-/// Passes an incoming message to the group's openraft instance, and returns the encoded response.
-pub(crate) async fn dispatch(group: &RaftGroup, kind: RaftMessageKind, body: &[u8]) -> Result<Bytes, GroupError> {
-    match kind {
-        RaftMessageKind::Append | RaftMessageKind::Heartbeat => handle_append(group, body).await,
-        RaftMessageKind::Vote => handle_vote(group, body).await,
-        RaftMessageKind::PreVote => handle_pre_vote(group, body).await,
-        RaftMessageKind::TransferLeader => handle_transfer_leader(group, body).await,
-    }
-}
-
-async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+pub(crate) async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let request = decode_append(body)?;
     let is_disk_low = group.is_disk_low();
     if is_disk_low && !request.entries.is_empty() {
@@ -116,11 +106,10 @@ async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupErr
     Ok(encode_append_response(&response, is_disk_low))
 }
 
-async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+pub(crate) async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let VoteRequestWithLease { request, released } = decode("vote message", body)?;
     let candidate = lease_holder(&request.vote);
-    // The period after a restart in which this replica does not vote protects the leader's lease, so it does not apply
-    // if the leader asked for the election.
+    // Rejecting votes protects the leader's lease, so it does not apply if the leader asked for the election.
     let response = if group.should_reject_votes() && !request.leadership_transfer {
         vote_rejection(group.raft())
     } else {
@@ -133,7 +122,7 @@ async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError
     Ok(encode(&VoteResponseWithLease { response, remaining_lease_ms }))
 }
 
-async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+pub(crate) async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let request: VoteRequest<TypeConfig> = decode("pre-vote message", body)?;
     let response = if group.should_reject_votes() {
         vote_rejection(group.raft())
@@ -143,9 +132,10 @@ async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupE
     Ok(encode(&response))
 }
 
-async fn handle_transfer_leader(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+pub(crate) async fn handle_transfer_leader(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let request: TransferLeaderRequest<TypeConfig> = decode("transfer message", body)?;
     group.leases().release(lease_holder(request.from_leader()));
+    group.sleep().revoke_leader_lease(request.from_leader().leader_id.term);
     let response: TransferLeaderResponse<TypeConfig> =
         group.raft().handle_transfer_leader(request).await.map_err(|error| group.fatal_error(&error))?;
     Ok(encode(&response))

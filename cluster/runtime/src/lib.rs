@@ -10,6 +10,7 @@
 //! | [`descriptors`] | the limit on open files and connections |
 //! | [`disk`] | the file system trait, the real disk, and a fake that loses unsynced data |
 //! | [`entropy`] | random bytes for identities, tokens and tie-breaks |
+//! | [`fair_semaphore`] | a semaphore at which collections take turns |
 //! | [`listener`] | a listener that limits the number and idle time of its connections |
 //! | [`net`] | the network trait and its TCP implementation |
 //! | [`platform`] | the clock, disk, network, executor and storage engines that a member is started with |
@@ -27,6 +28,7 @@ pub mod deadline;
 pub mod descriptors;
 pub mod disk;
 pub mod entropy;
+pub mod fair_semaphore;
 pub mod listener;
 pub mod net;
 pub mod platform;
@@ -42,6 +44,7 @@ pub use clock::{Clock, SystemClock};
 pub use deadline::Deadline;
 // Re-exported for the crates that do not depend on `docent-types`.
 pub use docent_types::sabotage;
+pub use fair_semaphore::{FairPermit, FairSemaphore};
 pub use listener::{ConnectionHandle, LimitedListener};
 pub use platform::{Platform, StorageEngineKind};
 pub use recent_alerts::RecentAlerts;

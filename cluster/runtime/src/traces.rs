@@ -8,7 +8,7 @@
 //! Spans must not hold user ids, pseudonyms or keys. Their names are therefore made of constants, an [`Attribute`]
 //! cannot carry text from a request, errors are recorded by their kind alone, and log events never become span events.
 
-use docent_types::{ErrorKind, NodeId, Result, ShardId};
+use docent_types::{CollectionName, ErrorKind, NodeId, Result, ShardId};
 use futures::FutureExt as _;
 use futures::future::Either;
 use opentelemetry::global::{self, BoxedTracer};
@@ -62,6 +62,8 @@ pub enum Attribute {
     Node(NodeId),
     /// The member at the other end of a call.
     Peer(NodeId),
+    /// The collection in which a client's request acts.
+    Collection(CollectionName),
     /// The shards that a request addresses.
     Shards(Vec<ShardId>),
     /// The version of the model, or 0 if there is none.
@@ -78,6 +80,7 @@ impl From<Attribute> for KeyValue {
             Attribute::HttpStatus(code) => KeyValue::new("http.response.status_code", i64::from(code)),
             Attribute::Node(node) => KeyValue::new("docent.node", node.to_string()),
             Attribute::Peer(node) => KeyValue::new("docent.peer", node.to_string()),
+            Attribute::Collection(name) => KeyValue::new("docent.collection", name.to_string()),
             Attribute::Shards(shards) => {
                 let names = shards.iter().map(|shard| StringValue::from(shard.to_string())).collect();
                 KeyValue::new("docent.shards", Value::Array(Array::String(names)))

@@ -7,7 +7,7 @@
 //! A publishable key differs only in its prefix, `docent_pk_`. Each kind of key is valid only with its own prefix.
 
 use crate::secret_file::{SECRET_BYTES, SecretBytes};
-use crate::user_token::SIGNING_KEY_PREFIX;
+use crate::user_token::{SIGNING_KEY_PREFIX, WRONG_SIGNATURE};
 use docent_runtime::entropy;
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, ApiKeyState, Role};
 use docent_types::metadata::ClusterMetadata;
@@ -139,6 +139,11 @@ impl KeyRejection {
         }
     }
 
+    /// Returns true if the cause may be that a key has not reached this member's copy of the metadata yet.
+    pub fn may_be_new_key(&self) -> bool {
+        *self == KeyRejection::Unknown || *self == WRONG_SIGNATURE
+    }
+
     /// Returns the key, if the caller has proved that it holds it.
     pub fn key(&self) -> Option<&Arc<ApiKey>> {
         match self {
@@ -211,13 +216,17 @@ pub(crate) fn check_active(key: &Arc<ApiKey>, now_ms: i64) -> Result<(), KeyReje
 /// Checks that the value of an `Authorization` header proves a key that may read the metrics of an internal port.
 ///
 /// # Errors
-/// `Unauthenticated` without an active key, and `PermissionDenied` if the key lacks the role `metrics`.
+/// `Unauthenticated` without an active key, and `PermissionDenied` if the key lacks the role `metrics` or belongs to a
+/// collection.
 pub fn authorize_metrics(metadata: &ClusterMetadata, authorization: Option<&[u8]>, now_ms: i64) -> Result<()> {
     let key = authenticate(metadata, authorization, now_ms)?;
-    if key.roles.grants(Role::Metrics) {
+    if key.roles.grants(Role::Metrics) && key.collection.is_none() {
         return Ok(());
     }
-    let message = format!("API key {} ({}) may not read the metrics, which needs the role metrics", key.id, key.name);
+    let message = format!(
+        "API key {} ({}) may not read the metrics, which needs the role metrics on a key of the cluster",
+        key.id, key.name
+    );
     Err(Error::new(ErrorKind::PermissionDenied, message))
 }
 

@@ -6,6 +6,7 @@
 use crate::data_key::DataKey;
 use crate::secret_file::SecretBytes;
 use docent_runtime::entropy;
+use docent_types::collection::CollectionName;
 use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
@@ -71,15 +72,15 @@ impl PageContext {
     }
 }
 
-/// The key of a cluster's backups and erasure lists.
+/// The key of a collection's backups and erasure lists.
 pub struct BackupKey {
     secret: SecretBytes,
 }
 
 impl BackupKey {
-    /// Derives the key.
-    pub fn new(data_key: &DataKey) -> BackupKey {
-        BackupKey { secret: data_key.derive_key("docent 2026-12 backups") }
+    /// Derives the key of the collections with this pseudonym scope. Their pages open in no other collection.
+    pub fn new(data_key: &DataKey, scope: &CollectionName) -> BackupKey {
+        BackupKey { secret: data_key.for_collection(scope).derive_key("docent 2026-12 backups") }
     }
 
     fn cipher(&self) -> Result<LessSafeKey> {
@@ -137,7 +138,16 @@ mod tests {
     use super::*;
 
     fn key(byte: u8) -> BackupKey {
-        BackupKey::new(&DataKey::from_bytes([byte; 32]))
+        BackupKey::new(&DataKey::from_bytes([byte; 32]), &CollectionName::default())
+    }
+
+    #[test]
+    fn a_page_opens_only_in_its_own_pseudonym_scope() {
+        let scoped_key = |scope| BackupKey::new(&DataKey::from_bytes([1; 32]), &CollectionName::new(scope).unwrap());
+        let sealed = scoped_key("shop").seal(PageContext::PlacementKey, b"page").unwrap();
+        for (scope, opens) in [("shop", true), ("news", false), ("default", false)] {
+            assert_eq!(scoped_key(scope).open(PageContext::PlacementKey, &sealed).is_ok(), opens, "{scope}");
+        }
     }
 
     fn shard_page(backup_id: u64, keyspace: Keyspace, first: u16, page: u64) -> PageContext {

@@ -5,17 +5,20 @@ use crate::data_key::DataKey;
 use crate::secret_file::SecretBytes;
 use aes_siv::KeyInit;
 use aes_siv::siv::Aes128Siv;
+use docent_types::CollectionId;
 
 const ASSOCIATED_DATA: [&str; 1] = ["cursor"];
 
-/// The key of a cluster's cursors.
+/// The key of a collection's cursors.
 pub struct CursorKey {
     key: SecretBytes,
 }
 
 impl CursorKey {
-    pub fn new(data_key: &DataKey) -> CursorKey {
-        CursorKey { key: data_key.derive_key("docent 2026-12 page cursors") }
+    pub fn new(data_key: &DataKey, collection: CollectionId) -> CursorKey {
+        let mut key = data_key.derive_key("docent 2026-12 page cursors");
+        *key = blake3::keyed_hash(&key, &collection.0.to_be_bytes()).into();
+        CursorKey { key }
     }
 
     /// Encrypts a cursor, which adds 16 bytes.
@@ -39,7 +42,8 @@ mod tests {
 
     #[test]
     fn a_cursor_opens_only_whole_and_under_its_own_key() {
-        let [key, other_key] = [1, 2].map(|byte| CursorKey::new(&DataKey::from_bytes([byte; 32])));
+        let [key, other_key] =
+            [1, 2].map(|byte| CursorKey::new(&DataKey::from_bytes([byte; 32]), CollectionId::DEFAULT));
         let sealed = key.seal(b"counts");
         assert_eq!(key.open(&sealed).unwrap(), b"counts");
         assert!(other_key.open(&sealed).is_none());

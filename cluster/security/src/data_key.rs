@@ -1,8 +1,9 @@
 //! The data key, under which nodes replace ids by pseudonyms. Every node has a copy outside its data directory.
 
 use crate::secret_file::{SECRET_BYTES, SecretBytes, SecretFileKind};
-use docent_types::Result;
+use docent_types::collection::DEFAULT_COLLECTION_NAME;
 use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::{CollectionName, Result};
 use std::fmt;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -51,6 +52,16 @@ impl DataKey {
     /// Returns the public value by which data directories, backups and exports name this key.
     pub fn fingerprint(&self) -> DataKeyFingerprint {
         self.fingerprint
+    }
+
+    /// Derives the independent data key of a collection. That of `default` is this key itself.
+    #[must_use]
+    pub fn for_collection(&self, name: &CollectionName) -> DataKey {
+        if name.as_str() == DEFAULT_COLLECTION_NAME {
+            return self.clone();
+        }
+        let root = self.derive_key("docent 2026-12 data keys of collections");
+        DataKey::from_bytes(blake3::keyed_hash(&root, name.as_str().as_bytes()).into())
     }
 
     /// Derives an independent key for one purpose with BLAKE3. `context` must be a constant that no other purpose

@@ -276,7 +276,7 @@ mod tests {
     use docent_types::ClusterId;
 
     fn key() -> BackupKey {
-        BackupKey::new(&DataKey::from_bytes([1; 32]))
+        BackupKey::new(&DataKey::from_bytes([1; 32]), &Default::default())
     }
 
     /// Writes a list with one page and the longest lineage, and returns its path.

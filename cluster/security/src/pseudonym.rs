@@ -62,6 +62,11 @@ impl PseudonymKey {
         PseudonymKey { key: data_key.derive_key("docent 2026-12 pseudonyms"), fingerprint: data_key.fingerprint() }
     }
 
+    /// Returns the fingerprint that exported pseudonyms name.
+    pub fn fingerprint(&self) -> DataKeyFingerprint {
+        self.fingerprint
+    }
+
     /// Expands the key. A batch should use one cipher for all of its ids.
     pub fn cipher(&self) -> IdCipher {
         let siv = Aes128Siv::new((&*self.key).into());
@@ -89,6 +94,11 @@ impl IdCipher {
             None => self.encrypt(kind, id)?,
         }
         Ok(&self.text)
+    }
+
+    /// Returns the fingerprint that exported pseudonyms name.
+    pub fn fingerprint(&self) -> DataKeyFingerprint {
+        self.fingerprint
     }
 
     /// Returns the plain id of a stored pseudonym, or `None` if `stored` is not one of this kind and key.
@@ -141,8 +151,8 @@ impl IdCipher {
     fn load_exported(&mut self, kind: IdKind, fingerprint: DataKeyFingerprint, ciphertext: &str) -> Result<()> {
         if fingerprint != self.fingerprint {
             return Err(kind.invalid(&format!(
-                "is a pseudonym of data key {fingerprint}, but this cluster has data key {}; use a cluster with that \
-                 key, or export plain ids",
+                "is a pseudonym of data key {fingerprint}, but this cluster has data key {}; use the cluster and \
+                 the collection that exported it, or export plain ids",
                 self.fingerprint
             )));
         }

@@ -29,7 +29,7 @@ pub const MAX_TOKEN_BYTES: usize = 4_096;
 const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// One rejection covers both causes, so that a stranger cannot tell which key ids exist.
-const WRONG_SIGNATURE: KeyRejection =
+pub(crate) const WRONG_SIGNATURE: KeyRejection =
     KeyRejection::InvalidToken("its signature is wrong, or its kid is not the id of a signing key of this cluster");
 
 /// The secret from which a node derives the signing keys.

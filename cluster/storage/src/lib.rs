@@ -20,9 +20,11 @@
 //! | `bucket` | the requests for the objects of one bucket |
 //! | `connection` | settings from the AWS environment variables, and their check on first use |
 //! | `errors` | translating the errors of S3 |
+//! | [`collection_folders`] | where the backups and erasure lists of each collection lie |
 //! | [`erasure_list`] | writing an erasure list beside the backups |
 
 mod bucket;
+pub mod collection_folders;
 mod connection;
 pub mod erasure_list;
 mod errors;

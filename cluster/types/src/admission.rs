@@ -211,7 +211,13 @@ impl CertificateStatus {
             "the certificate of member {member} {expiry} and has not been renewed; without it the member cannot connect \
              to the others. Check that the coordinators have a leader, and see the member's log"
         );
-        Some(HealthProblem { kind: HealthProblemKind::CertificateOverdue, shard: None, member: Some(member), message })
+        Some(HealthProblem {
+            kind: HealthProblemKind::CertificateOverdue,
+            shard: None,
+            member: Some(member),
+            message,
+            collection: None,
+        })
     }
 }
 

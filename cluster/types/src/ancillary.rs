@@ -5,7 +5,8 @@
 //! restored with that version. The schema's `ancillary_items` overrides the job in either direction.
 
 use crate::ItemId;
-use crate::metadata::{ClusterMetadata, RegisteredModel};
+use crate::collection::CollectionState;
+use crate::metadata::RegisteredModel;
 use crate::product::{PRODUCT_ID_PREFIX, product_id_for_value};
 use std::ops::Bound;
 
@@ -30,13 +31,13 @@ struct DetectedItem<'a> {
     order_share: f64,
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the ids of the items and products that are ancillary while model `version` serves, which may be 0.
     pub fn ancillary_ids(&self, version: u64) -> Vec<ItemId> {
-        let declared = self.collection.schema.ancillary_items.iter().filter(|(_, is_ancillary)| **is_ancillary);
+        let declared = self.schema.ancillary_items.iter().filter(|(_, is_ancillary)| **is_ancillary);
         let mut ids: Vec<ItemId> = declared.filter_map(|(id, _)| ItemId::new(id.as_str()).ok()).collect();
         // An experiment's arm without a model still leaves out what the live version has found.
-        if let Some(model) = self.collection.models.get(&version).or_else(|| self.live_model()) {
+        if let Some(model) = self.models.get(&version).or_else(|| self.live_model()) {
             ids.extend(self.detected_ancillary_items(model).into_iter().map(|item| item.id));
         }
         ids
@@ -67,7 +68,7 @@ impl ClusterMetadata {
                 Some(("product", name)) => (product_id_for_value(name), name),
                 _ => continue,
             };
-            if self.collection.schema.ancillary_items.get(name) != Some(&false) {
+            if self.schema.ancillary_items.get(name) != Some(&false) {
                 detected.extend(id.map(|id| DetectedItem { id, name, order_share: *share }));
             }
         }

@@ -4,7 +4,7 @@
 //! and the reasons of a recommendation connect two items only if k users like both, or if their metadata is similar.
 //! This is a minimum group size as in k-anonymity (Sweeney, 2002). It is not differential privacy.
 
-use crate::metadata::ClusterMetadata;
+use crate::collection::CollectionState;
 use serde::{Deserialize, Serialize};
 
 /// The threshold that hides nothing, and the default.
@@ -31,14 +31,14 @@ impl SimilarityEvidence {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns what model `version` may use for similar items and reasons under the current schema.
     pub fn similarity_evidence(&self, version: u64) -> SimilarityEvidence {
-        let required = self.collection.schema.anonymity_threshold;
+        let required = self.schema.anonymity_threshold;
         if required <= NO_ANONYMITY_THRESHOLD {
             return SimilarityEvidence::All;
         }
-        match self.collection.models.get(&version) {
+        match self.models.get(&version) {
             Some(model) if model.anonymity_threshold >= required => SimilarityEvidence::FrequentPairsAndContent,
             _ => SimilarityEvidence::ContentOnly,
         }

@@ -7,13 +7,15 @@ use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES};
 use crate::rules::validate_list;
 use crate::schedule::check_name;
 use crate::schema::{MAX_TYPES, Schema};
-use crate::{Error, Result};
+use crate::{CollectionId, Error, Result};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The most keys that the cluster metadata holds. A new key displaces the oldest revoked or expired one.
+/// The most keys that belong to the cluster itself. A new key displaces its oldest revoked or expired one.
 pub const MAX_API_KEYS: usize = 500;
+/// The most keys of one collection. A new key displaces only a revoked or expired key of the same collection.
+pub const MAX_COLLECTION_API_KEYS: usize = 50;
 /// The highest rate limit, in requests per second.
 pub const MAX_RATE_LIMIT: u32 = 1_000_000;
 /// A key's last use is recorded only if the recorded one is at least this old, which bounds the writes that it causes.
@@ -236,6 +238,8 @@ pub struct ApiKeySpec {
     pub expires_in_ms: Option<u64>,
     /// Requests per second on each node, from 1 to [`MAX_RATE_LIMIT`].
     pub rate_limit: Option<u32>,
+    /// See [`ApiKey::collection`].
+    pub collection: Option<CollectionId>,
 }
 
 impl ApiKeySpec {
@@ -263,6 +267,7 @@ impl ApiKeySpec {
             rate_limit: self.rate_limit,
             revoked_ms: None,
             last_used_ms: None,
+            collection: self.collection,
         };
         key.validate()?;
         Ok(key)
@@ -290,6 +295,9 @@ pub struct ApiKey {
     pub revoked_ms: Option<i64>,
     /// The last use on any node. A later use within [`LAST_USE_RESOLUTION_MS`] of it is not recorded.
     pub last_used_ms: Option<i64>,
+    /// The only collection in which the key acts, or `None` for a key of the cluster.
+    #[serde(with = "FieldSince34::<12>")]
+    pub collection: Option<CollectionId>,
 }
 
 /// Whether a key is accepted.
@@ -326,6 +334,7 @@ impl ApiKey {
             rate_limit: None,
             revoked_ms: None,
             last_used_ms: None,
+            collection: None,
         }
     }
 

@@ -6,6 +6,7 @@
 pub mod schedule;
 pub mod serving;
 
+use crate::collection::CollectionState;
 use crate::id::{ClusterId, NodeId, UserId};
 use crate::merge::ErasureMark;
 use crate::shard::Slot;
@@ -54,7 +55,8 @@ pub enum ErasureListEntry {
 /// The clusters through whose backups a cluster's data has come, oldest first and ending with the cluster itself.
 ///
 /// A cluster that was never restored appears under its cluster id. A restored one has a random id, because it may have
-/// been given the same secret, and therefore the same cluster id, as its source.
+/// been given the same secret, and therefore the same cluster id, as its source. Here, each collection counts as a
+/// cluster of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<String>", into = "Vec<String>")]
 pub struct ClusterLineage(Vec<ClusterId>);
@@ -109,41 +111,50 @@ impl From<ClusterLineage> for Vec<String> {
     }
 }
 
-/// What the cluster metadata records about backups.
+/// What the cluster metadata records about the backups and erasure lists of all collections together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupState {
-    /// The cluster's [`ClusterLineage`] if it was restored, and otherwise empty.
-    restored_lineage: Vec<ClusterId>,
+pub struct ClusterBackupState {
     /// The nodes that have a `backup_dir`, each with the error of its last attempt to write the erasure list there. The
     /// errors are cleared when any node succeeds.
     pub list_writers: BTreeMap<NodeId, Option<String>>,
     /// The number of the latest purge for which a node has written the erasure list, or 0.
     pub list_written_for_purge: u64,
-    /// True from the start of a restore until its serving state has been applied.
-    pub is_restoring: bool,
     /// The schedule of backups, and their latest outcomes.
     pub activity: BackupActivity,
 }
 
-impl BackupState {
-    /// Returns true if the restore of a backup into this cluster has ever begun.
-    pub fn was_restored(&self) -> bool {
-        !self.restored_lineage.is_empty()
-    }
+/// What the cluster metadata records about the restore of one collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreState {
+    /// The collection's [`ClusterLineage`] if it was restored, and otherwise empty.
+    pub(crate) lineage: Vec<ClusterId>,
+    /// True from the start of a restore until its serving state has been applied.
+    pub is_restoring: bool,
+}
 
-    /// Returns the lineage of the cluster with this state and id.
-    pub fn lineage(&self, cluster: ClusterId) -> ClusterLineage {
-        if self.restored_lineage.is_empty() {
-            return ClusterLineage::new(cluster);
-        }
-        ClusterLineage(self.restored_lineage.clone())
+impl RestoreState {
+    /// Returns true if the restore of a backup into this collection has ever begun.
+    pub fn was_restored(&self) -> bool {
+        !self.lineage.is_empty()
     }
 }
 
-/// A change of the [`BackupState`].
+impl CollectionState {
+    /// Returns the lineage of this collection of `cluster`. It differs from that of a deleted one with the same name.
+    pub fn lineage(&self, cluster: ClusterId) -> ClusterLineage {
+        if self.restore.was_restored() {
+            return ClusterLineage(self.restore.lineage.clone());
+        }
+        // This is 0 for the default collection, which therefore keeps the lineage that it had in release 0.1.0.
+        let distinction = u128::from(self.created_ms.unsigned_abs()) << 32 | u128::from(self.id.0);
+        ClusterLineage::new(ClusterId(cluster.0 ^ distinction))
+    }
+}
+
+/// A change of the [`ClusterBackupState`], or of a collection's [`RestoreState`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupReport {
-    /// A restore has begun, and the cluster has this lineage from now on.
+    /// A restore has begun, and the collection has this lineage from now on.
     Restoring { lineage: Vec<ClusterId> },
     /// A node has started with or without a `backup_dir`.
     Configured { node: NodeId, has_backup_dir: bool },
@@ -162,12 +173,9 @@ impl BackupReport {
     }
 
     /// Applies the report. One that is late or repeated has no effect.
-    pub fn apply_to(self, state: &mut BackupState) {
+    pub fn apply_to(self, state: &mut ClusterBackupState, restore: &mut RestoreState) {
         match self {
-            BackupReport::Restoring { lineage } => {
-                state.restored_lineage = lineage;
-                state.is_restoring = true;
-            }
+            BackupReport::Restoring { lineage } => *restore = RestoreState { lineage, is_restoring: true },
             BackupReport::Activity(change) => state.activity.apply(change),
             BackupReport::Configured { node, has_backup_dir: true } => {
                 state.list_writers.entry(node).or_default();

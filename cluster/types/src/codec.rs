@@ -14,9 +14,12 @@ mod decoder;
 mod encoder;
 #[cfg(test)]
 mod layout_tests;
+mod namespace;
 mod numbered;
 
 pub use added_field::{AddedField, FieldSince34};
+pub(crate) use namespace::each_after_namespace;
+pub use namespace::{NAMESPACE, after_namespace};
 
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
@@ -46,7 +49,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     encoder::encode(BASE_FORMAT, &|encoder| value.serialize(encoder))
 }
 
-/// Encodes `value` as if an added field were set in it. Tests use this to check that a type can grow.
+/// Encodes `value` as if an added field were set in it. Tests also use this to check that a type can grow.
 pub fn encode_numbered<T: Serialize>(value: &T) -> Bytes {
     encoder::encode(NUMBERED_FIELDS_FORMAT, &|encoder| value.serialize(encoder))
 }

@@ -3,11 +3,11 @@
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
 use crate::backup::{ErasureListEntry, RestoreId};
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, after_namespace};
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::experiment::{Enrollment, ExperimentId};
-use crate::id::{EventId, ItemId, TenantId, UserId};
+use crate::id::{EventId, ItemId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
@@ -25,32 +25,40 @@ use serde::{Deserialize, Serialize};
 pub enum UserCommand {
     /// Appends events, if the user's consent allows it. An event whose `(user, event_id)` is already stored is ignored.
     Append {
-        tenant: TenantId,
         /// The events, in the order in which the client sent them.
+        #[serde(with = "after_namespace")]
         events: Vec<Event>,
         /// The time of receipt by the proposer's clock, in milliseconds since 1970.
         received_ms: i64,
     },
     /// Creates users or replaces their attributes.
     PutProfiles {
-        tenant: TenantId,
         /// The profiles to store, at most 10,000.
+        #[serde(with = "after_namespace")]
         profiles: Vec<UserProfile>,
     },
     /// Sets all three consent flags, creating the user if necessary.
-    SetConsent { tenant: TenantId, user_id: UserId, consent: Consent },
+    SetConsent {
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+        consent: Consent,
+    },
     /// Replaces the block list, creating the user if necessary.
     SetBlocks {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The items to block, at most 10,000.
         blocks: Vec<ItemId>,
     },
     /// Changes some of a user's fields, creating the user if necessary.
-    Change { tenant: TenantId, user_id: UserId, change: UserChange },
+    Change {
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+        change: UserChange,
+    },
     /// Deletes some of a user's events and removes them from all counts.
     DeleteEvents {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         events: EventSelector,
         /// Without a reason, only the events are removed, and one that is sent again is a new event.
@@ -61,16 +69,24 @@ pub enum UserCommand {
     /// without the user's id remains. It rejects events from before the erasure, and preserves the user's opt-outs in
     /// case the user returns.
     DeleteUser {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The time of the erasure by the proposer's clock, in milliseconds since 1970.
         erased_ms: i64,
     },
     /// One step of a merge, or of the erasure of an alias.
-    Merge { tenant: TenantId, link: MergeLink, step: MergeStep },
+    Merge {
+        #[serde(with = "after_namespace")]
+        link: MergeLink,
+        step: MergeStep,
+    },
     /// A write that a client sent under a visitor's id after the visitor was merged, redirected to the account. It is
     /// applied only if all the merges in `links` still exist. It can add opt-outs and blocks, but cannot remove them.
-    Forwarded { tenant: TenantId, links: Vec<MergeLink>, command: Box<UserCommand> },
+    Forwarded {
+        #[serde(with = "after_namespace")]
+        links: Vec<MergeLink>,
+        command: Box<UserCommand>,
+    },
     /// Makes every replica compute a digest of its state at this entry, so that replicas can be compared. It changes
     /// nothing.
     Digest,
@@ -81,33 +97,37 @@ pub enum UserCommand {
     /// Imports users from an export. It replaces their attributes and adds their opt-outs and blocks, but removes no
     /// opt-out or block.
     ImportUsers {
-        tenant: TenantId,
         /// The users to import, at most 10,000. Their event counts are ignored.
+        #[serde(with = "after_namespace")]
         users: Vec<User>,
         /// Whether users who were erased in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
     },
     /// Applies the lines of a user import. It works like [`UserCommand::ImportUsers`], but keeps the attributes that a
     /// line does not mention.
-    ImportUpdates { tenant: TenantId, updates: Vec<UserUpdate>, options: UpdateOptions },
+    ImportUpdates {
+        #[serde(with = "after_namespace")]
+        updates: Vec<UserUpdate>,
+        options: UpdateOptions,
+    },
     /// Imports events from an export. They are stored even if the user has since opted out of collection, because they
     /// were collected with consent. Events of unknown users are `NotCollected`, because a user who is missing from an
     /// export was erased while it ran.
     ImportEvents {
-        tenant: TenantId,
         /// The events to import. An event whose `(user, event_id)` is already stored is ignored.
+        #[serde(with = "after_namespace")]
         events: Vec<Event>,
     },
     /// Like [`UserCommand::Append`], but replaces an existing event whose value differs, such as a corrected rating. It
     /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back.
     ReplaceEvents {
-        tenant: TenantId,
         /// The events, in the order in which the client sent them.
+        #[serde(with = "after_namespace")]
         events: Vec<Event>,
     },
     /// Applies `command` only if the user's record still has the expected revision.
     IfRevision {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// A hash of the record as the client saw it.
         expected_revision: u64,
@@ -124,7 +144,7 @@ pub enum UserCommand {
     },
     /// Stores recommendations for existing users whose consent allows it. Readers ignore duplicates.
     StoreRecommendations {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         recommendations: Vec<(UserId, StoredRecommendation)>,
         /// The schema revision that the proposer knew.
         schema_revision: u64,
@@ -133,25 +153,52 @@ pub enum UserCommand {
         needs_train_consent: bool,
     },
     /// Removes these users' stored recommendations from before `before_ms`.
-    ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
+    ExpireRecommendations {
+        #[serde(with = "after_namespace")]
+        user_ids: Vec<UserId>,
+        before_ms: i64,
+    },
     /// Records a user's arm, unless they have one in that experiment already or may not be enrolled.
-    Enroll { tenant: TenantId, user_id: UserId, enrollment: Enrollment },
+    Enroll {
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+        enrollment: Enrollment,
+    },
     /// Removes these users' enrollments in `experiments`.
-    RemoveEnrollments { tenant: TenantId, user_ids: Vec<UserId>, experiments: Vec<ExperimentId> },
+    RemoveEnrollments {
+        #[serde(with = "after_namespace")]
+        user_ids: Vec<UserId>,
+        experiments: Vec<ExperimentId>,
+    },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
-    ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
+    ImportErasures {
+        #[serde(with = "after_namespace")]
+        marks: Vec<ErasureMark>,
+    },
     /// Stores erasures and opt-outs in a shard that is closed for a restore, before the records of the backup arrive.
-    RestoreErasureList { restore: RestoreId, tenant: TenantId, entries: Vec<ErasureListEntry> },
+    RestoreErasureList {
+        restore: RestoreId,
+        #[serde(with = "after_namespace")]
+        entries: Vec<ErasureListEntry>,
+    },
     /// A command of a shard split.
     Split(SplitCommand),
     /// Records that the purge with this number has begun, so that later receipts name the next one.
     MarkPurge { number: u64 },
     /// Stores the receipt of an erasure that was complete at `erased_ms`. It does not name the person.
-    StoreReceipt { tenant: TenantId, id: ReceiptId, erased_ms: i64 },
+    StoreReceipt {
+        #[serde(with = "after_namespace")]
+        id: ReceiptId,
+        erased_ms: i64,
+    },
     /// Deletes those of the named events that have expired according to the pass in `progress`, and stores `progress`.
-    ExpireEvents { tenant: TenantId, events: Vec<(UserId, Vec<EventId>)>, progress: ExpiryProgress },
+    ExpireEvents {
+        #[serde(with = "after_namespace")]
+        events: Vec<(UserId, Vec<EventId>)>,
+        progress: ExpiryProgress,
+    },
     /// Records that a whole order is refunded although none of its purchases has arrived. `session_id` is the order.
-    RefundOrder { tenant: TenantId, user_id: UserId, session_id: String, timestamp_ms: i64 },
+    RefundOrder { user_id: UserId, session_id: String, timestamp_ms: i64 },
 }
 
 impl UserCommand {
@@ -163,6 +210,20 @@ impl UserCommand {
             | UserCommand::IfRevision { command, .. }
             | UserCommand::Forwarded { command, .. } => command.innermost(),
             other => other,
+        }
+    }
+
+    /// Returns true if a full collection refuses the command. It still accepts whatever deletes, restricts or moves
+    /// data, what is bounded for each existing user, and restores.
+    pub fn adds_data(&self) -> bool {
+        match self.innermost() {
+            UserCommand::Append { .. } | UserCommand::ImportEvents { .. } | UserCommand::ReplaceEvents { .. } => true,
+            UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } => true,
+            UserCommand::ImportUpdates { updates, .. } => {
+                updates.iter().any(|update| !update.user.attributes.is_empty())
+            }
+            UserCommand::Change { change, .. } => change.attributes.values().any(Option::is_some),
+            _ => false,
         }
     }
 }
@@ -232,19 +293,19 @@ pub enum UserOutcome {
 pub enum ItemCommand {
     /// Creates a stub (an item without metadata) for each id that neither exists nor was deleted.
     CreateStubs {
-        tenant: TenantId,
         /// The ids of the items, at most 10,000.
+        #[serde(with = "after_namespace")]
         item_ids: Vec<ItemId>,
     },
     /// Creates items or replaces their metadata. Take-downs and counts are preserved, even across a deletion.
     Put {
-        tenant: TenantId,
         /// The items to store, at most 10,000.
+        #[serde(with = "after_namespace")]
         items: Vec<Item>,
     },
     /// Takes an item down or lifts its take-down.
     SetTakenDown {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         item_id: ItemId,
         is_taken_down: bool,
         /// The time by the proposer's clock, in milliseconds since 1970. A repeated take-down keeps the first time.
@@ -253,7 +314,7 @@ pub enum ItemCommand {
     },
     /// Removes an item's metadata. Events for the item are retained, and count again if `Put` recreates it.
     Delete {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         item_id: ItemId,
         /// If set, the tombstone keeps the item's labels.
         #[serde(with = "FieldSince34::<3>")]
@@ -262,8 +323,8 @@ pub enum ItemCommand {
     /// Changes some fields of items, so that concurrent changes to other fields are not lost. Items that do not exist
     /// are skipped; the other changes are applied atomically.
     Change {
-        tenant: TenantId,
         /// The changes with the ids of their items, at most 10,000.
+        #[serde(with = "after_namespace")]
         changes: Vec<(ItemId, ItemChange)>,
     },
     /// See [`UserCommand::Digest`].
@@ -274,16 +335,16 @@ pub enum ItemCommand {
     RestoreDone(RestoreEnd),
     /// Imports items from an export. It acts like `Put` and also applies their take-downs, but never lifts one.
     Import {
-        tenant: TenantId,
         /// The items to import, at most 10,000. Their event counts are ignored.
+        #[serde(with = "after_namespace")]
         items: Vec<ItemState>,
         /// Whether items that were deleted in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
     },
     /// Applies the lines of an item import. Each is applied or rejected independently.
     ImportUpdates {
-        tenant: TenantId,
         /// The updates to apply, at most 10,000.
+        #[serde(with = "after_namespace")]
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         /// The import's number, under which the overwritten values are kept for `UndoImport`.
@@ -293,16 +354,21 @@ pub enum ItemCommand {
         tracks_listing: bool,
     },
     /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
-    UndoImport { tenant: TenantId, import: u32, slots: SlotRange, is_dry_run: bool },
+    UndoImport {
+        #[serde(with = "after_namespace")]
+        import: u32,
+        slots: SlotRange,
+        is_dry_run: bool,
+    },
     /// Marks items as deleted, unless they exist.
     CreateTombstones {
-        tenant: TenantId,
         /// The ids of the items, at most 10,000.
+        #[serde(with = "after_namespace")]
         item_ids: Vec<ItemId>,
     },
     /// Applies `command` only if the item's record still has the expected revision.
     IfRevision {
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         item_id: ItemId,
         /// A hash of the record as the client saw it.
         expected_revision: u64,
@@ -321,9 +387,29 @@ pub enum ItemCommand {
     Split(SplitCommand),
     /// Tells the replicas that imported events of these items are being deleted. It stores nothing; the leader follows
     /// it with `RemoveStubs` for those that it then counts no events for.
-    ReleaseStubs { tenant: TenantId, item_ids: Vec<ItemId> },
+    ReleaseStubs { item_ids: Vec<ItemId> },
     /// Removes those of the items that only events have created. It leaves no tombstone, so events create them again.
-    RemoveStubs { tenant: TenantId, item_ids: Vec<ItemId> },
+    RemoveStubs { item_ids: Vec<ItemId> },
+}
+
+/// A full collection accepts a change of an existing item up to this size, so that stock and prices stay right.
+const MAX_SMALL_CHANGE_BYTES: usize = 256;
+
+impl ItemCommand {
+    /// See [`UserCommand::adds_data`].
+    pub fn adds_data(&self) -> bool {
+        match self {
+            ItemCommand::Idempotent { command, .. } | ItemCommand::IfRevision { command, .. } => command.adds_data(),
+            ItemCommand::Put { .. } | ItemCommand::Import { .. } => true,
+            ItemCommand::Change { changes } => {
+                changes.iter().any(|(_, change)| crate::codec::encoded_len(change) > MAX_SMALL_CHANGE_BYTES)
+            }
+            ItemCommand::ImportUpdates { updates, .. } => {
+                updates.iter().any(|update| !update.take_down || update.change != ItemChange::default())
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Asks a deletion to keep an item's *labels*, by which it goes on describing the taste of the users who liked it: its

@@ -6,6 +6,7 @@ pub mod outliers;
 pub mod results;
 
 use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
+use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::metadata::{ClusterMetadata, ModelState};
@@ -313,19 +314,15 @@ pub struct ExperimentRef {
     pub arm: String,
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Iterates over the experiments that have not ended.
     pub fn running_experiments(&self) -> impl Iterator<Item = &ExperimentState> {
-        self.collection
-            .experiments
-            .values()
-            .map(|experiment| &**experiment)
-            .filter(|experiment| experiment.is_running())
+        self.experiments.values().map(|experiment| &**experiment).filter(|experiment| experiment.is_running())
     }
 
     /// Returns the experiment with this id, unless it was removed.
     pub fn experiment_by_id(&self, id: ExperimentId) -> Option<&ExperimentState> {
-        self.collection.experiments.values().map(|experiment| &**experiment).find(|experiment| experiment.id == id)
+        self.experiments.values().map(|experiment| &**experiment).find(|experiment| experiment.id == id)
     }
 
     /// Returns the experiment in which a request with this scenario takes part. Running experiments never overlap.
@@ -347,14 +344,14 @@ impl ClusterMetadata {
     }
 
     /// Returns true if the nodes have loaded a version, so that it can serve requests.
-    pub fn is_version_loaded(&self, version: u64) -> bool {
-        if self.is_unloaded_rollback_target(version) {
+    pub fn is_version_loaded(&self, cluster: &ClusterMetadata, version: u64) -> bool {
+        if self.is_unloaded_rollback_target(cluster, version) {
             return false;
         }
-        match self.collection.models.get(&version).map(|model| model.state) {
+        match self.models.get(&version).map(|model| model.state) {
             Some(ModelState::Live | ModelState::Staged) => true,
             Some(ModelState::Retired) => {
-                let is_rollback_target = self.collection.live.is_some_and(|live| live.previous == Some(version));
+                let is_rollback_target = self.live.is_some_and(|live| live.previous == Some(version));
                 is_rollback_target || self.experiment_versions().contains(&version)
             }
             Some(ModelState::Validated | ModelState::Failed) | None => false,

@@ -1,5 +1,7 @@
 //! Problems that need an operator's attention. The coordinators' leader detects them and `docent status` shows them.
 
+use crate::codec::FieldSince34;
+use crate::collection::CollectionId;
 use crate::id::NodeId;
 use crate::shard::ShardId;
 use crate::split::SplitProgress;
@@ -200,4 +202,8 @@ pub struct HealthProblem {
     pub member: Option<NodeId>,
     /// A description of the problem and its consequences, for the operator.
     pub message: String,
+    /// The affected collection, or `None` for a problem of the whole cluster. It is always `None` until the upgrade from
+    /// 0.1.0 is finalized.
+    #[serde(with = "FieldSince34::<5>")]
+    pub collection: Option<CollectionId>,
 }

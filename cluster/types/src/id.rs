@@ -117,20 +117,20 @@ text_id!(
     EventId, "event_id", |text| check_id_or_pseudonym(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
 text_id!(
-    /// A tenant's name, which matches `[a-z0-9-]{1,63}`.
-    TenantId, "tenant", |text| {
-        check_length(text, "tenant", limits::MAX_TENANT_BYTES)?;
-        if !text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
-            return Err("tenant may contain only a-z, 0-9 and '-'".to_owned());
+    /// A collection's name, which matches `[a-z0-9][a-z0-9_-]{0,62}`.
+    CollectionName, "collection", |text| {
+        check_length(text, "a collection's name", limits::MAX_COLLECTION_NAME_BYTES)?;
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+        if !text.bytes().all(is_allowed) || text.starts_with(['-', '_']) {
+            return Err("a collection's name consists of a-z, 0-9, - and _, and starts with a letter or digit".to_owned());
         }
         Ok(())
     }
 );
 
-impl Default for TenantId {
-    /// Returns the tenant `default`, which is the only one as long as multi-tenancy is not implemented.
+impl Default for CollectionName {
     fn default() -> Self {
-        TenantId(Arc::from("default"))
+        CollectionName(Arc::from(crate::collection::DEFAULT_COLLECTION_NAME))
     }
 }
 
@@ -198,8 +198,8 @@ mod tests {
         let error = ItemId::new("x".repeat(257)).unwrap_err();
         assert!(error.message.contains("257"), "{error}");
         assert!(EventId::new("x".repeat(65)).is_err());
-        assert!(TenantId::new("Upper").is_err());
-        assert!(TenantId::new("shop-1").is_ok());
+        assert!(CollectionName::new("Upper").is_err());
+        assert!(CollectionName::new("shop-1").is_ok());
     }
 
     #[test]

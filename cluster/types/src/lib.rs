@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
+//! | [`id`] | external ids (user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`product`] | products, whose variants are items |
 //! | [`event_source`] | the mark of the events that browsers have sent |
@@ -37,6 +37,7 @@
 //! | [`api_key`] | API keys and their roles |
 //! | [`admission`] | join tokens, certificates and removed nodes |
 //! | [`upgrade`] | the members' binaries, and the format in which the cluster writes |
+//! | [`collection`] | the independent catalogs of a cluster |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
@@ -64,6 +65,7 @@ pub mod burst;
 pub mod click_model;
 pub mod clicked_lists;
 pub mod codec;
+pub mod collection;
 pub mod command;
 pub mod context;
 pub mod error;
@@ -108,6 +110,7 @@ pub mod user_export;
 pub mod visit;
 pub mod write_timing;
 
+pub use collection::{CollectionId, CollectionName};
 pub use error::{Error, ErrorKind, Result};
-pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, TenantId, UserId};
+pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, UserId};
 pub use shard::{Keyspace, LogPosition, SLOTS, ShardId, Slot, SlotRange};

@@ -4,8 +4,6 @@
 pub const MAX_ID_BYTES: usize = 256;
 /// The maximum length of an event id.
 pub const MAX_EVENT_ID_BYTES: usize = 64;
-/// The maximum length of a tenant name.
-pub const MAX_TENANT_BYTES: usize = 63;
 /// The maximum length of an event type, a category, or a context or attribute key.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of a title, an attribute value or a context value.
@@ -66,3 +64,5 @@ pub const MAX_ROWS: usize = 10;
 pub const MAX_BUY_AGAIN_TYPES: usize = 16;
 /// How far a request's `at` may be in the future: 366 days.
 pub const MAX_REQUEST_TIME_AHEAD_MS: i64 = 366 * 86_400_000;
+/// The maximum length of a collection's name.
+pub const MAX_COLLECTION_NAME_BYTES: usize = 63;

@@ -6,7 +6,7 @@
 use crate::error::{Error, ErrorKind};
 use crate::event::Event;
 use crate::experiment::Enrollment;
-use crate::id::{EventId, TenantId, UserId};
+use crate::id::{EventId, UserId};
 use crate::user::{Consent, User};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -131,7 +131,8 @@ pub struct MergeActivity {
     /// step came between them.
     pub version: u64,
     /// The visitors whose merge is in progress, and the erased accounts whose aliases have not all been erased yet.
-    pub pending: BTreeSet<(TenantId, UserId)>,
+    #[serde(with = "crate::codec::each_after_namespace")]
+    pub pending: BTreeSet<UserId>,
 }
 
 /// The tombstone of an erased user, in the form in which it is exported to another cluster.

@@ -1,7 +1,7 @@
 //! Cluster state that the coordinators replicate and all members watch: members, shard map, model registry and jobs.
 //!
-//! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher receives complete
-//! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
+//! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher sees complete
+//! states with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
 mod layout;
 mod lineage;
@@ -16,19 +16,14 @@ pub use rollback_target::{reloading_error, reloading_version};
 
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
-use crate::backup::BackupState;
-use crate::experiment::{ExperimentId, ExperimentState};
+use crate::backup::ClusterBackupState;
+use crate::collection::{CollectionMap, CollectionState};
 use crate::id::{ClusterId, NodeId, ReplicaId};
-use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
 use crate::pseudonym::DataKeyFingerprint;
 use crate::purge::PurgeState;
-use crate::rules::Scenario;
-use crate::schedule::ScheduleState;
 use crate::schema::Schema;
 use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
-use crate::split::ShardSplit;
-use crate::study::StudyState;
 use crate::training::{AlgorithmSettings, TrainSettings};
 use crate::upgrade::UpgradeState;
 use serde::{Deserialize, Serialize};
@@ -54,60 +49,20 @@ pub struct ClusterMetadata {
     pub nodes: BTreeMap<NodeId, ClusterMember>,
     /// Who may join, and who may no longer connect.
     pub admission: MemberAdmission,
-    /// The cluster's only collection.
-    #[serde(with = "layout::collection_list")]
-    pub collection: CollectionState,
-    /// Jobs, by id.
-    pub jobs: BTreeMap<u64, TrainingJob>,
+    /// The collections, each with its shards, schema, models and jobs.
+    pub collections: CollectionMap,
     /// Replicas that have left their Raft group and that their nodes must still delete.
     pub pending_deletions: BTreeMap<ReplicaId, PendingDeletion>,
-    /// Progress history of each recent job, oldest step first. Keeps the current attempt's last report for each phase
-    /// and epoch.
-    pub progress_history: BTreeMap<u64, Vec<ProgressSample>>,
     /// The keys with which clients authenticate, including revoked and expired ones.
     pub api_keys: BTreeMap<ApiKeyId, Arc<ApiKey>>,
-    /// The id of the latest experiment, even if it was removed; 0 before the first.
-    pub last_experiment_id: ExperimentId,
     /// The latest purge, and how far each replica is purged.
     pub purges: PurgeState,
-    /// The backups from which this cluster descends, the nodes that write its erasure list, and its own backups.
-    pub backups: BackupState,
+    /// The schedule of backups, their outcomes, and the nodes that write the erasure lists.
+    pub backups: ClusterBackupState,
     /// The latest timelines, oldest first.
     pub timelines: Vec<MetadataTimeline>,
     /// The rest of the coordinators' state, encoded. Nodes only store it, so that lost coordinators can be rebuilt.
     pub bookkeeping: Vec<u8>,
-}
-
-/// What describes one catalog with its users and events: its shards, schema, models and rules.
-///
-/// Jobs and the counters behind ids are not part of it, because they are shared by the whole cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct CollectionState {
-    /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
-    /// authoritative.
-    pub shards: BTreeMap<ShardId, ShardPlacement>,
-    /// The shard splits that have not ended yet, by parent.
-    pub shard_splits: BTreeMap<ShardId, ShardSplit>,
-    /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
-    pub retired_shards: BTreeMap<ShardId, SlotRange>,
-    /// The current schema.
-    pub schema: Arc<Schema>,
-    /// Previous schemas by revision, kept while a job still needs them.
-    pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
-    /// The newest imports, by number.
-    pub imports: BTreeMap<u32, ImportEntry>,
-    /// The model registry, by version.
-    pub models: BTreeMap<u64, RegisteredModel>,
-    /// The live version.
-    pub live: Option<ModelActivation>,
-    /// Training schedules, by name.
-    pub schedules: BTreeMap<String, ScheduleState>,
-    /// Hyperparameter searches, by name.
-    pub studies: BTreeMap<String, StudyState>,
-    /// Scenarios (stored business rules), by name.
-    pub scenarios: BTreeMap<String, Arc<Scenario>>,
-    /// Experiments, running and ended, by name.
-    pub experiments: BTreeMap<String, Arc<ExperimentState>>,
 }
 
 /// Parameters fixed at cluster creation.
@@ -369,7 +324,7 @@ impl ShardPlacement {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the shard that owns `slot`, or `None` before the initial placement.
     pub fn shard_for_slot(&self, keyspace: Keyspace, slot: Slot) -> Option<&ShardPlacement> {
         self.shards_in_keyspace(keyspace).find(|shard| shard.slots.contains(slot))
@@ -377,26 +332,23 @@ impl ClusterMetadata {
 
     /// Returns all shards of a keyspace in order of their index.
     pub fn shards_in_keyspace(&self, keyspace: Keyspace) -> impl Iterator<Item = &ShardPlacement> {
-        let first = ShardId { keyspace, index: 0 };
-        let last = ShardId { keyspace, index: u16::MAX };
-        self.collection.shards.range(first..=last).map(|(_, shard)| shard)
+        let first = ShardId { collection: self.id, keyspace, index: 0 };
+        let last = ShardId { collection: self.id, keyspace, index: u16::MAX };
+        self.shards.range(first..=last).map(|(_, shard)| shard)
     }
 
     /// Returns the schema with this revision, if it is the current one or a job still needs it.
     pub fn schema_at_revision(&self, revision: u64) -> Option<&Arc<Schema>> {
-        if self.collection.schema.revision == revision {
-            Some(&self.collection.schema)
-        } else {
-            self.collection.earlier_schemas.get(&revision)
-        }
+        if self.schema.revision == revision { Some(&self.schema) } else { self.earlier_schemas.get(&revision) }
     }
 
-    /// Explains what a job is waiting for. Returns `None` if it is finished, running normally or about to start.
-    pub fn waiting_reason(&self, job: &TrainingJob) -> Option<String> {
+    /// Explains what a job is waiting for. Returns `None` if it is finished, running normally or about to start. The
+    /// text names no other collection, and none of their jobs.
+    pub fn waiting_reason(&self, cluster: &ClusterMetadata, job: &TrainingJob) -> Option<String> {
         if job.state.is_finished() {
             return None;
         }
-        if !self.nodes.values().any(|node| node.is_alive) {
+        if !cluster.nodes.values().any(|node| node.is_alive) {
             return Some("no node is up; see `docent status`".to_owned());
         }
         if let Some(version) = self.version_awaited_by(job) {
@@ -411,14 +363,17 @@ impl ClusterMetadata {
         }
         let running = self.jobs.values().find(|other| other.state == JobState::Running);
         if running.is_none()
-            && let Some(shard) = self.collection.shard_splits.keys().next()
+            && let Some(shard) = self.shard_splits.keys().next()
         {
             return Some(format!("shard {shard} is being split, and jobs wait for splits; see `docent shards list`"));
         }
-        if running.is_none() && self.has_nodes_of_different_formats() {
+        if running.is_none() && cluster.has_nodes_of_different_formats() {
             return Some(
                 "the nodes are being upgraded, and jobs wait for that; see `docent upgrade status`".to_owned(),
             );
+        }
+        if running.is_none() && cluster.jobs().any(|(_, other)| other.state == JobState::Running) {
+            return Some("it is waiting for its turn, because the cluster runs one job at a time".to_owned());
         }
         let earlier = self.jobs.range(..job.id).filter(|(_, other)| other.state == JobState::Queued).count();
         match (running, earlier, &job.error) {
@@ -436,21 +391,53 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns true if the node exists and the coordinators have not marked it as down.
-    pub fn is_node_alive(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|member| member.is_alive)
-    }
-
     /// Returns the live model.
     pub fn live_model(&self) -> Option<&RegisteredModel> {
-        self.collection.live.and_then(|live| self.collection.models.get(&live.version))
+        self.live.and_then(|live| self.models.get(&live.version))
     }
 
     /// Returns the versions that serve queries: the live one, and those of the experiments' arms.
     pub fn serving_versions(&self) -> impl Iterator<Item = u64> + use<> {
         let mut versions: BTreeSet<u64> = self.serving_arms().filter_map(|arm| arm.version).collect();
-        versions.extend(self.collection.live.map(|live| live.version));
+        versions.extend(self.live.map(|live| live.version));
         versions.into_iter()
+    }
+}
+
+impl ClusterMetadata {
+    /// Returns the shards in the shard maps of all collections, including dropped ones, in order of their ids.
+    pub fn shards(&self) -> impl Iterator<Item = &ShardPlacement> + Clone {
+        self.collections.iter().flat_map(|collection| collection.shards.values())
+    }
+
+    /// Returns a shard's entry in the shard map of its collection.
+    pub fn shard(&self, id: ShardId) -> Option<&ShardPlacement> {
+        self.collections.get(id.collection)?.shards.get(&id)
+    }
+
+    /// Returns the jobs of all collections, ordered by collection and then by id.
+    pub fn jobs(&self) -> impl Iterator<Item = (&Arc<CollectionState>, &TrainingJob)> + Clone {
+        self.collections.iter().flat_map(|collection| collection.jobs.values().map(move |job| (collection, job)))
+    }
+
+    /// Finds a job in any collection.
+    pub fn job(&self, id: u64) -> Option<(&Arc<CollectionState>, &TrainingJob)> {
+        self.collections.iter().find_map(|collection| Some((collection, collection.jobs.get(&id)?)))
+    }
+
+    /// Returns a copy of what concerns the whole cluster, whose only collection is an empty default one.
+    pub fn without_collections(&self) -> ClusterMetadata {
+        ClusterMetadata { collections: CollectionMap::default(), ..self.clone() }
+    }
+
+    /// Returns true if two states differ in more than their indexes and their collections.
+    pub fn differs_outside_collections(&self, other: &ClusterMetadata) -> bool {
+        ClusterMetadata { index: other.index, ..self.without_collections() } != other.without_collections()
+    }
+
+    /// Returns true if the node exists and the coordinators have not marked it as down.
+    pub fn is_node_alive(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|member| member.is_alive)
     }
 
     /// Returns the node or coordinator with this id.

@@ -2,9 +2,9 @@
 //! shirt, are the variants of one product. An item without a value is a product by itself (decision 0075).
 
 use crate::ItemId;
+use crate::collection::CollectionState;
 use crate::item::Item;
 use crate::limits::MAX_ID_BYTES;
-use crate::metadata::ClusterMetadata;
 use crate::query::{ScoredItem, compare_by_rank};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -28,19 +28,19 @@ pub fn product_id(item: &Item, attribute: &str) -> Option<ItemId> {
     product_id_for_value(item.attributes.get(attribute)?)
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the attribute by which model `version` grouped items into products when it was trained.
     pub fn trained_product_attribute(&self, version: u64) -> Option<&str> {
-        self.collection.models.get(&version)?.product_attribute.as_deref()
+        self.models.get(&version)?.product_attribute.as_deref()
     }
 
     /// Returns the attribute by which a search groups items: the schema's, or else that with which the searched or the
     /// live version was trained, because such a version cannot tell variants apart.
     pub fn served_product_attribute(&self, searched_version: Option<u64>) -> Option<&str> {
-        if let Some(attribute) = &self.collection.schema.product_attribute {
+        if let Some(attribute) = &self.schema.product_attribute {
             return Some(attribute);
         }
-        let live_version = self.collection.live.map(|live| live.version);
+        let live_version = self.live.map(|live| live.version);
         [searched_version, live_version]
             .into_iter()
             .flatten()

@@ -3,6 +3,7 @@
 //! Purges are numbered from 1. A replica that is *purged through* a number holds nothing in any file that was deleted
 //! before the purge with that number started.
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::{NodeId, ReplicaId};
 use crate::metadata::ClusterMetadata;
@@ -68,6 +69,9 @@ pub struct PurgeState {
     pub removed_nodes: BTreeMap<NodeId, u64>,
     /// The last reported step of each node that is purging.
     pub progress: BTreeMap<NodeId, PurgeProgress>,
+    /// The number of the purge that followed the latest deletion of a collection, or 0 if none was deleted.
+    #[serde(with = "FieldSince34::<8>")]
+    pub after_deleted_collection: u64,
 }
 
 /// How far one replica of a user shard is purged.

@@ -11,7 +11,8 @@ pub mod headline;
 pub mod replay;
 pub mod sequence;
 
-use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
+use crate::collection::CollectionState;
+use crate::metadata::{ModelState, RegisteredModel};
 use exposure::{ExposureBaseline, ExposureComparison};
 use headline::QualityHeadline;
 
@@ -252,14 +253,14 @@ impl RegisteredModel {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the reason why a version is not activated automatically, if there is one: a newer version is live, an
     /// operator has chosen a version since, or it loses to popularity or to the live version.
     pub fn held_back_reason(&self, model: &RegisteredModel) -> Option<String> {
         if !model.activate || !has_never_been_live(model) {
             return None;
         }
-        let Some(live) = self.collection.live else { return model.below_baseline_reason() };
+        let Some(live) = self.live else { return model.below_baseline_reason() };
         if live.version > model.version {
             return Some(format!("the newer version {} is already live", live.version));
         }
@@ -280,7 +281,7 @@ impl ClusterMetadata {
     /// compared.
     /// Previously live versions are exempt, so a rollback is always possible.
     pub fn worse_than_live_reason(&self, model: &RegisteredModel) -> Option<String> {
-        if self.collection.live.is_some_and(|live| live.previous == Some(model.version)) {
+        if self.live.is_some_and(|live| live.previous == Some(model.version)) {
             return None;
         }
         match self.compare_with_live(model).filter(|_| has_never_been_live(model))? {
@@ -303,7 +304,7 @@ impl ClusterMetadata {
     /// Compares a version that has never been live with the live version, and any other version with its parent.
     /// Returns `None` if there is no version to compare with.
     pub fn compare_with_live(&self, model: &RegisteredModel) -> Option<QualityVerdict> {
-        let parent = model.parent.and_then(|parent| self.collection.models.get(&parent));
+        let parent = model.parent.and_then(|parent| self.models.get(&parent));
         let baseline = if has_never_been_live(model) { self.live_model() } else { parent };
         let baseline = baseline.filter(|baseline| baseline.version != model.version)?;
 
@@ -382,7 +383,7 @@ fn has_never_been_live(model: &RegisteredModel) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::{CollectionState, ModelActivation, ModelPart};
+    use crate::metadata::{ModelActivation, ModelPart};
     use crate::shard::{Keyspace, SLOTS, SlotRange};
     use crate::training::TrainSettings;
     use std::collections::BTreeMap;
@@ -447,14 +448,11 @@ mod tests {
 
     /// Returns metadata in which version 5 is live, with an NDCG of 0.2 on 1,000 positives. Only versions above
     /// `settled` are activated automatically.
-    fn catalog(settled: u64) -> ClusterMetadata {
-        ClusterMetadata {
-            collection: CollectionState {
-                models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
-                live: Some(ModelActivation { version: 5, epoch: 1, previous: None, auto_activate_above: settled }),
-                ..CollectionState::default()
-            },
-            ..ClusterMetadata::default()
+    fn catalog(settled: u64) -> CollectionState {
+        CollectionState {
+            models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
+            live: Some(ModelActivation { version: 5, epoch: 1, previous: None, auto_activate_above: settled }),
+            ..CollectionState::default()
         }
     }
 
@@ -498,7 +496,7 @@ mod tests {
             None,
             "a version within the live version's confidence interval should not be held back"
         );
-        assert_eq!(catalog.held_back_reason(&catalog.collection.models[&5]), None);
+        assert_eq!(catalog.held_back_reason(&catalog.models[&5]), None);
         let rolled_back_to = RegisteredModel { state: ModelState::Retired, ..worse.clone() };
         assert_eq!(
             catalog.worse_than_live_reason(&rolled_back_to),
@@ -513,7 +511,7 @@ mod tests {
         );
         assert!(catalog.worse_than_live_reason(&only_tried).is_some());
         assert_eq!(
-            ClusterMetadata::default().held_back_reason(&worse),
+            CollectionState::default().held_back_reason(&worse),
             None,
             "a version should not be held back when no version is live"
         );
@@ -540,8 +538,7 @@ mod tests {
         // The verdict remains available after the version has gone live.
         let mut after = catalog(0);
         let live = RegisteredModel { state: ModelState::Live, parent: Some(5), ..staged(&[]) };
-        after.collection.live =
-            Some(ModelActivation { version: 6, epoch: 2, previous: Some(5), auto_activate_above: 0 });
+        after.live = Some(ModelActivation { version: 6, epoch: 2, previous: Some(5), auto_activate_above: 0 });
         assert!(matches!(after.compare_with_live(&live), Some(QualityVerdict::Inconclusive(_))));
     }
 
@@ -551,20 +548,20 @@ mod tests {
             let popularity = BASELINE_METRICS.into_iter().zip([users, 0.15, 0.01]);
             staged(&popularity.chain(measured(ours, 1_000.0)).collect::<Vec<_>>())
         };
-        for catalog in [ClusterMetadata::default(), catalog(0)] {
+        for catalog in [CollectionState::default(), catalog(0)] {
             let reason = catalog.held_back_reason(&beside(0.15, 400.0));
             assert!(reason.is_some_and(|reason| reason.contains("0.1500")
                 && reason.contains("popular")
                 && reason.contains("400")));
         }
-        assert_eq!(ClusterMetadata::default().held_back_reason(&beside(0.16, 400.0)), None);
+        assert_eq!(CollectionState::default().held_back_reason(&beside(0.16, 400.0)), None);
         assert_eq!(
-            ClusterMetadata::default().held_back_reason(&beside(0.1, 9.0)),
+            CollectionState::default().held_back_reason(&beside(0.1, 9.0)),
             None,
             "a version should not be held back when too few users were evaluated"
         );
         assert_eq!(
-            ClusterMetadata::default().worse_than_live_reason(&beside(0.1, 400.0)),
+            CollectionState::default().worse_than_live_reason(&beside(0.1, 400.0)),
             None,
             "manual activation should still be allowed"
         );

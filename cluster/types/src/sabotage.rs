@@ -73,6 +73,8 @@ bugs! {
     RecoveryTrustsCopy "recovery-trusts-copy" "a recovery continues from the coordinator's own copy, and nodes delete the replicas that it does not list"
     RecoveryReusesNumbers "recovery-reuses-numbers" "a recovery takes the next import number from the coordinator's own copy"
     NodeForgetsMetadata "node-forgets-metadata" "a node does not store changes of keys, scenarios, imports and the schema"
+    WriteToOtherCollection "write-to-other-collection" "some events of other collections are written to the default collection"
+    CacheSharedByCollections "cache-shared-by-collections" "a gateway caches responses without regard to their collection"
 }
 
 impl fmt::Display for Bug {

@@ -1,5 +1,6 @@
 //! Keyspaces, slots, shards and positions in their logs.
 
+use crate::collection::CollectionId;
 use crate::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -44,33 +45,76 @@ impl SlotRange {
     }
 }
 
-/// Identifies a shard, which is one Raft group that owns a slot range of one keyspace.
+/// Identifies a shard, which is one Raft group that owns a slot range of one keyspace of one collection.
+///
+/// Its text form is `users/2` in the default collection, and `users/2@7` in collection number 7.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(from = "EncodedShardId", into = "EncodedShardId")]
 pub struct ShardId {
+    pub collection: CollectionId,
     pub keyspace: Keyspace,
-    /// The shard's number within its keyspace, counted from 0 and never reused.
+    /// The shard's number within its collection and keyspace, counted from 0 and never reused.
     pub index: u16,
 }
 
+/// Integers are encoded with a variable length, so a shard of the default collection has the bytes of release 0.1.0,
+/// and messages about other shards stay in the packed layout.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "ShardId")]
+struct EncodedShardId {
+    keyspace: Keyspace,
+    /// The shard's index in the low 16 bits, and its collection above them.
+    index: u64,
+}
+
+impl From<ShardId> for EncodedShardId {
+    fn from(shard: ShardId) -> EncodedShardId {
+        EncodedShardId { keyspace: shard.keyspace, index: u64::from(shard.collection.0) << 16 | u64::from(shard.index) }
+    }
+}
+
+impl From<EncodedShardId> for ShardId {
+    fn from(encoded: EncodedShardId) -> ShardId {
+        let collection = CollectionId((encoded.index >> 16) as u32);
+        ShardId { collection, keyspace: encoded.keyspace, index: encoded.index as u16 }
+    }
+}
+
 impl ShardId {
-    /// Returns the shard's Raft group id. User shards start at `1 << 16` and item shards at `2 << 16`; 0 is the
-    /// coordinators' group.
+    /// Returns the id of a shard of the default collection.
+    pub const fn in_default_collection(keyspace: Keyspace, index: u16) -> ShardId {
+        ShardId { collection: CollectionId::DEFAULT, keyspace, index }
+    }
+
+    /// Returns the shard's Raft group id, whose upper half is the collection. In the lower half, user shards start at
+    /// `1 << 16` and item shards at `2 << 16`. Group 0 is that of the coordinators.
     pub fn group(self) -> u64 {
         let space = match self.keyspace {
             Keyspace::Users => 1u64,
             Keyspace::Items => 2,
         };
-        space << 16 | u64::from(self.index)
+        u64::from(self.collection.0) << 32 | space << 16 | u64::from(self.index)
     }
 
     /// Returns the shard with this Raft group id, or `None` if the id is not a shard's.
     pub fn from_group(group: u64) -> Option<ShardId> {
-        let keyspace = match group >> 16 {
+        let keyspace = match (group >> 16) & 0xffff {
             1 => Keyspace::Users,
             2 => Keyspace::Items,
             _ => return None,
         };
-        Some(ShardId { keyspace, index: (group & 0xffff) as u16 })
+        Some(ShardId { collection: CollectionId((group >> 32) as u32), keyspace, index: group as u16 })
+    }
+
+    fn parse(text: &str) -> Option<ShardId> {
+        let (space, numbers) = text.split_once('/')?;
+        let keyspace = match space {
+            "users" => Keyspace::Users,
+            "items" => Keyspace::Items,
+            _ => return None,
+        };
+        let (index, collection) = numbers.split_once('@').unwrap_or((numbers, "0"));
+        Some(ShardId { collection: CollectionId(collection.parse().ok()?), keyspace, index: index.parse().ok()? })
     }
 }
 
@@ -80,7 +124,11 @@ impl fmt::Display for ShardId {
             Keyspace::Users => "users",
             Keyspace::Items => "items",
         };
-        write!(f, "{space}/{}", self.index)
+        write!(f, "{space}/{}", self.index)?;
+        if !self.collection.is_default() {
+            write!(f, "@{}", self.collection)?;
+        }
+        Ok(())
     }
 }
 
@@ -88,15 +136,7 @@ impl FromStr for ShardId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<ShardId> {
-        let parsed = text.split_once('/').and_then(|(space, index)| {
-            let keyspace = match space {
-                "users" => Keyspace::Users,
-                "items" => Keyspace::Items,
-                _ => return None,
-            };
-            Some(ShardId { keyspace, index: index.parse().ok()? })
-        });
-        parsed.ok_or_else(|| {
+        ShardId::parse(text).ok_or_else(|| {
             Error::invalid("shard", "shard must be users/N or items/N, as `docent shards list` shows it")
         })
     }
@@ -117,8 +157,9 @@ mod tests {
     #[test]
     fn a_shard_id_round_trips_through_its_group_number() {
         for keyspace in [Keyspace::Users, Keyspace::Items] {
-            for index in [0, 7, u16::MAX] {
-                let shard = ShardId { keyspace, index };
+            for (collection, index) in [(0, 0), (0, u16::MAX), (1, 7), (u32::MAX, u16::MAX)] {
+                let shard = ShardId { collection: CollectionId(collection), keyspace, index };
+                assert_eq!(crate::codec::decode("a shard id", &crate::codec::encode(&shard)), Ok(shard));
                 assert_eq!(ShardId::from_group(shard.group()), Some(shard));
                 assert_eq!(shard.to_string().parse(), Ok(shard));
             }

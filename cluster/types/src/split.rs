@@ -4,6 +4,7 @@
 //! therefore owns the same slots for as long as it exists, and its id alone says whether a request was routed
 //! correctly. Decision 0059 describes the protocol.
 
+use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind};
 use crate::metadata::{ClusterMetadata, ShardPlacement};
 use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
@@ -225,28 +226,45 @@ impl Error {
 }
 
 impl ClusterMetadata {
+    /// Returns the [`CollectionState::hosted_shards`] of all collections, including dropped ones.
+    pub fn hosted_shards(&self) -> impl Iterator<Item = &ShardPlacement> {
+        self.collections.iter().flat_map(|collection| collection.hosted_shards())
+    }
+
+    /// Looks a shard up in its collection; see [`CollectionState::hosted_shard`].
+    pub fn hosted_shard(&self, id: ShardId) -> Option<&ShardPlacement> {
+        self.collections.get(id.collection)?.hosted_shard(id)
+    }
+
+    /// Returns the split of a shard, if one has been requested and has not ended.
+    pub fn shard_split(&self, parent: ShardId) -> Option<&ShardSplit> {
+        self.collections.get(parent.collection)?.shard_splits.get(&parent)
+    }
+}
+
+impl CollectionState {
     /// Returns all shards that have replicas: those in the shard map, and the children of splits that have started.
     pub fn hosted_shards(&self) -> impl Iterator<Item = &ShardPlacement> {
-        let started = self.collection.shard_splits.values().filter(|split| split.has_started());
-        self.collection.shards.values().chain(started.flat_map(|split| &split.children))
+        let started = self.shard_splits.values().filter(|split| split.has_started());
+        self.shards.values().chain(started.flat_map(|split| &split.children))
     }
 
     /// Returns the placement of a shard that serves, or of a new shard that a running split is filling. Returns `None`
     /// for any other id.
     pub fn hosted_shard(&self, id: ShardId) -> Option<&ShardPlacement> {
-        self.collection.shards.get(&id).or_else(|| self.hosted_shards().find(|shard| shard.id == id))
+        self.shards.get(&id).or_else(|| self.hosted_shards().find(|shard| shard.id == id))
     }
 
     /// Returns the slots of a hosted or retired shard.
     fn slots_of(&self, id: ShardId) -> Option<SlotRange> {
-        self.hosted_shard(id).map(|shard| shard.slots).or_else(|| self.collection.retired_shards.get(&id).copied())
+        self.hosted_shard(id).map(|shard| shard.slots).or_else(|| self.retired_shards.get(&id).copied())
     }
 
     /// Returns the shards that owned the slots of `id` before it, oldest first.
     pub fn ancestors(&self, id: ShardId) -> Vec<ShardId> {
         let Some(slots) = self.slots_of(id) else { return Vec::new() };
-        let retired = self.collection.retired_shards.iter().map(|(shard, slots)| (*shard, *slots));
-        let current = self.collection.shards.values().map(|shard| (shard.id, shard.slots));
+        let retired = self.retired_shards.iter().map(|(shard, slots)| (*shard, *slots));
+        let current = self.shards.values().map(|shard| (shard.id, shard.slots));
         retired
             .chain(current)
             .filter(|(other, other_slots)| other.keyspace == id.keyspace && *other < id && other_slots.overlaps(slots))
@@ -256,7 +274,7 @@ impl ClusterMetadata {
 
     /// Returns the shards in the shard map that now own the slots of a retired shard.
     pub fn successors(&self, retired: ShardId) -> Vec<ShardId> {
-        let Some(slots) = self.collection.retired_shards.get(&retired) else { return Vec::new() };
+        let Some(slots) = self.retired_shards.get(&retired) else { return Vec::new() };
         self.shards_in_keyspace(retired.keyspace)
             .filter(|shard| shard.slots.overlaps(*slots))
             .map(|shard| shard.id)
@@ -277,13 +295,13 @@ impl ClusterMetadata {
     /// Replaces a shard with its children in the shard map, and returns its former placement. Does nothing and returns
     /// `None` unless a split of the shard has started.
     pub fn replace_with_children(&mut self, parent: ShardId) -> Option<ShardPlacement> {
-        if !self.collection.shard_splits.get(&parent)?.has_started() {
+        if !self.shard_splits.get(&parent)?.has_started() {
             return None;
         }
-        let placement = self.collection.shards.remove(&parent)?;
-        let split = self.collection.shard_splits.remove(&parent)?;
-        self.collection.retired_shards.insert(parent, placement.slots);
-        self.collection.shards.extend(split.children.map(|child| (child.id, child)));
+        let placement = self.shards.remove(&parent)?;
+        let split = self.shard_splits.remove(&parent)?;
+        self.retired_shards.insert(parent, placement.slots);
+        self.shards.extend(split.children.map(|child| (child.id, child)));
         Some(placement)
     }
 }
@@ -293,7 +311,7 @@ mod tests {
     use super::*;
 
     fn users(index: u16) -> ShardId {
-        ShardId { keyspace: Keyspace::Users, index }
+        ShardId::in_default_collection(Keyspace::Users, index)
     }
 
     fn placement(index: u16, first: u16, end: u16) -> ShardPlacement {
@@ -302,18 +320,15 @@ mod tests {
     }
 
     /// Returns a cluster in which shard 0 was split into 2 and 3, and shard 3 into 4 and 5.
-    fn split_twice() -> ClusterMetadata {
-        let mut metadata = ClusterMetadata::default();
-        metadata
-            .collection
-            .shards
-            .extend([placement(0, 0, 2_048), placement(1, 2_048, 4_096)].map(|shard| (shard.id, shard)));
+    fn split_twice() -> CollectionState {
+        let mut metadata = CollectionState::default();
+        metadata.shards.extend([placement(0, 0, 2_048), placement(1, 2_048, 4_096)].map(|shard| (shard.id, shard)));
         let splits = [
             (0, [placement(2, 0, 1_024), placement(3, 1_024, 2_048)]),
             (3, [placement(4, 1_024, 1_536), placement(5, 1_536, 2_048)]),
         ];
         for (parent, children) in splits {
-            metadata.collection.shard_splits.insert(users(parent), ShardSplit { children, state: SplitState::Running });
+            metadata.shard_splits.insert(users(parent), ShardSplit { children, state: SplitState::Running });
             assert!(metadata.replace_with_children(users(parent)).is_some());
         }
         metadata
@@ -343,7 +358,7 @@ mod tests {
     fn a_queued_split_does_not_replace_its_parent() {
         let mut metadata = split_twice();
         let children = [placement(6, 2_048, 3_072), placement(7, 3_072, 4_096)];
-        metadata.collection.shard_splits.insert(users(1), ShardSplit { children, state: SplitState::Queued });
+        metadata.shard_splits.insert(users(1), ShardSplit { children, state: SplitState::Queued });
         assert_eq!(metadata.replace_with_children(users(1)), None);
         assert_eq!(metadata.hosted_shard(users(6)), None);
     }

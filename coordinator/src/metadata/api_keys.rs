@@ -1,8 +1,13 @@
 //! API keys: their creation, revocation and last use, and the bootstrap key.
 
+use super::collections::check_not_dropped;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_found};
-use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyState, MAX_API_KEYS};
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyState, MAX_API_KEYS, MAX_COLLECTION_API_KEYS};
+use docent_types::{Result, codec};
 use std::sync::Arc;
+
+/// The most bytes of origins and other names in one collection's keys. All keys of a cluster must fit in one message.
+const MAX_COLLECTION_SCOPE_BYTES: usize = 16 << 10;
 
 impl CoordinatorState {
     /// Adds a key. A repeated command changes nothing, so it cannot undo a revocation.
@@ -10,20 +15,44 @@ impl CoordinatorState {
         key.validate()?;
         let keys = &self.metadata.api_keys;
         if let Some(existing) = keys.get(&key.id) {
-            if existing.hash != key.hash {
+            if existing.hash != key.hash || existing.collection != key.collection {
                 return Err(conflict(format!("another key has the id {}; create the key again", key.id)));
             }
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        if keys.len() >= MAX_API_KEYS {
-            let inactive = keys.values().filter(|other| other.state(key.created_ms) != ApiKeyState::Active);
-            let Some(oldest_id) = inactive.min_by_key(|other| other.created_ms).map(|oldest| oldest.id) else {
-                return Err(conflict(format!("a cluster has at most {MAX_API_KEYS} keys; revoke some first")));
-            };
-            self.metadata_mut().api_keys.remove(&oldest_id);
+        if let Some(collection) = key.collection {
+            check_not_dropped(self.metadata.collections.require(collection)?)?;
+        }
+        for id in self.keys_displaced_by(&key)? {
+            self.metadata_mut().api_keys.remove(&id);
         }
         self.metadata_mut().api_keys.insert(key.id, Arc::new(key));
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    /// Returns the oldest inactive keys that must make room for `new`. They all have the same owner as it has.
+    fn keys_displaced_by(&self, new: &ApiKey) -> Result<Vec<ApiKeyId>> {
+        let (owner, max_keys, max_bytes) = match new.collection {
+            Some(_) => ("collection", MAX_COLLECTION_API_KEYS, MAX_COLLECTION_SCOPE_BYTES),
+            None => ("cluster", MAX_API_KEYS, usize::MAX),
+        };
+        let mut kept: Vec<_> = self.metadata.api_keys.values().filter(|key| key.collection == new.collection).collect();
+        kept.sort_by_key(|key| key.created_ms);
+        let mut displaced = Vec::new();
+        loop {
+            let scopes = kept.iter().map(|key| &key.scope).chain([&new.scope]);
+            let limit = if kept.len() >= max_keys {
+                format!("{max_keys} keys")
+            } else if scopes.map(codec::encoded_len).sum::<usize>() > max_bytes {
+                format!("{max_bytes} bytes of origins, scenarios, attributes and event types in its keys")
+            } else {
+                return Ok(displaced);
+            };
+            let Some(oldest) = kept.iter().position(|key| key.state(new.created_ms) != ApiKeyState::Active) else {
+                return Err(conflict(format!("a {owner} has at most {limit}; revoke some first")));
+            };
+            displaced.push(kept.remove(oldest).id);
+        }
     }
 
     /// Revokes a key. Its record stays, so that listings and refusals can name it.

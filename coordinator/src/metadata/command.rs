@@ -8,6 +8,7 @@ use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
+use docent_types::collection::CollectionChange;
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
@@ -21,7 +22,7 @@ use docent_types::split::{SplitId, SplitStatus, SplitTarget};
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::upgrade::BuildInfo;
-use docent_types::{ClusterId, NodeId, ReplicaId, ShardId};
+use docent_types::{ClusterId, CollectionId, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
 /// One entry of the coordinator's log.
@@ -157,7 +158,7 @@ pub enum CoordinatorCommand {
         run: u64,
         /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
-        /// The cluster's total event count, if the proposer knows it.
+        /// The collection's total event count, if the proposer knows it.
         events: Option<u64>,
     },
     /// Creates a hyperparameter study.
@@ -227,6 +228,25 @@ pub enum CoordinatorCommand {
     RestoreServingRecord(ServingRecord),
     /// Begins a timeline with a random id. From format 34 on, it is each leader's first command.
     BeginTimeline { id: u64, now_ms: i64 },
+    /// Applies a command within one collection. A command that is not wrapped acts in the collection of the shard or
+    /// key that it names, and otherwise in the default one.
+    InCollection { collection: CollectionId, command: Box<CoordinatorCommand> },
+    /// Applies an operator's change at this time, by the proposer's clock.
+    ChangeCollections { change: CollectionChange, now_ms: i64 },
+    /// Deletes a dropped collection, if that is due at this time, by the proposer's clock.
+    DeleteCollection { id: CollectionId, now_ms: i64 },
+    /// Records the limit on stored bytes that a collection has reached, or that it is below its limit.
+    SetReachedStoredBytes { id: CollectionId, reached: Option<u64> },
+}
+
+impl CoordinatorCommand {
+    /// Makes a command about one collection act in `collection`. For the default one it keeps the bytes of 0.1.0.
+    pub fn in_collection(self, collection: CollectionId) -> CoordinatorCommand {
+        if collection.is_default() {
+            return self;
+        }
+        CoordinatorCommand::InCollection { collection, command: Box::new(self) }
+    }
 }
 
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.

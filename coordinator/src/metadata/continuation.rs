@@ -1,21 +1,22 @@
 //! Chooses the version from which a job continues, and queues a full run when a chain of versions has become too old.
 
 use super::jobs::{MAX_FAILED_ATTEMPTS, can_queue_job};
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_found};
 use docent_types::Error;
-use docent_types::metadata::{ClusterMetadata, ModelState, RegisteredModel, TrainingJob};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::{ModelState, RegisteredModel, TrainingJob};
 use docent_types::training::TrainSettings;
 
 /// The time after which another full run is queued if the last one did not replace the live version.
 const FULL_RUN_RETRY_MS: i64 = 3_600_000;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Checks the parent that a new job names in `warm_from`, if it names one, and records it.
     pub(super) fn accept_named_parent(&self, job: &mut TrainingJob) -> Result<(), Error> {
         let Some(version) = job.settings.algorithm.warm_from() else { return Ok(()) };
-        let parent = self.metadata.collection.models.get(&version);
+        let parent = self.collection.models.get(&version);
         let parent = parent.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
-        if !is_stored(&self.metadata, version) {
+        if !is_stored(&self.collection, version) {
             let message = format!(
                 "version {version} is no longer stored; start from a staged, the live or the previously live version"
             );
@@ -39,7 +40,7 @@ impl CoordinatorState {
         }
         let Some(version) = job.settings.algorithm.warm_from() else { return };
         let failures = self.bookkeeping.job_failure_counts.get(&job.id).copied().unwrap_or(0);
-        let reason = if !is_stored(&self.metadata, version) {
+        let reason = if !is_stored(&self.collection, version) {
             format!("version {version} is no longer stored")
         } else if failures + 1 >= MAX_FAILED_ATTEMPTS {
             // The parent's parts may be lost or damaged, which only the nodes can tell.
@@ -56,7 +57,7 @@ impl CoordinatorState {
 
     /// Returns the live version, or the reason why the job cannot continue from it.
     fn live_parent_for(&self, job: &TrainingJob) -> Result<&RegisteredModel, String> {
-        let live = self.metadata.live_model().ok_or("no version is live")?;
+        let live = self.collection.live_model().ok_or("no version is live")?;
         // There is no clock here, so the later of two recorded times stands in for it. If that lets a chain grow beyond
         // its limit, the leader queues a full run anyway.
         let now_ms = job.created_ms.max(live.created_ms);
@@ -70,14 +71,14 @@ impl CoordinatorState {
     pub(super) fn full_run_ms(&self, job: &TrainingJob) -> i64 {
         match job.settings.algorithm.warm_from() {
             // Without the parent's record the age is unknown, so the chain counts as expired.
-            Some(version) => self.metadata.collection.models.get(&version).map_or(0, |parent| parent.full_run_ms),
+            Some(version) => self.collection.models.get(&version).map_or(0, |parent| parent.full_run_ms),
             None => job.created_ms,
         }
     }
 
     /// Queues the full run that replaces an expired live version, with the settings that its job had asked for.
     pub(super) fn queue_full_run(&mut self, now_ms: i64) -> ApplyResult {
-        let Some(live) = expired_live_version(&self.metadata, now_ms) else {
+        let Some(live) = expired_live_version(&self.collection, now_ms) else {
             return Err(conflict("no full run is due"));
         };
         let algorithm = live.requested_algorithm.clone().unwrap_or_else(|| live.settings.algorithm.without_parent());
@@ -89,7 +90,7 @@ impl CoordinatorState {
         );
         let settings = TrainSettings { algorithm, activate: true, ..live.settings.clone() };
         self.queue_job(settings, now_ms)?;
-        let job = self.job_mut(self.bookkeeping.last_job_id)?;
+        let job = self.job_mut(self.last_job_id)?;
         job.full_run_reason = Some(reason);
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
     }
@@ -101,24 +102,25 @@ fn set_parent(job: &mut TrainingJob, parent: &RegisteredModel) {
 }
 
 /// Returns true if nodes keep the parts of a version.
-fn is_stored(metadata: &ClusterMetadata, version: u64) -> bool {
-    let state = metadata.collection.models.get(&version).map(|model| model.state);
+fn is_stored(collection: &CollectionState, version: u64) -> bool {
+    let state = collection.models.get(&version).map(|model| model.state);
     matches!(state, Some(ModelState::Staged | ModelState::Live))
-        || metadata.collection.live.and_then(|live| live.previous) == Some(version)
+        || collection.live.and_then(|live| live.previous) == Some(version)
 }
 
 /// Returns the live version if a full run should be queued to replace it: its chain is too old at `now_ms`, and no full
 /// run is under way or was tried recently.
-pub(crate) fn expired_live_version(metadata: &ClusterMetadata, now_ms: i64) -> Option<&RegisteredModel> {
-    let live = metadata.live_model()?;
+pub(crate) fn expired_live_version(collection: &CollectionState, now_ms: i64) -> Option<&RegisteredModel> {
+    let live = collection.live_model()?;
     let due_ms = live.full_run_due_ms().filter(|due_ms| now_ms >= *due_ms)?;
     let recent_ms = due_ms.max(now_ms.saturating_sub(FULL_RUN_RETRY_MS));
     let is_current_full_run = |job: &TrainingJob| {
         let is_full_run = !job.settings.algorithm.is_warm_start() || job.full_run_reason.is_some();
         is_full_run && job.settings.activate && (!job.state.is_finished() || job.created_ms >= recent_ms)
     };
-    let is_being_replaced = metadata.version_going_live().is_some() || metadata.jobs.values().any(is_current_full_run);
-    (!is_being_replaced && can_queue_job(metadata)).then_some(live)
+    let is_being_replaced =
+        collection.version_going_live().is_some() || collection.jobs.values().any(is_current_full_run);
+    (!is_being_replaced && can_queue_job(collection)).then_some(live)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A node computes the counts, the points of the history and the guardrail's decisions. This module only stores them.
 
 use super::models::model_state_name;
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::experiment::results::{ExperimentCounts, HistoryPoint, push_history_point};
 use docent_types::experiment::{
     ArmDefinition, ArmModel, ArmState, ArmStop, CONTROL_ARM, ExperimentChange, ExperimentDefinition, ExperimentEnd,
@@ -17,7 +17,7 @@ use std::sync::Arc;
 const CHANGED: ApplyResult = Ok(CommandEffect::Changed(CommandOutput::Done));
 const UNCHANGED: ApplyResult = Ok(CommandEffect::Unchanged(CommandOutput::Done));
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     pub(super) fn change_experiment(&mut self, change: ExperimentChange) -> ApplyResult {
         match change {
             ExperimentChange::Start { definition, now_ms } => self.start_experiment(definition, now_ms),
@@ -33,7 +33,7 @@ impl CoordinatorState {
                 if self.experiment(&name)?.is_running() {
                     return Err(conflict(format!("experiment {name} is running; end it first")));
                 }
-                self.metadata_mut().collection.experiments.remove(&name);
+                self.collection_mut().experiments.remove(&name);
                 CHANGED
             }
             ExperimentChange::Record { id, counts, point, is_final } => self.record_counts(id, counts, point, is_final),
@@ -45,8 +45,8 @@ impl CoordinatorState {
 
     fn start_experiment(&mut self, definition: ExperimentDefinition, now_ms: i64) -> ApplyResult {
         definition.validate()?;
-        self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        if let Some(existing) = self.metadata.collection.experiments.get(&definition.name) {
+        self.cluster.cluster.as_ref().ok_or_else(not_bootstrapped)?;
+        if let Some(existing) = self.collection.experiments.get(&definition.name) {
             if existing.is_running() && existing.definition == definition {
                 return UNCHANGED;
             }
@@ -68,7 +68,7 @@ impl CoordinatorState {
             }
         }
         // The id follows the clock, so that it is new even if the coordinators were recovered from an older state.
-        let id = ExperimentId((self.metadata.last_experiment_id.0 + 1).max(u64::try_from(now_ms).unwrap_or(0)));
+        let id = ExperimentId((self.collection.last_experiment_id.0 + 1).max(u64::try_from(now_ms).unwrap_or(0)));
         let experiment = ExperimentState {
             id,
             definition,
@@ -80,9 +80,9 @@ impl CoordinatorState {
             is_final: false,
             history: Vec::new(),
         };
-        let metadata = self.metadata_mut();
-        metadata.last_experiment_id = id;
-        metadata.collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
+        let collection = self.collection_mut();
+        collection.last_experiment_id = id;
+        collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();
         CHANGED
     }
@@ -102,13 +102,13 @@ impl CoordinatorState {
 
     /// Checks the limits, and that no request would take part in two experiments.
     fn check_room_for(&self, definition: &ExperimentDefinition) -> Result<()> {
-        if self.metadata.collection.experiments.len() >= MAX_EXPERIMENTS {
+        if self.collection.experiments.len() >= MAX_EXPERIMENTS {
             return Err(conflict(format!("there are {MAX_EXPERIMENTS} experiments already; remove an ended one")));
         }
-        if self.metadata.running_experiments().count() >= MAX_RUNNING_EXPERIMENTS {
+        if self.collection.running_experiments().count() >= MAX_RUNNING_EXPERIMENTS {
             return Err(conflict(format!("{MAX_RUNNING_EXPERIMENTS} experiments are running already; end one first")));
         }
-        for other in self.metadata.running_experiments().map(|other| &other.definition) {
+        for other in self.collection.running_experiments().map(|other| &other.definition) {
             if definition.scenario.is_none() || other.scenario.is_none() || definition.scenario == other.scenario {
                 return Err(conflict(format!(
                     "experiment {} is running on some of the same requests; end it first. Experiments can run side \
@@ -122,7 +122,7 @@ impl CoordinatorState {
 
     fn check_scenario_exists(&self, name: Option<&str>) -> Result<()> {
         match name {
-            Some(name) if !self.metadata.collection.scenarios.contains_key(name) => {
+            Some(name) if !self.collection.scenarios.contains_key(name) => {
                 Err(not_found(format!("there is no scenario {name:?}")).with_field_prefix("scenario"))
             }
             _ => Ok(()),
@@ -147,13 +147,13 @@ impl CoordinatorState {
 
     fn check_version_is_loaded(&self, version: u64) -> Result<()> {
         let state = model_state_name(self.model(version)?.state);
-        if self.metadata.is_unloaded_rollback_target(version) {
+        if self.collection.is_unloaded_rollback_target(self.cluster, version) {
             return Err(conflict(format!(
                 "version {version} is unloaded while a newer version is in training or waits to go live; choose \
                  another one"
             )));
         }
-        if !self.metadata.is_version_loaded(version) {
+        if !self.collection.is_version_loaded(self.cluster, version) {
             let needs = "an arm needs a staged version, the live one or the previous live one";
             return Err(conflict(format!("version {version} is {state}; {needs}")));
         }
@@ -162,7 +162,7 @@ impl CoordinatorState {
 
     /// Returns the version with which an arm that follows the schedule `name` starts.
     fn first_scheduled_version(&self, definition: &ExperimentDefinition, name: &str) -> Result<u64> {
-        let scheduled = self.metadata.collection.schedules.get(name);
+        let scheduled = self.collection.schedules.get(name);
         let scheduled = scheduled.ok_or_else(|| not_found(format!("there is no schedule {name:?}")))?;
         check_schedule_stays_apart(definition, &scheduled.schedule)?;
         let newest_first = self.bookkeeping.version_schedules.iter().rev();
@@ -176,9 +176,9 @@ impl CoordinatorState {
     }
 
     fn can_serve_arm(&self, version: u64) -> bool {
-        let Some(model) = self.metadata.collection.models.get(&version) else { return false };
-        let is_held_back = model.below_baseline_reason().is_some() || self.metadata.held_back_reason(model).is_some();
-        self.metadata.is_version_loaded(version) && !is_held_back
+        let Some(model) = self.collection.models.get(&version) else { return false };
+        let is_held_back = model.below_baseline_reason().is_some() || self.collection.held_back_reason(model).is_some();
+        self.collection.is_version_loaded(self.cluster, version) && !is_held_back
     }
 
     /// Gives a version that has just been staged to the arms that follow its schedule.
@@ -199,8 +199,8 @@ impl CoordinatorState {
 
     /// Ends the experiments that have an arm with a version that can no longer serve.
     pub(super) fn end_experiments_with_version(&mut self, version: u64) {
-        let metadata = self.metadata.clone();
-        for experiment in metadata.running_experiments() {
+        let collection = self.collection.clone();
+        for experiment in collection.running_experiments() {
             if experiment.arms.iter().any(|arm| arm.stop.is_none() && arm.version == Some(version)) {
                 // The command has no time of its own, so the latest one that the experiment knows stands in.
                 let ended_ms = experiment.counts.as_ref().map_or(experiment.started_ms, |counts| counts.counted_at_ms);
@@ -211,7 +211,7 @@ impl CoordinatorState {
 
     /// Checks that no running experiment depends on a schedule that is to be removed.
     pub(super) fn check_schedule_is_unused(&self, name: &str) -> Result<()> {
-        match self.metadata.running_experiments().find(|experiment| follows_schedule(&experiment.definition, name)) {
+        match self.collection.running_experiments().find(|experiment| follows_schedule(&experiment.definition, name)) {
             Some(experiment) => Err(in_use_error("schedule", name, experiment)),
             None => Ok(()),
         }
@@ -219,7 +219,7 @@ impl CoordinatorState {
 
     /// Checks that no running experiment depends on a scenario that is to be removed.
     pub(super) fn check_scenario_is_unused(&self, name: &str) -> Result<()> {
-        match self.metadata.running_experiments().find(|experiment| experiment.definition.uses_scenario(name)) {
+        match self.collection.running_experiments().find(|experiment| experiment.definition.uses_scenario(name)) {
             Some(experiment) => Err(in_use_error("scenario", name, experiment)),
             None => Ok(()),
         }
@@ -249,7 +249,7 @@ impl CoordinatorState {
         point: HistoryPoint,
         is_final: bool,
     ) -> ApplyResult {
-        let Some(experiment) = self.metadata.experiment_by_id(id) else { return UNCHANGED };
+        let Some(experiment) = self.collection.experiment_by_id(id) else { return UNCHANGED };
         let is_newer = experiment.counts.as_ref().is_none_or(|stored| stored.counted_at_ms < counts.counted_at_ms);
         let is_wanted = if is_final { !experiment.is_running() } else { is_newer };
         if experiment.is_final || !is_wanted {
@@ -276,7 +276,7 @@ impl CoordinatorState {
         point: HistoryPoint,
         now_ms: i64,
     ) -> ApplyResult {
-        let Some(experiment) = self.metadata.experiment_by_id(id) else { return UNCHANGED };
+        let Some(experiment) = self.collection.experiment_by_id(id) else { return UNCHANGED };
         let is_active = |index: &usize| *index != CONTROL_ARM && experiment.arms[*index].stop.is_none();
         let active_arms = (0..experiment.arms.len()).filter(is_active);
         let (stopped, remaining): (Vec<usize>, Vec<usize>) = active_arms.partition(|index| arms.contains(index));
@@ -304,32 +304,22 @@ impl CoordinatorState {
 
     /// Session tokens carry the activation epoch, so a lagging node waits for the change before it serves their users.
     pub(super) fn advance_activation_epoch(&mut self) {
-        if let Some(live) = &mut self.metadata_mut().collection.live {
+        if let Some(live) = &mut self.collection_mut().live {
             live.epoch += 1;
         }
     }
 
     fn experiment(&self, name: &str) -> Result<&ExperimentState> {
-        let experiment = self.metadata.collection.experiments.get(name).map(Arc::as_ref);
+        let experiment = self.collection.experiments.get(name).map(Arc::as_ref);
         experiment.ok_or_else(|| not_found(format!("there is no experiment {name:?}")))
     }
 
     fn experiment_mut(&mut self, id: ExperimentId) -> Option<&mut ExperimentState> {
-        self.metadata_mut()
-            .collection
-            .experiments
-            .values_mut()
-            .find(|experiment| experiment.id == id)
-            .map(Arc::make_mut)
+        self.collection_mut().experiments.values_mut().find(|experiment| experiment.id == id).map(Arc::make_mut)
     }
 
     fn running_experiments_mut(&mut self) -> impl Iterator<Item = &mut ExperimentState> {
-        self.metadata_mut()
-            .collection
-            .experiments
-            .values_mut()
-            .filter(|experiment| experiment.is_running())
-            .map(Arc::make_mut)
+        self.collection_mut().experiments.values_mut().filter(|experiment| experiment.is_running()).map(Arc::make_mut)
     }
 }
 

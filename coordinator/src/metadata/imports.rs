@@ -1,13 +1,13 @@
 //! Adds and updates entries in the registry of imports.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, not_bootstrapped};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, not_bootstrapped};
 use docent_types::import::{ImportEntry, MAX_IMPORTS};
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Adds or updates an import. Number 0 asks for the next free number; a restored backup supplies its own numbers.
     pub(super) fn record_import(&mut self, mut import: ImportEntry) -> ApplyResult {
         import.validate()?;
-        if self.metadata.cluster.is_none() {
+        if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
         }
         if import.number == 0 {
@@ -15,10 +15,10 @@ impl CoordinatorState {
         }
         let number = import.number;
         self.bookkeeping.last_import_number = self.bookkeeping.last_import_number.max(number);
-        if self.metadata.collection.imports.get(&number) == Some(&import) {
+        if self.collection.imports.get(&number) == Some(&import) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Import(number)));
         }
-        let imports = &mut self.metadata_mut().collection.imports;
+        let imports = &mut self.collection_mut().imports;
         imports.insert(number, import);
         while imports.len() > MAX_IMPORTS {
             imports.pop_first();
@@ -47,7 +47,7 @@ mod tests {
         for _ in 0..MAX_IMPORTS {
             record(0).unwrap();
         }
-        let kept = &log.state.metadata().collection.imports;
+        let kept = &log.collection().imports;
         assert_eq!((kept.len(), kept.keys().next()), (MAX_IMPORTS, Some(&9)));
         assert!(
             log.apply(CoordinatorCommand::RecordImport(ImportEntry::default())).is_err(),

@@ -1,10 +1,12 @@
 //! The lifecycle of a training job: `queued -> running -> succeeded | failed | cancelled`.
 //!
-//! One job runs at a time. Each attempt has a higher epoch, which fences off the drivers of earlier attempts.
+//! The cluster runs one job at a time. Each attempt has a higher epoch, which fences off the drivers of earlier ones.
 
+use super::collections::{check_not_dropped, history_limit};
 use super::{
-    ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_bootstrapped, not_found,
+    ApplyResult, CollectionEditor, CommandEffect, CommandOutput, JobAttempt, conflict, not_bootstrapped, not_found,
 };
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{self, ClusterMetadata, JobState, TrainingJob};
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{Error, ErrorKind, NodeId};
@@ -14,33 +16,34 @@ pub const MAX_FAILED_ATTEMPTS: u32 = 3;
 /// The maximum number of attempts of a job, including those whose driver died. This stops a job that crashes its
 /// drivers.
 pub const MAX_JOB_EPOCHS: u64 = 10;
-/// The maximum number of jobs that may wait in the queue.
+/// The maximum number of jobs that may wait in one collection's queue.
 const MAX_QUEUED_JOBS: usize = 100;
 /// The number of finished jobs whose records are retained.
 const MAX_FINISHED_JOBS: usize = 100;
-/// The number of jobs whose progress history is retained. It is small because every update sends the whole metadata to
-/// every node.
+/// The number of jobs whose progress history is retained. It is small because every update sends the whole collection
+/// to every node.
 const MAX_PROGRESS_HISTORIES: usize = 10;
 /// The maximum number of samples in one job's progress history.
 const MAX_PROGRESS_STEPS: usize = 128;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     pub(super) fn queue_job(&mut self, settings: TrainSettings, now_ms: i64) -> ApplyResult {
         settings.validate()?;
-        if self.metadata.cluster.is_none() {
+        if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        if self.metadata.collection.shards.is_empty() {
-            return Err(shards_not_placed(&self.metadata));
+        if self.collection.shards.is_empty() {
+            return Err(shards_not_placed(self.cluster));
         }
-        if !can_queue_job(&self.metadata) {
+        check_not_dropped(&self.collection)?;
+        if !can_queue_job(&self.collection) {
             return Err(Error::overloaded(
                 format!("{MAX_QUEUED_JOBS} jobs are already queued; cancel one or wait"),
                 10_000,
             ));
         }
         let mut job = TrainingJob {
-            id: self.bookkeeping.last_job_id + 1,
+            id: self.last_job_id + 1,
             state: JobState::Queued,
             settings,
             requested_algorithm: None,
@@ -51,12 +54,12 @@ impl CoordinatorState {
             error: None,
             version: None,
             created_ms: now_ms,
-            schema_revision: self.metadata.collection.schema.revision,
+            schema_revision: self.collection.schema.revision,
             low_cpu_shares: Default::default(),
         };
         self.accept_named_parent(&mut job)?;
-        self.bookkeeping.last_job_id = job.id;
-        self.metadata_mut().jobs.insert(job.id, job.clone());
+        self.last_job_id = job.id;
+        self.collection_mut().jobs.insert(job.id, job.clone());
         self.evict_finished_jobs();
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
     }
@@ -70,18 +73,18 @@ impl CoordinatorState {
                 job.epoch
             )));
         }
-        if let Some(other) =
-            self.metadata.jobs.values().find(|other| other.state == JobState::Running && other.id != id)
+        if let Some((_, other)) =
+            self.cluster.jobs().find(|(_, other)| other.state == JobState::Running && other.id != id)
         {
             return Err(conflict(format!("job {} is running; job {id} has to wait", other.id)));
         }
-        if let Some((shard, _)) = self.metadata.collection.shard_splits.iter().find(|(_, split)| split.has_started()) {
+        if let Some((shard, _)) = self.collection.shard_splits.iter().find(|(_, split)| split.has_started()) {
             return Err(conflict(format!("shard {shard} is being split; job {id} has to wait")));
         }
-        if !self.metadata.nodes.contains_key(&driver) {
+        if !self.cluster.nodes.contains_key(&driver) {
             return Err(not_found(format!("node {driver} does not exist; it cannot drive job {id}")));
         }
-        self.metadata_mut().progress_history.remove(&id);
+        self.collection_mut().progress_history.remove(&id);
         let mut job = self.job(id)?.clone();
         job.progress = None;
         job.low_cpu_shares.clear();
@@ -103,9 +106,10 @@ impl CoordinatorState {
     pub(super) fn record_job_step(&mut self, attempt: JobAttempt, step: metadata::ProgressSample) -> ApplyResult {
         self.job_for_attempt(attempt)?;
         self.job_mut(attempt.job)?.progress = Some(step.progress.clone());
-        let histories = &mut self.metadata_mut().progress_history;
+        let max_histories = history_limit(self.cluster, MAX_PROGRESS_HISTORIES);
+        let histories = &mut self.collection_mut().progress_history;
         append_progress_step(histories.entry(attempt.job).or_default(), step);
-        while histories.len() > MAX_PROGRESS_HISTORIES {
+        while histories.len() > max_histories {
             histories.pop_first();
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -113,7 +117,7 @@ impl CoordinatorState {
 
     pub(super) fn set_low_cpu_share(&mut self, attempt: JobAttempt, node: NodeId, percent: Option<u8>) -> ApplyResult {
         self.job_for_attempt(attempt)?;
-        if !self.metadata.nodes.contains_key(&node) {
+        if !self.cluster.nodes.contains_key(&node) {
             return Err(not_found(format!("node {node} does not exist")));
         }
         let shares = &mut self.job_mut(attempt.job)?.low_cpu_shares;
@@ -189,19 +193,19 @@ impl CoordinatorState {
     }
 
     pub(super) fn job(&self, id: u64) -> Result<&TrainingJob, Error> {
-        self.metadata.jobs.get(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
+        self.collection.jobs.get(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
     }
 
     pub(super) fn job_mut(&mut self, id: u64) -> Result<&mut TrainingJob, Error> {
-        self.metadata_mut().jobs.get_mut(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
+        self.collection_mut().jobs.get_mut(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
     }
 
     fn evict_finished_jobs(&mut self) {
-        let finished = self.metadata.jobs.values().filter(|job| job.state.is_finished());
+        let finished = self.collection.jobs.values().filter(|job| job.state.is_finished());
         let finished: Vec<u64> = finished.map(|job| job.id).collect();
-        for id in finished.iter().take(finished.len().saturating_sub(MAX_FINISHED_JOBS)) {
-            self.metadata_mut().jobs.remove(id);
-            self.metadata_mut().progress_history.remove(id);
+        for id in finished.iter().take(finished.len().saturating_sub(history_limit(self.cluster, MAX_FINISHED_JOBS))) {
+            self.collection_mut().jobs.remove(id);
+            self.collection_mut().progress_history.remove(id);
             self.bookkeeping.job_failure_counts.remove(id);
         }
     }
@@ -234,9 +238,9 @@ fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metad
 }
 
 /// Returns true if shards are placed and the queue has room for another job.
-pub(crate) fn can_queue_job(metadata: &ClusterMetadata) -> bool {
-    let waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued).count();
-    !metadata.collection.shards.is_empty() && waiting < MAX_QUEUED_JOBS
+pub(crate) fn can_queue_job(collection: &CollectionState) -> bool {
+    let waiting = collection.jobs.values().filter(|job| job.state == JobState::Queued).count();
+    !collection.shards.is_empty() && waiting < MAX_QUEUED_JOBS
 }
 
 /// Builds the error for requests that arrive before the initial placement.
@@ -301,7 +305,7 @@ mod tests {
         );
         let attempt = JobAttempt { job: 1, epoch: 1, driver };
         log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 0 });
-        assert_eq!(log.state.metadata().collection.models[&1].settings.algorithm, settings_with_weight(50));
+        assert_eq!(log.collection().models[&1].settings.algorithm, settings_with_weight(50));
     }
 
     fn sample(phase: &str, epoch: u32) -> metadata::ProgressSample {

@@ -1,6 +1,7 @@
 //! Cluster membership: bootstrap, joins and restarts, liveness, and the initial shard placement.
 
-use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes};
+use super::collections::edit_affected_collections;
+use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes, is_staged_on, unstage_node};
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped};
 use crate::replacement;
 use docent_placement::initial::{CandidateNode, place_shards};
@@ -128,12 +129,11 @@ impl CoordinatorState {
         let member = ClusterMember { state: node_state.unwrap_or_default(), ..member_from_join(id, join) };
         let is_driven_by_node =
             |job: &docent_types::metadata::TrainingJob| job.state == JobState::Running && job.driver == Some(id);
-        let has_staged =
-            self.metadata.collection.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
+        let has_staged = self.metadata.collections.iter().any(|collection| is_staged_on(collection, id));
         let is_unchanged = self.metadata.nodes.get(&id) == Some(&member)
             && !has_staged
             && self.metadata.member_build(id).is_none()
-            && !self.metadata.jobs.values().any(is_driven_by_node);
+            && !self.metadata.jobs().any(|(_, job)| is_driven_by_node(job));
         if is_unchanged {
             return Ok(CommandEffect::Unchanged(output));
         }
@@ -146,15 +146,19 @@ impl CoordinatorState {
         metadata.nodes.insert(id, member);
         // It may have returned to an older binary, so an upgrade cannot be finalized before its next heartbeat.
         metadata.upgrade.builds.remove(&id);
-        for model in metadata.collection.models.values_mut() {
-            model.staged.retain(|(_, holder)| *holder != id);
-        }
-        for job in metadata.jobs.values_mut().filter(|job| is_driven_by_node(job)) {
-            job.state = JobState::Queued;
-            job.driver = None;
-            job.progress = None;
-            job.error = Some(format!("its driver, node {id}, restarted"));
-        }
+        unstage_node(metadata, id);
+        edit_affected_collections(
+            metadata,
+            |collection| collection.jobs.values().any(is_driven_by_node),
+            |collection| {
+                for job in collection.jobs.values_mut().filter(|job| is_driven_by_node(job)) {
+                    job.state = JobState::Queued;
+                    job.driver = None;
+                    job.progress = None;
+                    job.error = Some(format!("its driver, node {id}, restarted"));
+                }
+            },
+        );
         Ok(CommandEffect::Changed(output))
     }
 
@@ -178,7 +182,7 @@ impl CoordinatorState {
     /// Places the shards on the nodes that are alive, provided there are at least `expect_nodes` of them.
     pub(super) fn place_shards(&mut self, index: u64) -> ApplyResult {
         let cluster = self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        if !self.metadata.collection.shards.is_empty() {
+        if self.metadata.shards().next().is_some() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let alive = self.metadata.nodes.values().filter(|node| node.is_alive);
@@ -190,7 +194,8 @@ impl CoordinatorState {
         let first_replica = index << REPLICA_ID_SHIFT;
         let shards = place_shards(cluster.user_shards, cluster.item_shards, replication, &candidates, first_replica)
             .map_err(|error| Error::new(ErrorKind::Conflict, format!("no initial placement: {error}")))?;
-        self.metadata_mut().collection.shards = shards.into_iter().map(|shard| (shard.id, shard)).collect();
+        self.metadata_mut().collections.default_collection_mut().shards =
+            shards.into_iter().map(|shard| (shard.id, shard)).collect();
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 }

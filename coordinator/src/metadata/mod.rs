@@ -4,6 +4,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`command`] | log entries and their results |
+//! | `bookkeeping` | counters and failure reasons |
+//! | `collections` | the lifecycle of a collection |
+//! | `editor` | applying a command within one collection |
 //! | `members` | bootstrap, joins, liveness and the initial placement |
 //! | `admission` | join tokens, and the certificate authorities of rotations |
 //! | `upgrades` | the members' binaries and the cluster's format |
@@ -25,8 +28,11 @@
 
 mod admission;
 mod api_keys;
+mod bookkeeping;
+mod collections;
 pub mod command;
 mod continuation;
+mod editor;
 mod experiments;
 mod imports;
 mod jobs;
@@ -45,6 +51,7 @@ mod splits;
 mod studies;
 mod upgrades;
 
+pub(crate) use collections::{history_limit, is_deletion_due};
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
 pub(crate) use continuation::expired_live_version;
 pub(crate) use jobs::can_queue_job;
@@ -56,10 +63,14 @@ pub(crate) use schedules::can_queue_scheduled_job;
 pub(crate) use splits::has_split;
 pub(crate) use studies::is_job_finished;
 
+use bookkeeping::Bookkeeping;
+use docent_types::backup::BackupReport;
+use docent_types::backup::serving::ServingRecord;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId};
+use docent_types::split::SplitTarget;
+use docent_types::{CollectionId, Error, ErrorKind, NodeId};
+use editor::CollectionEditor;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The cluster metadata, which all nodes watch, and the bookkeeping that only coordinators need.
@@ -67,25 +78,6 @@ use std::sync::Arc;
 pub struct CoordinatorState {
     metadata: Arc<ClusterMetadata>,
     bookkeeping: Bookkeeping,
-}
-
-/// Bookkeeping that prevents id reuse and records failure reasons.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Bookkeeping {
-    last_node_id: u64,
-    last_job_id: u64,
-    last_version: u64,
-    last_import_number: u32,
-    /// The highest shard index that a split has been given in each keyspace, even if the split was cancelled.
-    last_shard_indexes: BTreeMap<Keyspace, u16>,
-    /// The hash of the nonce of each node's data directory.
-    node_nonces: BTreeMap<NodeId, u128>,
-    /// The number of attempts that reported a failure, by job id.
-    job_failure_counts: BTreeMap<u64, u32>,
-    /// The nodes that cannot stage each version, with their errors.
-    version_rejections: BTreeMap<u64, BTreeMap<NodeId, String>>,
-    /// The name of the schedule that trained each version, if one did.
-    version_schedules: BTreeMap<u64, String>,
 }
 
 /// An accepted command's output, and whether it changed the metadata. Only a change raises the metadata index and wakes
@@ -104,13 +96,15 @@ impl CoordinatorState {
     }
 
     /// Returns the nodes that cannot stage `version`, with their errors.
-    pub fn version_rejections(&self, version: u64) -> impl Iterator<Item = (NodeId, &str)> {
-        self.bookkeeping
-            .version_rejections
-            .get(&version)
-            .into_iter()
-            .flatten()
-            .map(|(&node, error)| (node, error.as_str()))
+    pub fn version_rejections(&self, collection: CollectionId, version: u64) -> impl Iterator<Item = (NodeId, &str)> {
+        let bookkeeping = self.bookkeeping.collection(collection);
+        let rejections = bookkeeping.and_then(|bookkeeping| bookkeeping.version_rejections.get(&version));
+        rejections.into_iter().flatten().map(|(&node, error)| (node, error.as_str()))
+    }
+
+    /// Returns the collection whose job was started last. It may have been deleted since.
+    pub(crate) fn last_training_turn(&self) -> CollectionId {
+        self.bookkeeping.last_training_turn
     }
 
     /// Applies the log entry at `index`. A rejected command changes nothing.
@@ -141,74 +135,84 @@ impl CoordinatorState {
             CoordinatorCommand::RetireAuthority(authority) => self.retire_authority(authority),
             CoordinatorCommand::SetAlive(changes) => Ok(self.set_alive(&changes)),
             CoordinatorCommand::PlaceShards => self.place_shards(index),
-            CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
-            CoordinatorCommand::QueueFullRun { now_ms } => self.queue_full_run(now_ms),
-            CoordinatorCommand::AssignJob { job, epoch, driver } => self.assign_job(job, epoch, driver),
-            CoordinatorCommand::RecordJobStep { attempt, step } => self.record_job_step(attempt, step),
-            CoordinatorCommand::SetLowCpuShare { attempt, node, percent } => {
-                self.set_low_cpu_share(attempt, node, percent)
-            }
-            CoordinatorCommand::ResolveJobSettings { attempt, algorithm } => {
-                self.resolve_job_settings(attempt, algorithm)
-            }
-            CoordinatorCommand::FailJobAttempt { attempt, error, is_retryable } => {
-                self.fail_job_attempt(attempt, error, is_retryable)
-            }
-            CoordinatorCommand::CancelJob(job) => self.cancel_job(job),
-            CoordinatorCommand::RegisterModel { attempt, trained, now_ms } => {
-                self.register_model(attempt, trained, now_ms)
-            }
-            CoordinatorCommand::MarkStaged { node, version, shards } => self.mark_staged(node, version, &shards),
-            CoordinatorCommand::RejectVersion { node, version, error } => self.reject_version(node, version, error),
-            CoordinatorCommand::Stage(version) => self.stage(version),
-            CoordinatorCommand::FailModel { version, error } => self.fail_model(version, error),
-            CoordinatorCommand::AutoActivate(version) => self.activate(version),
-            CoordinatorCommand::ActivateManually(version) => self.activate_manually(version),
-            CoordinatorCommand::ChangeExperiment(change) => self.change_experiment(change),
-            CoordinatorCommand::Rollback => self.rollback(),
-            CoordinatorCommand::RetireOldVersions { staged_max, records_max } => {
-                Ok(self.retire_old_versions(staged_max, records_max))
-            }
-            CoordinatorCommand::Unstage { node, version, shards } => self.unstage(node, version, &shards),
             CoordinatorCommand::SetNodeState { node, state } => self.set_node_state(node, state),
-            CoordinatorCommand::BeginMove { shard, old, to, cause } => self.begin_move(index, shard, old, to, cause),
-            CoordinatorCommand::CancelMove(shard) => self.cancel_move(shard),
-            CoordinatorCommand::ObserveMembership { shard, index, replicas } => {
-                self.observe_membership(shard, index, replicas)
-            }
             CoordinatorCommand::ReplicasDeleted { node, replicas } => {
                 Ok(self.confirm_replicas_deleted(node, &replicas))
             }
             CoordinatorCommand::RemoveNode(node) => self.remove_node(node),
-            CoordinatorCommand::QueueSplits(target) => self.queue_splits(target),
-            CoordinatorCommand::StartSplit(parent) => self.start_split(index, parent),
-            CoordinatorCommand::CancelSplit(parent) => self.cancel_split(parent),
-            CoordinatorCommand::FinishSplit { parent, split } => Ok(self.finish_split(parent, split)),
-            CoordinatorCommand::AbandonSplit { parent, split } => Ok(self.abandon_split(parent, split)),
             CoordinatorCommand::StartPurgeSchedule { now_ms } => Ok(self.start_purge_schedule(now_ms)),
             CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),
             CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
-            CoordinatorCommand::RecordBackupReport(report) => Ok(self.record_backup_report(report)),
-            CoordinatorCommand::RestoreServingRecord(record) => self.restore_serving_record(record),
             CoordinatorCommand::BeginTimeline { id, now_ms } => Ok(self.begin_timeline(id, now_ms)),
-            CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
-            CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
-            CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {
-                self.start_trial(&name, trial, values, now_ms)
-            }
-            CoordinatorCommand::FinishTrial { name, trial } => self.finish_trial(&name, trial),
-            CoordinatorCommand::SetSchedule { schedule, now_ms } => self.set_schedule(schedule, now_ms),
-            CoordinatorCommand::SetSchema(schema) => self.set_schema(schema),
-            CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
-            CoordinatorCommand::CreateApiKey(key) => self.create_api_key(key),
-            CoordinatorCommand::RevokeApiKey { id, now_ms } => self.revoke_api_key(id, now_ms),
             CoordinatorCommand::RecordApiKeyUses(uses) => Ok(self.record_api_key_uses(&uses)),
             CoordinatorCommand::SetBootstrapKey { hash, now_ms } => Ok(self.set_bootstrap_key(hash, now_ms)),
-            CoordinatorCommand::RecordImport(import) => self.record_import(import),
-            CoordinatorCommand::RemoveSchedule(name) => self.remove_schedule(&name),
-            CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {
-                self.queue_scheduled_job(&name, run, now_ms, events)
+            CoordinatorCommand::ObserveMembership { shard, index, replicas } => {
+                self.observe_membership(shard, index, replicas)
             }
+            CoordinatorCommand::StartSplit(parent) => {
+                self.edit_collection(parent.collection, |editor| editor.start_split(index, parent))
+            }
+            CoordinatorCommand::FinishSplit { parent, split } => Ok(self.finish_split(parent, split)),
+            CoordinatorCommand::AbandonSplit { parent, split } => Ok(self.abandon_split(parent, split)),
+            CoordinatorCommand::RecordBackupReport(report) => self.record_backup_report(CollectionId::DEFAULT, report),
+            CoordinatorCommand::ChangeCollections { change, now_ms } => self.change_collections(index, change, now_ms),
+            CoordinatorCommand::DeleteCollection { id, now_ms } => self.delete_collection(id, now_ms),
+            CoordinatorCommand::SetReachedStoredBytes { id, reached } => {
+                self.edit_collection(id, |editor| Ok(editor.set_reached_stored_bytes(reached)))
+            }
+            CoordinatorCommand::InCollection { collection, command } => {
+                self.check_is_within(collection, &command)?;
+                self.dispatch_in(index, collection, *command)
+            }
+            command => self.dispatch_in(index, CollectionId::DEFAULT, command),
+        }
+    }
+
+    /// Rejects a command that names a shard or a key outside `collection`, as if that did not exist.
+    fn check_is_within(&self, collection: CollectionId, command: &CoordinatorCommand) -> Result<(), Error> {
+        self.metadata.collections.require(collection)?;
+        let owner = match command {
+            CoordinatorCommand::BeginMove { shard, .. }
+            | CoordinatorCommand::CancelMove(shard)
+            | CoordinatorCommand::CancelSplit(shard)
+            | CoordinatorCommand::QueueSplits(SplitTarget::Shard(shard)) => Some(shard.collection),
+            CoordinatorCommand::CreateApiKey(key) => key.collection,
+            CoordinatorCommand::RestoreServingRecord(ServingRecord::ApiKey(key)) => key.collection,
+            CoordinatorCommand::RevokeApiKey { id, .. } => {
+                self.metadata.api_keys.get(id).and_then(|key| key.collection)
+            }
+            _ => return Ok(()),
+        };
+        if owner != Some(collection) {
+            return Err(not_found("this collection has no such shard or key"));
+        }
+        Ok(())
+    }
+
+    /// Applies a command about one collection. Those listed here name a shard, or also change what the cluster shares.
+    fn dispatch_in(&mut self, index: u64, collection: CollectionId, command: CoordinatorCommand) -> ApplyResult {
+        match command {
+            CoordinatorCommand::BeginMove { shard, old, to, cause } => self.begin_move(index, shard, old, to, cause),
+            CoordinatorCommand::CancelMove(shard) => self.cancel_move(shard),
+            CoordinatorCommand::CancelSplit(parent) => {
+                self.edit_collection(parent.collection, |editor| editor.cancel_split(parent))
+            }
+            CoordinatorCommand::RevokeApiKey { id, now_ms } => self.revoke_api_key(id, now_ms),
+            CoordinatorCommand::CreateApiKey(key) => self.create_api_key(key),
+            // An admin may also ask for the keys after the restore. This never undoes a revocation in this cluster.
+            CoordinatorCommand::RestoreServingRecord(ServingRecord::ApiKey(key)) => self.create_api_key(*key),
+            CoordinatorCommand::RecordBackupReport(report @ BackupReport::Restoring { .. }) => {
+                self.record_backup_report(collection, report)
+            }
+            CoordinatorCommand::QueueSplits(target @ SplitTarget::Shard(shard)) => {
+                self.edit_collection(shard.collection, |editor| editor.queue_splits(target))
+            }
+            CoordinatorCommand::AssignJob { job, epoch, driver } => {
+                let effect = self.edit_collection(collection, |editor| editor.assign_job(job, epoch, driver))?;
+                self.bookkeeping.last_training_turn = collection;
+                Ok(effect)
+            }
+            command => self.edit_collection(collection, |editor| editor.dispatch(command)),
         }
     }
 

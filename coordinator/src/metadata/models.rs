@@ -4,15 +4,14 @@
 //! Nodes store the parts of staged and live versions, of the rollback target ([`ModelActivation::previous`]) and of
 //! the versions that experiments use. Any other retired version cannot be activated again.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
-use docent_types::metadata::{
-    ClusterMetadata, JobState, ModelActivation, ModelState, RegisteredModel, reloading_error,
-};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::{JobState, ModelActivation, ModelState, RegisteredModel, reloading_error};
 use docent_types::{Error, NodeId, ShardId};
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Completes a job and assigns its model the next version. A retry of the same report returns the same version.
     pub(super) fn register_model(&mut self, attempt: JobAttempt, trained: TrainedModel, now_ms: i64) -> ApplyResult {
         let job = self.job(attempt.job)?;
@@ -23,10 +22,8 @@ impl CoordinatorState {
             return Ok(CommandEffect::Unchanged(CommandOutput::Version(version)));
         }
         let finished = self.job_for_attempt(attempt)?.clone();
-        self.bookkeeping.last_version += 1;
-        self.bookkeeping.job_failure_counts.remove(&attempt.job);
-        let version = self.bookkeeping.last_version;
-        let job_schema = self.metadata.schema_at_revision(finished.schema_revision);
+        let version = self.bookkeeping.last_version + 1;
+        let job_schema = self.collection.schema_at_revision(finished.schema_revision);
         let model = RegisteredModel {
             version,
             state: ModelState::Validated,
@@ -42,23 +39,40 @@ impl CoordinatorState {
             parts: trained.parts,
             global: trained.global,
             metrics: trained.metrics,
-            parent: self.metadata.collection.live.map(|live| live.version),
+            parent: self.collection.live.map(|live| live.version),
             created_ms: now_ms,
             staged: Default::default(),
             error: None,
         };
+        if let Err(error) = self.check_model_size(&model) {
+            return self.fail_job_attempt(attempt, error.message, false);
+        }
+        self.bookkeeping.last_version = version;
+        self.bookkeeping.job_failure_counts.remove(&attempt.job);
         let job = self.job_mut(attempt.job)?;
         job.state = JobState::Succeeded;
         job.version = Some(version);
         job.error = None;
         // A schedule queues its next job only after this one has finished, so this is still its last job.
-        let schedule =
-            self.metadata.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
+        let schedule = self.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
         if let Some(scheduled) = schedule {
             self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
         }
-        self.metadata_mut().collection.models.insert(version, model);
+        self.collection_mut().models.insert(version, model);
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
+    }
+
+    /// Checks a new version against the collection's limit, before any node loads it.
+    pub(super) fn check_model_size(&self, model: &RegisteredModel) -> Result<(), Error> {
+        let bytes = model.size_bytes();
+        let name = &self.collection.name;
+        match self.collection.limits.model_bytes {
+            Some(limit) if bytes > limit => Err(conflict(format!(
+                "the model has {bytes} bytes, but the limit model_bytes of collection {name} is {limit}; train a \
+                 smaller model, or raise the limit with `docent collections set-limits {name}`"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Records that `node` has staged a version for `shards`. Shards that the node does not host are ignored.
@@ -68,7 +82,7 @@ impl CoordinatorState {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let is_hosted_by_node =
-            |id: &ShardId| self.metadata.hosted_shard(*id).is_some_and(|shard| shard.is_on_node(node));
+            |id: &ShardId| self.collection.hosted_shard(*id).is_some_and(|shard| shard.is_on_node(node));
         let newly_staged = shards.iter().filter(|id| is_hosted_by_node(id) && !model.staged.contains(&(**id, node)));
         let newly_staged: Vec<_> = newly_staged.map(|id| (*id, node)).collect();
         if let Some(rejections) = self.bookkeeping.version_rejections.get_mut(&version) {
@@ -102,7 +116,7 @@ impl CoordinatorState {
     pub(super) fn stage(&mut self, version: u64) -> ApplyResult {
         match self.model(version)?.state {
             ModelState::Validated => {}
-            ModelState::Retired if self.metadata.is_unloaded_rollback_target(version) => {
+            ModelState::Retired if self.collection.is_unloaded_rollback_target(self.cluster, version) => {
                 return self.reload_rollback_target(version);
             }
             ModelState::Staged => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
@@ -127,7 +141,7 @@ impl CoordinatorState {
         model.staged.clear();
         // If a waiting version went live during the reload, the target's parts would be released.
         let last_version = self.bookkeeping.last_version;
-        if let Some(live) = &mut self.metadata_mut().collection.live {
+        if let Some(live) = &mut self.collection_mut().live {
             live.auto_activate_above = last_version;
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -153,15 +167,17 @@ impl CoordinatorState {
     }
 
     pub(super) fn activate(&mut self, version: u64) -> ApplyResult {
-        if self.metadata.is_unloaded_rollback_target(version) {
+        if self.collection.is_unloaded_rollback_target(self.cluster, version) {
             return Err(reloading_error(version));
         }
         let state = self.model(version)?.state;
-        let previous = self.metadata.collection.live.and_then(|live| live.previous);
+        let previous = self.collection.live.and_then(|live| live.previous);
         match state {
             ModelState::Staged => Ok(self.make_live(version)),
-            ModelState::Retired if self.metadata.is_version_loaded(version) => Ok(self.make_live(version)),
-            ModelState::Live => match self.metadata.collection.live {
+            ModelState::Retired if self.collection.is_version_loaded(self.cluster, version) => {
+                Ok(self.make_live(version))
+            }
+            ModelState::Live => match self.collection.live {
                 Some(live) => Ok(CommandEffect::Unchanged(CommandOutput::Activated(live))),
                 None => Ok(self.make_live(version)),
             },
@@ -184,10 +200,10 @@ impl CoordinatorState {
     pub(super) fn activate_manually(&mut self, version: u64) -> ApplyResult {
         let effect = self.activate(version)?;
         let last_version = self.bookkeeping.last_version;
-        match self.metadata.collection.live {
+        match self.collection.live {
             Some(live) if live.auto_activate_above < last_version => {
                 let chosen = ModelActivation { auto_activate_above: last_version, ..live };
-                self.metadata_mut().collection.live = Some(chosen);
+                self.collection_mut().live = Some(chosen);
                 Ok(CommandEffect::Changed(CommandOutput::Activated(chosen)))
             }
             _ => Ok(effect),
@@ -195,11 +211,7 @@ impl CoordinatorState {
     }
 
     pub(super) fn rollback(&mut self) -> ApplyResult {
-        let live = self
-            .metadata
-            .collection
-            .live
-            .ok_or_else(|| conflict("no version is live; there is nothing to roll back"))?;
+        let live = self.collection.live.ok_or_else(|| conflict("no version is live; there is nothing to roll back"))?;
         let previous = live.previous.ok_or_else(|| {
             conflict(format!(
                 "version {} is the first that was live; there is none before it to roll back to",
@@ -210,16 +222,16 @@ impl CoordinatorState {
     }
 
     fn make_live(&mut self, version: u64) -> CommandEffect {
-        let old_activation = self.metadata.collection.live;
+        let old_activation = self.collection.live;
         let activation = ModelActivation {
             version,
             epoch: old_activation.map_or(1, |live| live.epoch + 1),
             previous: old_activation.map(|live| live.version).filter(|&live| live != version),
             auto_activate_above: old_activation.map_or(0, |live| live.auto_activate_above),
         };
-        let metadata = self.metadata_mut();
+        let collection = self.collection_mut();
         let old_target = old_activation.and_then(|live| live.previous);
-        for (number, model) in &mut metadata.collection.models {
+        for (number, model) in &mut collection.models {
             let is_reloaded_target = old_target == Some(*number) && model.state == ModelState::Staged;
             if *number == version {
                 model.state = ModelState::Live;
@@ -227,12 +239,12 @@ impl CoordinatorState {
                 model.state = ModelState::Retired;
             }
         }
-        metadata.collection.live = Some(activation);
+        collection.live = Some(activation);
         CommandEffect::Changed(CommandOutput::Activated(activation))
     }
 
     pub(super) fn retire_old_versions(&mut self, staged_max: u32, records_max: u32) -> CommandEffect {
-        let expired = expired_versions(&self.metadata, staged_max, records_max);
+        let expired = expired_versions(&self.collection, staged_max, records_max);
         if expired.is_empty() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
@@ -240,26 +252,22 @@ impl CoordinatorState {
             self.bookkeeping.version_schedules.remove(version);
             self.bookkeeping.version_rejections.remove(version);
         }
-        let metadata = self.metadata_mut();
+        let collection = self.collection_mut();
         for version in expired.to_retire {
-            if let Some(model) = metadata.collection.models.get_mut(&version) {
+            if let Some(model) = collection.models.get_mut(&version) {
                 model.state = ModelState::Retired;
             }
         }
-        metadata.collection.models.retain(|version, _| !expired.to_remove.contains(version));
+        collection.models.retain(|version, _| !expired.to_remove.contains(version));
         CommandEffect::Changed(CommandOutput::Done)
     }
 
     pub(super) fn model(&self, version: u64) -> Result<&RegisteredModel, Error> {
-        self.metadata
-            .collection
-            .models
-            .get(&version)
-            .ok_or_else(|| not_found(format!("there is no model version {version}")))
+        self.collection.models.get(&version).ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
 
     pub(super) fn model_mut(&mut self, version: u64) -> Result<&mut RegisteredModel, Error> {
-        let model = self.metadata_mut().collection.models.get_mut(&version);
+        let model = self.collection_mut().models.get_mut(&version);
         model.ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
 }
@@ -289,8 +297,8 @@ enum RetentionClass {
 }
 
 impl RetentionClass {
-    fn for_model(model: &RegisteredModel, metadata: &ClusterMetadata) -> RetentionClass {
-        let mut trials = metadata.collection.studies.values().flat_map(|study| &study.trials);
+    fn for_model(model: &RegisteredModel, collection: &CollectionState) -> RetentionClass {
+        let mut trials = collection.studies.values().flat_map(|study| &study.trials);
         if trials.any(|trial| trial.job == model.job) {
             RetentionClass::StudyTrial
         } else if model.activate {
@@ -305,11 +313,11 @@ impl RetentionClass {
 
 /// Returns the versions among `staged` that have `staged_max` newer ones of the same or a stronger [`RetentionClass`].
 /// Trials and scheduled jobs therefore never displace a version that is waiting for manual activation.
-fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
+fn displaced_versions(collection: &CollectionState, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();
-    for model in staged.iter().rev().filter_map(|version| metadata.collection.models.get(version)) {
-        let class = RetentionClass::for_model(model, metadata);
+    for model in staged.iter().rev().filter_map(|version| collection.models.get(version)) {
+        let class = RetentionClass::for_model(model, collection);
         if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
             displaced.push(model.version);
         }
@@ -319,17 +327,16 @@ fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u3
 }
 
 /// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
-pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
-    let mut protected = metadata.experiment_versions();
-    protected.extend(metadata.collection.live.and_then(|live| live.previous));
-    if metadata.is_restore_pending() {
+pub(crate) fn expired_versions(collection: &CollectionState, staged_max: u32, records_max: u32) -> ExpiredVersions {
+    let mut protected = collection.experiment_versions();
+    protected.extend(collection.live.and_then(|live| live.previous));
+    if collection.is_restore_pending() {
         // The experiments that need these versions have not been restored yet.
-        protected
-            .extend(metadata.collection.models.values().filter(|model| model.is_restored()).map(|model| model.version));
+        protected.extend(collection.models.values().filter(|model| model.is_restored()).map(|model| model.version));
     }
     let mut staged = Vec::new();
     let mut to_remove = Vec::new();
-    for model in metadata.collection.models.values().filter(|model| !protected.contains(&model.version)) {
+    for model in collection.models.values().filter(|model| !protected.contains(&model.version)) {
         match model.state {
             ModelState::Staged => staged.push(model.version),
             ModelState::Retired | ModelState::Failed => to_remove.push(model.version),
@@ -337,7 +344,7 @@ pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, reco
         }
     }
     to_remove.truncate(to_remove.len().saturating_sub(records_max as usize));
-    ExpiredVersions { to_retire: displaced_versions(metadata, &staged, staged_max), to_remove }
+    ExpiredVersions { to_retire: displaced_versions(collection, &staged, staged_max), to_remove }
 }
 
 pub(super) fn model_state_name(state: ModelState) -> &'static str {

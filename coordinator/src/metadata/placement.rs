@@ -3,7 +3,9 @@
 //! Each shard's Raft membership is authoritative. The metadata records what it should become, and learns from the
 //! shard's leader what it is.
 
+use super::collections::edit_affected_collections;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove};
 use docent_types::{Error, NodeId, ReplicaId, ShardId};
@@ -51,7 +53,7 @@ impl CoordinatorState {
                 replica_move.new.node
             )));
         }
-        if cause != MoveCause::Repair && self.metadata.collection.shard_splits.contains_key(&id) {
+        if cause != MoveCause::Repair && self.metadata.shard_split(id).is_some() {
             return Err(conflict(format!("shard {id} is being split; wait for the split or cancel it")));
         }
         let moved = match old {
@@ -73,7 +75,7 @@ impl CoordinatorState {
         }
         let new = ReplicaPlacement { id: ReplicaId(index << REPLICA_ID_SHIFT), node: to };
         let replica_move = ReplicaMove { new, old, cause, is_cancelled: false };
-        self.shard_mut(id)?.active_move = Some(replica_move);
+        set_active_move(self.metadata_mut(), id, Some(replica_move));
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -133,10 +135,12 @@ impl CoordinatorState {
             let deletion = PendingDeletion { shard: id, node: replica.node, may_vote: false };
             metadata.pending_deletions.insert(replica.id, deletion);
         }
-        for model in metadata.collection.models.values_mut() {
-            model.staged.retain(|(shard, node)| *shard != id || placement.is_on_node(*node));
+        if let Some(collection) = metadata.collections.get_mut(id.collection) {
+            for model in collection.models.values_mut() {
+                model.staged.retain(|(shard, node)| *shard != id || placement.is_on_node(*node));
+            }
+            collection.shards.insert(id, placement);
         }
-        metadata.collection.shards.insert(id, placement);
         if let Some(replica_move) = superseded_move {
             abort_move(metadata, id, replica_move);
         }
@@ -152,11 +156,7 @@ impl CoordinatorState {
         }
         let metadata = self.metadata_mut();
         metadata.pending_deletions.retain(|id, _| !deleted.contains(id));
-        for shard in metadata.collection.shards.values_mut() {
-            shard.active_move = shard
-                .active_move
-                .filter(|replica_move| !(replica_move.is_cancelled && deleted.contains(&replica_move.new.id)));
-        }
+        clear_cancelled_moves(metadata, |new| deleted.contains(&new.id));
         CommandEffect::Changed(CommandOutput::Done)
     }
 
@@ -171,15 +171,47 @@ impl CoordinatorState {
         let metadata = self.metadata_mut();
         metadata.nodes.remove(&id);
         metadata.pending_deletions.retain(|_, deletion| deletion.node != id);
-        for model in metadata.collection.models.values_mut() {
-            model.staged.retain(|(_, holder)| *holder != id);
-        }
+        unstage_node(metadata, id);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
+}
 
-    fn shard_mut(&mut self, id: ShardId) -> Result<&mut ShardPlacement, Error> {
-        self.metadata_mut().collection.shards.get_mut(&id).ok_or_else(|| not_found(format!("there is no shard {id}")))
+fn set_active_move(metadata: &mut ClusterMetadata, id: ShardId, active_move: Option<ReplicaMove>) {
+    if let Some(collection) = metadata.collections.get_mut(id.collection)
+        && let Some(shard) = collection.shards.get_mut(&id)
+    {
+        shard.active_move = active_move;
     }
+}
+
+/// Marks all replicas of a shard that no longer exists for deletion.
+pub(super) fn order_replica_deletions(metadata: &mut ClusterMetadata, shard: &ShardPlacement) {
+    for replica in shard.all_replicas() {
+        let deletion = PendingDeletion { shard: shard.id, node: replica.node, may_vote: false };
+        metadata.pending_deletions.insert(replica.id, deletion);
+    }
+    let Some(collection) = metadata.collections.get_mut(shard.id.collection) else { return };
+    for model in collection.models.values_mut() {
+        model.staged.retain(|(staged_shard, _)| *staged_shard != shard.id);
+    }
+}
+
+/// Returns true if a node has staged any version of the collection.
+pub(super) fn is_staged_on(collection: &CollectionState, node: NodeId) -> bool {
+    collection.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == node))
+}
+
+/// Forgets all versions that a node has staged.
+pub(super) fn unstage_node(metadata: &mut ClusterMetadata, node: NodeId) {
+    edit_affected_collections(
+        metadata,
+        |collection| is_staged_on(collection, node),
+        |collection| {
+            for model in collection.models.values_mut() {
+                model.staged.retain(|(_, holder)| *holder != node);
+            }
+        },
+    );
 }
 
 /// Cancels a move and marks its new replica for deletion.
@@ -187,26 +219,30 @@ impl CoordinatorState {
 /// [`CoordinatorState::observe_membership`] revokes the deletion if the group promoted the replica first. A replica
 /// that is already a voter stays, in addition to the one that it was meant to replace.
 fn abort_move(metadata: &mut ClusterMetadata, id: ShardId, replica_move: ReplicaMove) {
-    if let Some(shard) = metadata.collection.shards.get_mut(&id).filter(|shard| shard.has_replica(replica_move.new.id))
-    {
-        shard.active_move = None;
+    if metadata.shard(id).is_some_and(|shard| shard.has_replica(replica_move.new.id)) {
+        set_active_move(metadata, id, None);
         return;
     }
     let deletion = PendingDeletion { shard: id, node: replica_move.new.node, may_vote: true };
     metadata.pending_deletions.insert(replica_move.new.id, deletion);
-    if let Some(shard) = metadata.collection.shards.get_mut(&id) {
-        shard.active_move = Some(ReplicaMove { is_cancelled: true, ..replica_move });
-    }
+    set_active_move(metadata, id, Some(ReplicaMove { is_cancelled: true, ..replica_move }));
     clear_cancelled_moves_to_dead_nodes(metadata);
 }
 
 /// Clears cancelled moves whose target node is down. That node may never confirm the deletion, and the shard's later
 /// moves must not wait for it. The pending deletion remains.
 pub(super) fn clear_cancelled_moves_to_dead_nodes(metadata: &mut ClusterMetadata) {
-    let is_dead = |node: NodeId| metadata.nodes.get(&node).is_none_or(|node| !node.is_alive);
-    let is_abandoned = |replica_move: &ReplicaMove| replica_move.is_cancelled && is_dead(replica_move.new.node);
-    for shard in metadata.collection.shards.values_mut() {
-        shard.active_move = shard.active_move.filter(|replica_move| !is_abandoned(replica_move));
+    let alive: Vec<NodeId> = metadata.nodes.values().filter(|node| node.is_alive).map(|node| node.id).collect();
+    clear_cancelled_moves(metadata, |new| !alive.contains(&new.node));
+}
+
+/// Clears the cancelled moves for whose new replica `is_gone` returns true.
+fn clear_cancelled_moves(metadata: &mut ClusterMetadata, is_gone: impl Fn(ReplicaPlacement) -> bool) {
+    let has_ended = |replica_move: ReplicaMove| replica_move.is_cancelled && is_gone(replica_move.new);
+    let ended = metadata.shards().filter(|shard| shard.active_move.is_some_and(has_ended));
+    let ended: Vec<ShardId> = ended.map(|shard| shard.id).collect();
+    for shard in ended {
+        set_active_move(metadata, shard, None);
     }
 }
 
@@ -228,17 +264,13 @@ fn find_node(metadata: &ClusterMetadata, id: NodeId) -> Result<&ClusterMember, E
 }
 
 fn find_shard(metadata: &ClusterMetadata, id: ShardId) -> Result<&ShardPlacement, Error> {
-    metadata
-        .collection
-        .shards
-        .get(&id)
-        .ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
+    metadata.shard(id).ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
 }
 
 /// Checks that enough other active nodes remain to hold every replica.
 fn check_drainable(metadata: &ClusterMetadata, id: NodeId) -> Result<(), Error> {
     let replication = usize::from(metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?.replication);
-    let max_replicas = metadata.collection.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0);
+    let max_replicas = metadata.shards().map(|shard| shard.replicas.len()).max().unwrap_or(0);
     let needed = max_replicas.min(replication).max(1);
     let others = metadata
         .nodes
@@ -263,7 +295,7 @@ fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(
              remove it when it is empty"
         )));
     }
-    let shard_without_majority = metadata.collection.shards.values().find(|shard| {
+    let shard_without_majority = metadata.shards().find(|shard| {
         let survives_removal = |replica: &&ReplicaPlacement| {
             replica.node != id && metadata.nodes.get(&replica.node).is_some_and(|node| node.state != NodeState::Removed)
         };

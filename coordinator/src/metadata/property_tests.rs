@@ -3,6 +3,7 @@
 use super::*;
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
+use docent_types::collection::{COLLECTIONS_FORMAT, CollectionChange, CollectionName, CollectionState};
 use docent_types::metadata::*;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::study::{SearchDimension, SearchRange, Study};
@@ -52,6 +53,19 @@ pub(crate) fn trained_model() -> TrainedModel {
     TrainedModel { snapshot_positions: vec![], parts: vec![part.clone()], global: part, metrics: BTreeMap::new() }
 }
 
+/// Builds the command that creates a collection with one shard in each keyspace.
+pub(crate) fn create_command(name: &str) -> CoordinatorCommand {
+    let name = CollectionName::new(name).unwrap();
+    let change = CollectionChange::Create {
+        pseudonym_scope: name.clone(),
+        name,
+        limits: Default::default(),
+        user_shards: 1,
+        item_shards: 1,
+    };
+    CoordinatorCommand::ChangeCollections { change, now_ms: 0 }
+}
+
 /// A state and the index of its last entry.
 pub(crate) struct MetadataFixture {
     pub(crate) state: CoordinatorState,
@@ -79,6 +93,21 @@ impl MetadataFixture {
         log
     }
 
+    /// Like `with_nodes`, but with `count` more collections, named `c1`, `c2` and so on after their ids.
+    pub(crate) fn with_collections(nodes: u64, count: u32) -> MetadataFixture {
+        let mut log = MetadataFixture::with_nodes(nodes);
+        log.expect_ok(CoordinatorCommand::InitializeFormat(COLLECTIONS_FORMAT));
+        for number in 1..=count {
+            log.expect_ok(create_command(&format!("c{number}")));
+        }
+        log
+    }
+
+    /// Returns the default collection.
+    pub(crate) fn collection(&self) -> &CollectionState {
+        self.state.metadata().collections.default_collection()
+    }
+
     pub(crate) fn apply(&mut self, command: CoordinatorCommand) -> CoordinatorOutcome {
         self.index += 1;
         self.state.apply(self.index, command)
@@ -95,16 +124,23 @@ impl MetadataFixture {
 
     /// Like `train`, but the version gets these metrics.
     pub(crate) fn train_with_metrics(&mut self, settings: TrainSettings, figures: &[(&str, f64)]) -> u64 {
-        let CommandOutput::Job(job) = self.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 5 }) else {
+        self.train_in(CollectionId::DEFAULT, settings, figures)
+    }
+
+    /// Like `train_with_metrics`, but in any collection.
+    pub(crate) fn train_in(&mut self, id: CollectionId, settings: TrainSettings, figures: &[(&str, f64)]) -> u64 {
+        let CommandOutput::Job(job) =
+            self.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 5 }.in_collection(id))
+        else {
             panic!("the command should have returned a job")
         };
         let driver = NodeId(101);
-        self.expect_ok(CoordinatorCommand::AssignJob { job: job.id, epoch: 1, driver });
+        self.expect_ok(CoordinatorCommand::AssignJob { job: job.id, epoch: 1, driver }.in_collection(id));
         let attempt = JobAttempt { job: job.id, epoch: 1, driver };
         let metrics = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
         let trained = TrainedModel { metrics, ..trained_model() };
         let CommandOutput::Version(version) =
-            self.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained, now_ms: 6 })
+            self.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained, now_ms: 6 }.in_collection(id))
         else {
             panic!("the command should have returned a model version")
         };
@@ -113,7 +149,7 @@ impl MetadataFixture {
 
     pub(crate) fn stage_everywhere(&mut self, version: u64) {
         let nodes: Vec<NodeId> = self.state.metadata().nodes.keys().copied().collect();
-        let shards: Vec<ShardId> = self.state.metadata().collection.shards.keys().copied().collect();
+        let shards: Vec<ShardId> = self.collection().shards.keys().copied().collect();
         for node in nodes {
             self.expect_ok(CoordinatorCommand::MarkStaged { node, version, shards: shards.clone() });
         }
@@ -186,7 +222,7 @@ fn a_job_is_requeued_when_its_driver_restarts() {
         previous_identity: Some((ClusterId(1), NodeId(101))),
         ..join_command(1, 1)
     }));
-    let job = &log.state.metadata().jobs[&1];
+    let job = &log.collection().jobs[&1];
     assert_eq!((job.state, job.epoch, job.driver), (JobState::Queued, 1, None));
 }
 
@@ -203,12 +239,12 @@ fn shards_are_placed_once_when_enough_nodes_are_there() {
     );
     log.expect_ok(CoordinatorCommand::Join(join_command(2, 2)));
     log.expect_ok(CoordinatorCommand::PlaceShards);
-    let shards = log.state.metadata().collection.shards.clone();
+    let shards = log.collection().shards.clone();
     let ids: BTreeSet<u64> = shards.values().flat_map(|s| &s.replicas).map(|r| r.id.0).collect();
     assert_eq!(ids.len(), 3 * 2, "replication should be limited to the number of nodes");
     assert_eq!(ids.first(), Some(&(log.index << 16)));
     log.expect_ok(CoordinatorCommand::PlaceShards);
-    assert_eq!(log.state.metadata().collection.shards, shards);
+    assert_eq!(log.collection().shards, shards);
 }
 
 #[test]
@@ -227,7 +263,7 @@ fn a_driver_of_an_older_attempt_is_told_to_stop() {
         .apply(CoordinatorCommand::RegisterModel { attempt: zombie, trained: trained_model(), now_ms: 0 })
         .unwrap_err();
     assert!(error.message.contains("epoch 2"), "{error}");
-    assert!(log.state.metadata().collection.models.is_empty());
+    assert!(log.collection().models.is_empty());
 }
 
 #[test]
@@ -241,9 +277,9 @@ fn a_job_is_tried_three_times_unless_its_error_is_permanent() {
             log.expect_ok(CoordinatorCommand::AssignJob { job, epoch, driver: NodeId(101) });
             let attempt = JobAttempt { job, epoch, driver: NodeId(101) };
             log.expect_ok(CoordinatorCommand::FailJobAttempt { attempt, error: "lost a worker".into(), is_retryable });
-            assert_eq!(log.state.metadata().jobs[&job].state, state);
+            assert_eq!(log.collection().jobs[&job].state, state);
         }
-        assert_eq!(log.state.metadata().jobs[&job].error.as_deref(), Some("lost a worker"));
+        assert_eq!(log.collection().jobs[&job].error.as_deref(), Some("lost a worker"));
     }
 }
 
@@ -254,7 +290,7 @@ fn a_job_fails_after_its_driver_is_lost_repeatedly() {
     for epoch in 1..=MAX_JOB_EPOCHS + 1 {
         log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch, driver: NodeId(101) });
     }
-    let job = &log.state.metadata().jobs[&1];
+    let job = &log.collection().jobs[&1];
     assert_eq!(job.state, JobState::Failed);
     assert!(job.error.as_deref().unwrap().contains("10 attempts"));
 }
@@ -283,7 +319,7 @@ fn a_repeated_registration_makes_one_version() {
         log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 9 }),
         CommandOutput::Version(1)
     );
-    assert_eq!(log.state.metadata().collection.models.len(), 1);
+    assert_eq!(log.collection().models.len(), 1);
 }
 
 #[test]
@@ -316,7 +352,7 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
         log.expect_ok(CoordinatorCommand::AutoActivate(3)),
         CommandOutput::Activated(ModelActivation { version: 3, epoch: 5, previous: Some(2), auto_activate_above: 3 })
     );
-    let states: Vec<ModelState> = log.state.metadata().collection.models.values().map(|m| m.state).collect();
+    let states: Vec<ModelState> = log.collection().models.values().map(|m| m.state).collect();
     assert_eq!(states, [ModelState::Retired, ModelState::Retired, ModelState::Live]);
 }
 
@@ -329,7 +365,8 @@ fn with_large_rollback_target() -> MetadataFixture {
         log.expect_ok(CoordinatorCommand::Stage(version));
         log.expect_ok(CoordinatorCommand::AutoActivate(version));
     }
-    log.state.model_mut(1).unwrap().parts[0].bytes = 1 << 30;
+    let collection = log.state.metadata_mut().collections.default_collection_mut();
+    collection.models.get_mut(&1).unwrap().parts[0].bytes = 1 << 30;
     log.state.metadata_mut().upgrade.finalized_format = Some(docent_types::codec::NUMBERED_FIELDS_FORMAT);
     log
 }
@@ -338,11 +375,11 @@ fn with_large_rollback_target() -> MetadataFixture {
 fn a_waiting_version_replaces_a_reloading_rollback_target_only_by_hand() {
     let mut log = with_large_rollback_target();
     let waiting = log.train(TrainSettings { activate: true, ..TrainSettings::default() });
-    assert_eq!(log.state.metadata().version_going_live(), Some(waiting));
+    assert_eq!(log.collection().version_going_live(), Some(waiting));
     assert_eq!(reloading_version(&log.apply(CoordinatorCommand::Rollback).unwrap_err()), Some(1));
     log.expect_ok(CoordinatorCommand::Stage(1));
     log.expect_ok(CoordinatorCommand::Stage(waiting));
-    assert_eq!(log.state.metadata().version_going_live(), None);
+    assert_eq!(log.collection().version_going_live(), None);
 
     log.expect_ok(CoordinatorCommand::ActivateManually(waiting));
     let error = log.apply(CoordinatorCommand::ActivateManually(1)).unwrap_err();
@@ -352,18 +389,21 @@ fn a_waiting_version_replaces_a_reloading_rollback_target_only_by_hand() {
 #[test]
 fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded_again() {
     let mut log = with_large_rollback_target();
-    assert!(log.state.metadata().is_version_loaded(1));
+    assert!(log.collection().is_version_loaded(log.state.metadata(), 1));
 
     log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
-    assert_eq!(log.state.metadata().evicted_rollback_target(), Some(1));
+    assert_eq!(log.collection().evicted_rollback_target(log.state.metadata(),), Some(1));
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
 
     log.expect_ok(CoordinatorCommand::Stage(1));
-    assert_eq!(log.state.metadata().evicted_rollback_target(), None);
+    assert_eq!(log.collection().evicted_rollback_target(log.state.metadata(),), None);
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
     log.stage_everywhere(1);
     log.expect_ok(CoordinatorCommand::Rollback);
-    assert!(log.state.metadata().is_version_loaded(2), "a small target should stay loaded during the job");
+    assert!(
+        log.collection().is_version_loaded(log.state.metadata(), 2),
+        "a small target should stay loaded during the job"
+    );
 }
 
 #[test]
@@ -376,8 +416,7 @@ fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     log.expect_ok(CoordinatorCommand::AutoActivate(1));
     log.expect_ok(CoordinatorCommand::AutoActivate(2));
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
-    let states: BTreeMap<u64, ModelState> =
-        log.state.metadata().collection.models.values().map(|m| (m.version, m.state)).collect();
+    let states: BTreeMap<u64, ModelState> = log.collection().models.values().map(|m| (m.version, m.state)).collect();
     let expected = [
         (1, ModelState::Retired),
         (2, ModelState::Live),
@@ -389,7 +428,7 @@ fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     assert_eq!(states, BTreeMap::from(expected));
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
     assert!(
-        !log.state.metadata().collection.models.contains_key(&3),
+        !log.collection().models.contains_key(&3),
         "the oldest record should be removed when the limit is exceeded"
     );
     let index = log.state.metadata().index;
@@ -402,11 +441,11 @@ fn a_node_can_stage_only_shards_that_it_hosts() {
     let mut log = MetadataFixture::with_nodes(2);
     log.expect_ok(CoordinatorCommand::Join(join_command(3, 3)));
     let version = log.train(TrainSettings::default());
-    let shards: Vec<ShardId> = log.state.metadata().collection.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = log.collection().shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(103), version, shards: shards.clone() });
-    assert!(log.state.metadata().collection.models[&version].staged.is_empty());
+    assert!(log.collection().models[&version].staged.is_empty());
     log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards });
-    assert_eq!(log.state.metadata().collection.models[&version].staged.len(), 3);
+    assert_eq!(log.collection().models[&version].staged.len(), 3);
 }
 
 #[test]
@@ -417,7 +456,7 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
     log.expect_ok(CoordinatorCommand::Stage(version));
     log.expect_ok(CoordinatorCommand::AutoActivate(version));
     let holders = |log: &MetadataFixture| -> BTreeSet<NodeId> {
-        log.state.metadata().collection.models[&version].staged.iter().map(|(_, node)| *node).collect()
+        log.collection().models[&version].staged.iter().map(|(_, node)| *node).collect()
     };
     log.expect_ok(CoordinatorCommand::Join(JoinCommand {
         previous_identity: Some((ClusterId(1), NodeId(101))),
@@ -428,12 +467,15 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
         BTreeSet::from([NodeId(102)]),
         "a restarted node should no longer count as having staged the version"
     );
-    let shards: Vec<ShardId> = log.state.metadata().collection.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = log.collection().shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
     let metadata = log.state.metadata();
     assert!(holders(&log).is_empty());
     assert_eq!(
-        (metadata.collection.models[&version].state, metadata.collection.live.map(|live| live.version)),
+        (
+            metadata.collections.default_collection().models[&version].state,
+            metadata.collections.default_collection().live.map(|live| live.version)
+        ),
         (ModelState::Live, Some(version))
     );
     let index = metadata.index;
@@ -485,12 +527,12 @@ fn commands() -> impl Strategy<Value = CoordinatorCommand> {
         (node.clone(), 1u64..4).prop_map(|(node, version)| CoordinatorCommand::MarkStaged {
             node,
             version,
-            shards: vec![ShardId { keyspace: Keyspace::Users, index: 0 }]
+            shards: vec![ShardId::in_default_collection(Keyspace::Users, 0)]
         }),
         (node.clone(), 1u64..4).prop_map(|(node, version)| CoordinatorCommand::Unstage {
             node,
             version,
-            shards: vec![ShardId { keyspace: Keyspace::Users, index: 0 }]
+            shards: vec![ShardId::in_default_collection(Keyspace::Users, 0)]
         }),
         (node, 1u64..4).prop_map(|(node, version)| CoordinatorCommand::RejectVersion {
             node,
@@ -564,6 +606,29 @@ fn logs() -> impl Strategy<Value = Vec<CoordinatorCommand>> {
     })
 }
 
+/// Generates commands for the collections 1 to 3, each with its collection. Some name another collection's shards.
+fn collection_commands() -> impl Strategy<Value = (CollectionId, CoordinatorCommand)> {
+    let ids = (1u32..4).prop_map(CollectionId);
+    let split = (0u32..3, 0usize..3).prop_map(|(collection, step)| {
+        let shard = ShardId { collection: CollectionId(collection), keyspace: Keyspace::Users, index: 0 };
+        match step {
+            0 => CoordinatorCommand::QueueSplits(SplitTarget::Shard(shard)),
+            1 => CoordinatorCommand::StartSplit(shard),
+            _ => CoordinatorCommand::CancelSplit(shard),
+        }
+    });
+    let wrapped = (ids.clone(), prop_oneof![9 => commands(), 1 => split]);
+    let lifecycle = (ids, 0usize..3).prop_map(|(id, step)| {
+        let change = match step {
+            0 => CollectionChange::Drop { id, keep_ms: 0 },
+            1 => CollectionChange::Undrop(id),
+            _ => return (id, CoordinatorCommand::DeleteCollection { id, now_ms: 0 }),
+        };
+        (id, CoordinatorCommand::ChangeCollections { change, now_ms: 0 })
+    });
+    prop_oneof![15 => wrapped.prop_map(|(id, command)| (id, command.in_collection(id))), 1 => lifecycle]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
@@ -578,6 +643,8 @@ proptest! {
             let before = state.clone();
             let outcome = state.apply(index, command.clone());
             let metadata = state.metadata();
+            let collection = metadata.collections.default_collection();
+            let earlier = before.metadata().collections.default_collection();
             match (&outcome, &command) {
                 (Err(error), _) => {
                     prop_assert_eq!(&state, &before, "a rejected command should change nothing: {}", error);
@@ -589,8 +656,8 @@ proptest! {
                     prop_assert!(node.0 >= FIRST_NODE_ID);
                 }
                 (Ok(CommandOutput::Version(version)), CoordinatorCommand::RegisterModel { attempt, .. }) => {
-                    prop_assert_eq!(metadata.jobs[&attempt.job].version, Some(*version));
-                    if !before.metadata().collection.models.contains_key(version) && before.metadata().jobs[&attempt.job].version.is_none() {
+                    prop_assert_eq!(collection.jobs[&attempt.job].version, Some(*version));
+                    if !earlier.models.contains_key(version) && earlier.jobs[&attempt.job].version.is_none() {
                         prop_assert!(registered.insert(*version), "a version number was assigned twice");
                     }
                 }
@@ -600,14 +667,39 @@ proptest! {
             if metadata != before.metadata() {
                 prop_assert_eq!(metadata.index, index);
             }
-            let running = metadata.jobs.values().filter(|job| job.state == JobState::Running).count();
+            let running = collection.jobs.values().filter(|job| job.state == JobState::Running).count();
             prop_assert!(running <= 1, "{} jobs are running at once", running);
-            let now = metadata.collection.live.map_or(0, |live| live.epoch);
+            let now = collection.live.map_or(0, |live| live.epoch);
             prop_assert!(now == epoch || now == epoch + 1, "the activation epoch jumped from {} to {}", epoch, now);
             epoch = now;
-            let live: Vec<u64> = metadata.collection.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
-            prop_assert_eq!(live, metadata.collection.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
+            let live: Vec<u64> = collection.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
+            prop_assert_eq!(live, collection.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn a_command_never_changes_another_collection(
+        commands in proptest::collection::vec(collection_commands(), 0..80),
+    ) {
+        let mut log = MetadataFixture::with_collections(2, 2);
+        log.train(TrainSettings::default());
+        log.train_in(CollectionId(1), TrainSettings::default(), &[]);
+        for (id, command) in commands {
+            let before = log.state.clone();
+            if log.apply(codec::decode("command", &codec::encode(&command)).unwrap()).is_err() {
+                prop_assert_eq!(&log.state, &before);
+            }
+            let CoordinatorState { metadata, bookkeeping } = &log.state;
+            for other in before.metadata.collections.iter().filter(|other| other.id != id) {
+                prop_assert!(Arc::ptr_eq(other, metadata.collections.get(other.id).unwrap()));
+                prop_assert_eq!(bookkeeping.collection(other.id), before.bookkeeping.collection(other.id));
+            }
+            prop_assert_eq!(&metadata.nodes, &before.metadata.nodes);
+            prop_assert!(metadata.jobs().filter(|(_, job)| job.state == JobState::Running).count() <= 1);
+            let job_ids: BTreeSet<u64> = metadata.jobs().map(|(_, job)| job.id).collect();
+            prop_assert_eq!(job_ids.len(), metadata.jobs().count());
+        }
+        prop_assert_eq!(codec::decode("state", &codec::encode(&log.state)), Ok(log.state));
     }
 
     #[test]
@@ -625,6 +717,7 @@ proptest! {
             prop_assert_eq!(whole.apply(index, command), resumed.apply(index, decoded));
         }
         prop_assert_eq!(&whole, &resumed);
+        prop_assert_eq!(codec::format_of(&codec::encode(&whole)), codec::BASE_FORMAT);
         prop_assert_eq!(codec::encode(&whole), codec::encode(&resumed));
         prop_assert_eq!(codec::decode("state", &codec::encode_numbered(&whole)), Ok(resumed));
     }

@@ -1,9 +1,9 @@
 //! Starts purges, and records how far each replica is purged and who writes the erasure list (decisions 0066 and 0068).
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
-use docent_types::NodeId;
 use docent_types::backup::BackupReport;
 use docent_types::purge::PurgeReport;
+use docent_types::{CollectionId, NodeId};
 
 impl CoordinatorState {
     pub(super) fn start_purge_schedule(&mut self, now_ms: i64) -> CommandEffect {
@@ -16,7 +16,7 @@ impl CoordinatorState {
 
     /// Starts a new purge even if one is running, because that one does not cover what was deleted since its start.
     pub(super) fn start_purge(&mut self, now_ms: i64) -> ApplyResult {
-        if self.metadata.collection.shards.is_empty() {
+        if self.metadata.shards().next().is_none() {
             return Err(conflict("there is nothing to purge, because the cluster has no shards yet"));
         }
         let purges = &mut self.metadata_mut().purges;
@@ -26,14 +26,22 @@ impl CoordinatorState {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    pub(super) fn record_backup_report(&mut self, report: BackupReport) -> CommandEffect {
+    pub(super) fn record_backup_report(&mut self, collection: CollectionId, report: BackupReport) -> ApplyResult {
         let mut backups = self.metadata.backups.clone();
-        report.apply_to(&mut backups);
+        let effect = self.edit_collection(collection, |editor| {
+            let mut restore = editor.collection.restore.clone();
+            report.apply_to(&mut backups, &mut restore);
+            if restore == editor.collection.restore {
+                return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+            }
+            editor.collection_mut().restore = restore;
+            Ok(CommandEffect::Changed(CommandOutput::Done))
+        })?;
         if backups == self.metadata.backups {
-            return CommandEffect::Unchanged(CommandOutput::Done);
+            return Ok(effect);
         }
         self.metadata_mut().backups = backups;
-        CommandEffect::Changed(CommandOutput::Done)
+        Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     /// Records a node's report. A node can report only on its own replicas, and only on a purge that has started.

@@ -1,7 +1,9 @@
 //! Keeps in the cluster metadata what a recovery needs, and rebuilds the coordinators' state from it (decision 0109).
 
+use super::bookkeeping::CollectionBookkeeping;
 use super::{Bookkeeping, CommandEffect, CommandOutput, CoordinatorState};
 use docent_types::codec::{self, NUMBERED_FIELDS_FORMAT};
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, GENERATION_SHIFT};
 use docent_types::{NodeId, Result};
 use std::sync::Arc;
@@ -45,7 +47,9 @@ impl CoordinatorState {
             }
             bookkeeping.node_nonces.extend(nonce_hashes.iter().copied());
             bookkeeping.node_nonces.retain(|node, _| metadata.nodes.contains_key(node));
-            bookkeeping.version_schedules.retain(|version, _| metadata.collection.models.contains_key(version));
+            let collection = metadata.collections.default_collection();
+            let version_schedules = &mut bookkeeping.collection_mut(collection.id).version_schedules;
+            version_schedules.retain(|version, _| collection.models.contains_key(version));
         } else {
             bookkeeping = codec::decode("the coordinators' bookkeeping", &metadata.bookkeeping)?;
         }
@@ -64,13 +68,25 @@ impl CoordinatorState {
 impl Bookkeeping {
     /// Moves each counter well beyond its own value and the numbers in `metadata`.
     fn skip_numbers(&mut self, metadata: &ClusterMetadata) {
-        let collection = &metadata.collection;
         let skipped = u64::from(SKIPPED_NUMBERS);
         let node_ids = metadata.nodes.keys().chain(&metadata.admission.removed_nodes).map(|node| node.0);
         self.last_node_id = node_ids.fold(self.last_node_id, u64::max).saturating_add(skipped);
-        self.last_job_id = metadata.jobs.keys().copied().fold(self.last_job_id, u64::max).saturating_add(skipped);
+        let job_ids = metadata.jobs().map(|(_, job)| job.id);
+        self.last_job_id = job_ids.fold(self.last_job_id, u64::max).saturating_add(skipped);
+        // The counter must stay unset while the cluster may have the format of 0.1.0.
+        if self.last_collection_id > 0 {
+            self.last_collection_id = self.last_collection_id.saturating_add(SKIPPED_NUMBERS);
+        }
+        for collection in metadata.collections.iter() {
+            self.collection_mut(collection.id).skip_numbers(collection);
+        }
+    }
+}
+
+impl CollectionBookkeeping {
+    fn skip_numbers(&mut self, collection: &CollectionState) {
         let last_version = collection.models.keys().copied().fold(self.last_version, u64::max);
-        self.last_version = last_version.saturating_add(skipped);
+        self.last_version = last_version.saturating_add(SKIPPED_NUMBERS.into());
         let last_import_number = collection.imports.keys().copied().fold(self.last_import_number, u32::max);
         self.last_import_number = last_import_number.saturating_add(SKIPPED_NUMBERS);
 

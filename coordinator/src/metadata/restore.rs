@@ -3,7 +3,7 @@
 //!
 //! Every record can be applied again, so a restore can be resumed. Once it is complete, none has any effect.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict};
 use docent_types::backup::serving::{RESTORED_MODEL_JOB, ServingRecord};
 use docent_types::experiment::{ExperimentEnd, ExperimentId, ExperimentState};
 use docent_types::metadata::{ModelState, RegisteredModel};
@@ -16,12 +16,12 @@ const UNCHANGED: ApplyResult = Ok(CommandEffect::Unchanged(CommandOutput::Done))
 /// Stands for a schema of the original cluster that this one has never had.
 const UNKNOWN_SCHEMA_REVISION: u64 = 0;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     pub(super) fn restore_serving_record(&mut self, record: ServingRecord) -> ApplyResult {
         match record {
-            // An admin may also ask for the keys after the restore. This never undoes a revocation in this cluster.
-            ServingRecord::ApiKey(key) => self.create_api_key(*key),
-            _ if !self.metadata.backups.is_restoring => UNCHANGED,
+            // Keys are stored outside the collection, so the caller adds them.
+            ServingRecord::ApiKey(_) => UNCHANGED,
+            _ if !self.collection.restore.is_restoring => UNCHANGED,
             ServingRecord::Model { model, schema } => self.restore_model(*model, schema.as_deref()),
             ServingRecord::Experiment(experiment) => {
                 self.check_restored_versions_are_staged()?;
@@ -37,7 +37,7 @@ impl CoordinatorState {
     /// Registers a version under its original number, so that the nodes stage it like a new one.
     fn restore_model(&mut self, model: RegisteredModel, trained_with: Option<&Schema>) -> ApplyResult {
         let version = model.version;
-        match self.metadata.collection.models.get(&version) {
+        match self.collection.models.get(&version) {
             Some(existing) if !existing.is_restored() => {
                 return Err(conflict(format!(
                     "this cluster has trained a version {version} of its own, so that of the backup cannot be \
@@ -47,13 +47,14 @@ impl CoordinatorState {
             Some(existing) if existing.state != ModelState::Failed => return UNCHANGED,
             _ => {}
         }
+        self.check_model_size(&model)?;
 
         // The restored schema has another revision number than it had in the original cluster.
-        let schema = &self.metadata.collection.schema;
+        let schema = &self.collection.schema;
         let is_same_schema =
             trained_with.is_some_and(|old| **schema == (Schema { revision: schema.revision, ..old.clone() }));
         // Training sees all restored events at position 0, so only later ones count as new to this version.
-        let user_shards = self.metadata.shards_in_keyspace(Keyspace::Users);
+        let user_shards = self.collection.shards_in_keyspace(Keyspace::Users);
         let snapshot_positions = user_shards.map(|shard| LogPosition { shard: shard.id, index: 0 }).collect();
         let mut restored = RegisteredModel {
             state: ModelState::Validated,
@@ -70,16 +71,16 @@ impl CoordinatorState {
         }
         self.bookkeeping.last_version = self.bookkeeping.last_version.max(version);
         self.bookkeeping.version_rejections.remove(&version);
-        self.metadata_mut().collection.models.insert(version, restored);
+        self.collection_mut().models.insert(version, restored);
         CHANGED
     }
 
     fn check_restored_versions_are_staged(&self) -> Result<(), Error> {
-        if let Some(model) = self.metadata.loading_restored_model() {
+        if let Some(model) = self.collection.loading_restored_model() {
             let message = format!("the replicas are still loading version {}", model.version);
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        let mut restored = self.metadata.collection.models.values().filter(|model| model.is_restored());
+        let mut restored = self.collection.models.values().filter(|model| model.is_restored());
         match restored.find(|model| model.state == ModelState::Failed) {
             Some(model) => {
                 let error = model.error.as_deref().unwrap_or("unknown");
@@ -90,7 +91,7 @@ impl CoordinatorState {
     }
 
     fn restore_experiment(&mut self, mut experiment: ExperimentState) -> ApplyResult {
-        if self.metadata.collection.experiments.contains_key(&experiment.definition.name) {
+        if self.collection.experiments.contains_key(&experiment.definition.name) {
             return UNCHANGED;
         }
         for arm in &mut experiment.arms {
@@ -103,7 +104,7 @@ impl CoordinatorState {
             let reason = format!("it could not continue after a restore: {}", error.message);
             experiment.end = Some(ExperimentEnd { ended_ms, reason });
         }
-        self.metadata_mut().collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
+        self.collection_mut().experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();
         CHANGED
     }
@@ -116,14 +117,14 @@ impl CoordinatorState {
     ) -> ApplyResult {
         // A version that an operator has activated during the restore stays live.
         if let Some(version) = live_version
-            && self.metadata.collection.live.is_none()
+            && self.collection.live.is_none()
         {
             self.activate_manually(version)?;
         }
         self.bookkeeping.last_version = self.bookkeeping.last_version.max(last_version);
-        let metadata = self.metadata_mut();
-        metadata.last_experiment_id = metadata.last_experiment_id.max(last_experiment_id);
-        metadata.backups.is_restoring = false;
+        let collection = self.collection_mut();
+        collection.last_experiment_id = collection.last_experiment_id.max(last_experiment_id);
+        collection.restore.is_restoring = false;
         CHANGED
     }
 }
@@ -145,7 +146,7 @@ mod tests {
         }
         source.expect_ok(CoordinatorCommand::Stage(2));
         source.expect_ok(CoordinatorCommand::ActivateManually(2));
-        source.state.metadata().serving_records(0)
+        source.collection().serving_records(source.state.metadata(), 0)
     }
 
     fn start_restore() -> MetadataFixture {
@@ -168,7 +169,7 @@ mod tests {
         target.expect_ok(CoordinatorCommand::Stage(2));
         restore(&mut target, &records[0]).unwrap();
         restore(&mut target, &records[1]).unwrap();
-        assert_eq!(target.state.metadata().collection.live.unwrap().version, 2);
+        assert_eq!(target.collection().live.unwrap().version, 2);
 
         assert_eq!(target.train(TrainSettings::default()), 4, "a version number was reused");
         target.expect_ok(CoordinatorCommand::Stage(4));
@@ -176,7 +177,7 @@ mod tests {
         for record in &records {
             restore(&mut target, record).unwrap();
         }
-        assert_eq!(target.state.metadata().collection.live.unwrap().version, 4);
+        assert_eq!(target.collection().live.unwrap().version, 4);
     }
 
     #[test]

@@ -2,16 +2,16 @@
 //!
 //! Filters are parsed by the gateway and not here, because applying an entry must not depend on a build's grammar.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::rules::{MAX_SCENARIOS, Scenario, ScenarioChanges};
 use docent_types::schedule::check_name;
 use std::sync::Arc;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Applies all changes atomically. A scenario that stays the same keeps its revision.
     pub(super) fn change_scenarios(&mut self, changes: ScenarioChanges) -> ApplyResult {
-        self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        let mut scenarios = self.metadata.collection.scenarios.clone();
+        self.cluster.cluster.as_ref().ok_or_else(not_bootstrapped)?;
+        let mut scenarios = self.collection.scenarios.clone();
         for (name, rules) in changes {
             check_name(&name)?;
             match (scenarios.remove(&name), rules) {
@@ -25,17 +25,17 @@ impl CoordinatorState {
             }
         }
         if scenarios.len() > MAX_SCENARIOS {
-            return Err(conflict(format!("a cluster has at most {MAX_SCENARIOS} scenarios; remove some first")));
+            return Err(conflict(format!("there can be at most {MAX_SCENARIOS} scenarios; remove some first")));
         }
-        if scenarios == self.metadata.collection.scenarios {
+        if scenarios == self.collection.scenarios {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         for (name, scenario) in &scenarios {
-            if self.metadata.collection.scenarios.get(name) != Some(scenario) {
+            if self.collection.scenarios.get(name) != Some(scenario) {
                 self.record_scenario_edit(name);
             }
         }
-        self.metadata_mut().collection.scenarios = scenarios;
+        self.collection_mut().scenarios = scenarios;
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 }

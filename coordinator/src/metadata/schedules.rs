@@ -3,31 +3,30 @@
 use super::experiments::check_schedule_stays_apart;
 use super::jobs::{can_queue_job, job_state_name as state_name};
 use super::studies::is_job_finished;
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::Error;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::collection::CollectionState;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Creates or replaces a schedule. A replaced schedule keeps counting time and events from its last job.
     pub(super) fn set_schedule(&mut self, schedule: TrainingSchedule, now_ms: i64) -> ApplyResult {
         schedule.validate()?;
-        if self.metadata.cluster.is_none() {
+        if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        for experiment in self.metadata.running_experiments() {
+        for experiment in self.collection.running_experiments() {
             check_schedule_stays_apart(&experiment.definition, &schedule)?;
         }
-        let existing = self.metadata.collection.schedules.get(&schedule.name);
+        let existing = self.collection.schedules.get(&schedule.name);
         if existing.is_some_and(|existing| existing.schedule == schedule) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        if existing.is_none() && self.metadata.collection.schedules.len() >= MAX_SCHEDULES {
+        if existing.is_none() && self.collection.schedules.len() >= MAX_SCHEDULES {
             return Err(conflict(format!("there are {MAX_SCHEDULES} schedules already; remove one first")));
         }
         let new = ScheduleState { schedule, runs: 0, since_ms: now_ms, since_events: 0, last_job: None };
-        self.metadata_mut()
-            .collection
+        self.collection_mut()
             .schedules
             .entry(new.schedule.name.clone())
             .and_modify(|existing| existing.schedule = new.schedule.clone())
@@ -36,12 +35,12 @@ impl CoordinatorState {
     }
 
     pub(super) fn remove_schedule(&mut self, name: &str) -> ApplyResult {
-        if !self.metadata.collection.schedules.contains_key(name) {
+        if !self.collection.schedules.contains_key(name) {
             return Err(schedule_not_found(name));
         }
         self.check_schedule_is_unused(name)?;
         self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
-        self.metadata_mut().collection.schedules.remove(name);
+        self.collection_mut().schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -52,19 +51,19 @@ impl CoordinatorState {
         now_ms: i64,
         events: Option<u64>,
     ) -> ApplyResult {
-        let scheduled = self.metadata.collection.schedules.get(name).ok_or_else(|| schedule_not_found(name))?;
+        let scheduled = self.collection.schedules.get(name).ok_or_else(|| schedule_not_found(name))?;
         if run != scheduled.runs + 1 {
             return Err(conflict(format!("cannot start run {run} of schedule {name}: it is out of sequence")));
         }
-        if let Some(job) = scheduled.last_job.filter(|job| !is_job_finished(&self.metadata, *job)) {
+        if let Some(job) = scheduled.last_job.filter(|job| !is_job_finished(&self.collection, *job)) {
             let state = state_name(self.job(job)?.state);
             return Err(conflict(format!(
                 "job {job} of schedule {name} is {state}; the next one waits for it to finish"
             )));
         }
         let effect = self.queue_job(scheduled.schedule.settings.clone(), now_ms)?;
-        let job = self.bookkeeping.last_job_id;
-        if let Some(scheduled) = self.metadata_mut().collection.schedules.get_mut(name) {
+        let job = self.last_job_id;
+        if let Some(scheduled) = self.collection_mut().schedules.get_mut(name) {
             scheduled.runs = run;
             scheduled.since_ms = now_ms;
             scheduled.since_events = events.unwrap_or(scheduled.since_events);
@@ -75,8 +74,8 @@ impl CoordinatorState {
 }
 
 /// Returns true if the queue has room and the schedule's previous job has finished.
-pub(crate) fn can_queue_scheduled_job(metadata: &ClusterMetadata, scheduled: &ScheduleState) -> bool {
-    can_queue_job(metadata) && scheduled.last_job.is_none_or(|job| is_job_finished(metadata, job))
+pub(crate) fn can_queue_scheduled_job(collection: &CollectionState, scheduled: &ScheduleState) -> bool {
+    can_queue_job(collection) && scheduled.last_job.is_none_or(|job| is_job_finished(collection, job))
 }
 
 fn schedule_not_found(name: &str) -> Error {

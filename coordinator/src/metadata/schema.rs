@@ -1,20 +1,21 @@
 //! Replaces the schema with optimistic concurrency control. A job keeps the revision with which it was queued.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped};
-use docent_types::metadata::{ClusterMetadata, TrainingJob};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::TrainingJob;
 use docent_types::schema::Schema;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Replaces the schema if its current revision is `schema.revision`. Setting an identical schema changes nothing,
     /// so retries are safe.
     pub(super) fn set_schema(&mut self, schema: Schema) -> ApplyResult {
         schema.validate()?;
-        if self.metadata.cluster.is_none() {
+        if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        let current = &self.metadata.collection.schema;
+        let current = &self.collection.schema;
         if **current == (Schema { revision: current.revision, ..schema.clone() }) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Revision(current.revision)));
         }
@@ -27,19 +28,19 @@ impl CoordinatorState {
         }
         let replaced = current.clone();
         let revision = replaced.revision + 1;
-        let metadata = self.metadata_mut();
-        metadata.collection.schema = Arc::new(Schema { revision, ..schema });
-        metadata.collection.earlier_schemas.insert(replaced.revision, replaced);
-        remove_unused_schemas(metadata);
+        let collection = self.collection_mut();
+        collection.schema = Arc::new(Schema { revision, ..schema });
+        collection.earlier_schemas.insert(replaced.revision, replaced);
+        remove_unused_schemas(collection);
         Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
     }
 }
 
 /// Removes earlier schemas that no unfinished job uses.
-fn remove_unused_schemas(metadata: &mut ClusterMetadata) {
+fn remove_unused_schemas(collection: &mut CollectionState) {
     let is_unfinished = |job: &&TrainingJob| !job.state.is_finished();
-    let used: BTreeSet<u64> = metadata.jobs.values().filter(is_unfinished).map(|job| job.schema_revision).collect();
-    metadata.collection.earlier_schemas.retain(|revision, _| used.contains(revision));
+    let used: BTreeSet<u64> = collection.jobs.values().filter(is_unfinished).map(|job| job.schema_revision).collect();
+    collection.earlier_schemas.retain(|revision, _| used.contains(revision));
 }
 
 #[cfg(test)]
@@ -52,7 +53,7 @@ mod tests {
 
     /// Adds an event type to the schema, expecting it to have the given revision.
     fn declare(log: &mut MetadataFixture, name: &str, revision: u64) -> CoordinatorOutcome {
-        let mut schema = Schema { revision, ..Schema::clone(&log.state.metadata().collection.schema) };
+        let mut schema = Schema { revision, ..Schema::clone(&log.collection().schema) };
         schema.types.insert(name.to_owned(), EventType::new(FeedbackKind::Positive, HidePolicy::Always));
         log.apply(CoordinatorCommand::SetSchema(schema))
     }
@@ -68,21 +69,31 @@ mod tests {
         declare(&mut log, "sniff", 1).unwrap();
         assert_eq!(log.state.metadata().index, index, "retrying a change that was already applied should succeed");
         declare(&mut log, "lick", 2).unwrap();
-        assert_eq!(log.state.metadata().collection.schema.revision, 3);
+        assert_eq!(log.collection().schema.revision, 3);
     }
 
     #[test]
     fn a_job_keeps_the_schema_with_which_it_was_queued_until_it_is_over() {
         let mut log = MetadataFixture::with_nodes(2);
         log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
-        let first = log.state.metadata().collection.schema.clone();
+        let first = log.collection().schema.clone();
         declare(&mut log, "sniff", 1).unwrap();
         declare(&mut log, "lick", 2).unwrap();
         let metadata = log.state.metadata();
-        assert_eq!(metadata.schema_at_revision(metadata.jobs[&1].schema_revision), Some(&first));
-        assert_eq!(metadata.schema_at_revision(2), None, "a schema revision that no job uses should be dropped");
+        assert_eq!(
+            metadata
+                .collections
+                .default_collection()
+                .schema_at_revision(metadata.collections.default_collection().jobs[&1].schema_revision),
+            Some(&first)
+        );
+        assert_eq!(
+            metadata.collections.default_collection().schema_at_revision(2),
+            None,
+            "a schema revision that no job uses should be dropped"
+        );
         log.expect_ok(CoordinatorCommand::CancelJob(1));
         declare(&mut log, "bite", 3).unwrap();
-        assert!(log.state.metadata().collection.earlier_schemas.is_empty());
+        assert!(log.collection().earlier_schemas.is_empty());
     }
 }

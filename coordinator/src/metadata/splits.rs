@@ -3,23 +3,28 @@
 //! The parent's log decides whether a split completes. The metadata creates the children's replicas, and learns the
 //! decision from the parent's replicas.
 
-use super::placement::REPLICA_ID_SHIFT;
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_found};
+use super::collections::check_room_for_shards;
+use super::placement::{REPLICA_ID_SHIFT, order_replica_deletions};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, CoordinatorState, conflict, not_found};
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
 use docent_placement::split::halves;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobState, ReplicaPlacement, ShardPlacement};
-use docent_types::placement::PendingDeletion;
 use docent_types::split::{ShardSplit, SplitId, SplitState, SplitTarget};
 use docent_types::{Error, Keyspace, ReplicaId, ShardId, SlotRange};
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     /// Queues the splits of all shards of `target`, or of none.
     pub(super) fn queue_splits(&mut self, target: SplitTarget) -> ApplyResult {
         let (keyspace, parents) = match target {
-            SplitTarget::Shard(shard) => (shard.keyspace, vec![(shard, splittable_halves(&self.metadata, shard)?)]),
-            SplitTarget::Keyspace(keyspace) => (keyspace, splittable_shards(&self.metadata, keyspace)?),
+            SplitTarget::Shard(shard) => (shard.keyspace, vec![(shard, splittable_halves(&self.collection, shard)?)]),
+            SplitTarget::Keyspace(_) if self.collection.shards.is_empty() => {
+                return Err(super::jobs::shards_not_placed(self.cluster));
+            }
+            SplitTarget::Keyspace(keyspace) => (keyspace, splittable_shards(&self.collection, keyspace)?),
         };
-        let last_in_map = self.metadata.shards_in_keyspace(keyspace).map(|shard| shard.id.index).max();
+        check_room_for_shards(self.cluster, parents.len())?;
+        let last_in_map = self.collection.shards_in_keyspace(keyspace).map(|shard| shard.id.index).max();
         let mut last_index = last_in_map.max(self.bookkeeping.last_shard_indexes.get(&keyspace).copied()).unwrap_or(0);
         if usize::from(u16::MAX - last_index) < 2 * parents.len() {
             return Err(conflict("cancelled splits have used up all shard ids; restore a backup into a new cluster"));
@@ -29,12 +34,12 @@ impl CoordinatorState {
         for (parent, halves) in parents {
             let children = halves.map(|slots| {
                 last_index += 1;
-                let id = ShardId { keyspace, index: last_index };
+                let id = ShardId { collection: parent.collection, keyspace, index: last_index };
                 ShardPlacement { id, slots, replicas: Vec::new(), membership_index: 0, active_move: None }
             });
             let split = ShardSplit { children, state: SplitState::Queued };
             statuses.push(split.status(parent, None));
-            self.metadata_mut().collection.shard_splits.insert(parent, split);
+            self.collection_mut().shard_splits.insert(parent, split);
         }
         self.bookkeeping.last_shard_indexes.insert(keyspace, last_index);
         Ok(CommandEffect::Changed(CommandOutput::Splits(statuses)))
@@ -43,16 +48,16 @@ impl CoordinatorState {
     /// Places the children of a queued split on the parent's nodes. This is the only place that creates their initial
     /// replicas.
     pub(super) fn start_split(&mut self, index: u64, parent: ShardId) -> ApplyResult {
-        if let Some(job) = self.metadata.jobs.values().find(|job| job.state == JobState::Running) {
+        if let Some(job) = self.collection.jobs.values().find(|job| job.state == JobState::Running) {
             return Err(conflict(format!("job {} is running; the split of shard {parent} has to wait", job.id)));
         }
-        let is_queued = self.metadata.collection.shard_splits.get(&parent).is_some_and(|split| !split.has_started());
-        let Some(placement) = self.metadata.collection.shards.get(&parent).filter(|_| is_queued).cloned() else {
+        let is_queued = self.collection.shard_splits.get(&parent).is_some_and(|split| !split.has_started());
+        let Some(placement) = self.collection.shards.get(&parent).filter(|_| is_queued).cloned() else {
             return Err(conflict(format!("shard {parent} has no queued split")));
         };
 
         let mut replica_ids = (index << REPLICA_ID_SHIFT..).map(ReplicaId);
-        if let Some(split) = self.metadata_mut().collection.shard_splits.get_mut(&parent) {
+        if let Some(split) = self.collection_mut().shard_splits.get_mut(&parent) {
             split.state = SplitState::Running;
             for child in &mut split.children {
                 let replicas = placement.replicas.iter().zip(&mut replica_ids);
@@ -64,11 +69,11 @@ impl CoordinatorState {
 
     /// Drops a queued split, or asks the parent to give up one that has started.
     pub(super) fn cancel_split(&mut self, parent: ShardId) -> ApplyResult {
-        let Some(split) = self.metadata.collection.shard_splits.get(&parent) else {
+        let Some(split) = self.collection.shard_splits.get(&parent) else {
             return Err(conflict(format!("shard {parent} is not being split; there is nothing to cancel")));
         };
         let has_started = split.has_started();
-        let splits = &mut self.metadata_mut().collection.shard_splits;
+        let splits = &mut self.collection_mut().shard_splits;
         if !has_started {
             splits.remove(&parent);
         } else if let Some(split) = splits.get_mut(&parent) {
@@ -76,15 +81,19 @@ impl CoordinatorState {
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
+}
 
+impl CoordinatorState {
     /// Replaces a parent that has retired with its children, and has its replicas deleted.
     pub(super) fn finish_split(&mut self, parent: ShardId, id: SplitId) -> CommandEffect {
         if !has_split(&self.metadata, parent, id) {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         let metadata = self.metadata_mut();
-        if let Some(placement) = metadata.replace_with_children(parent) {
-            delete_replicas(metadata, &placement);
+        if let Some(collection) = metadata.collections.get_mut(parent.collection)
+            && let Some(placement) = collection.replace_with_children(parent)
+        {
+            order_replica_deletions(metadata, &placement);
         }
         CommandEffect::Changed(CommandOutput::Done)
     }
@@ -95,8 +104,10 @@ impl CoordinatorState {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         let metadata = self.metadata_mut();
-        for child in metadata.collection.shard_splits.remove(&parent).into_iter().flat_map(|split| split.children) {
-            delete_replicas(metadata, &child);
+        let collection = metadata.collections.get_mut(parent.collection);
+        let split = collection.and_then(|collection| collection.shard_splits.remove(&parent));
+        for child in split.into_iter().flat_map(|split| split.children) {
+            order_replica_deletions(metadata, &child);
         }
         CommandEffect::Changed(CommandOutput::Done)
     }
@@ -104,30 +115,19 @@ impl CoordinatorState {
 
 /// Returns true if `id` is the unfinished split of `parent`.
 pub(crate) fn has_split(metadata: &ClusterMetadata, parent: ShardId, id: SplitId) -> bool {
-    metadata.collection.shard_splits.get(&parent).is_some_and(|split| split.id() == id)
-}
-
-/// Marks all replicas of a shard that no longer exists for deletion.
-fn delete_replicas(metadata: &mut ClusterMetadata, shard: &ShardPlacement) {
-    for replica in shard.all_replicas() {
-        let deletion = PendingDeletion { shard: shard.id, node: replica.node, may_vote: false };
-        metadata.pending_deletions.insert(replica.id, deletion);
-    }
-    for model in metadata.collection.models.values_mut() {
-        model.staged.retain(|(staged_shard, _)| *staged_shard != shard.id);
-    }
+    metadata.shard_split(parent).is_some_and(|split| split.id() == id)
 }
 
 /// Returns the slots of a shard's future children, or the reason why it cannot be split.
-fn splittable_halves(metadata: &ClusterMetadata, id: ShardId) -> Result<[SlotRange; 2], Error> {
-    if metadata.collection.retired_shards.contains_key(&id) {
-        let successors: Vec<String> = metadata.successors(id).iter().map(ToString::to_string).collect();
+fn splittable_halves(collection: &CollectionState, id: ShardId) -> Result<[SlotRange; 2], Error> {
+    if collection.retired_shards.contains_key(&id) {
+        let successors: Vec<String> = collection.successors(id).iter().map(ToString::to_string).collect();
         return Err(conflict(format!("shard {id} has been split already, into {}", successors.join(", "))));
     }
-    let Some(shard) = metadata.collection.shards.get(&id) else {
+    let Some(shard) = collection.shards.get(&id) else {
         return Err(not_found(format!("there is no shard {id}; see `docent shards list`")));
     };
-    if metadata.collection.shard_splits.contains_key(&id) {
+    if collection.shard_splits.contains_key(&id) {
         return Err(conflict(format!("shard {id} is being split already; see `docent shards list`")));
     }
     halves(shard.slots).ok_or_else(|| {
@@ -136,18 +136,18 @@ fn splittable_halves(metadata: &ClusterMetadata, id: ShardId) -> Result<[SlotRan
 }
 
 /// Returns every shard of a keyspace that can be split, with the slots of its future children, in slot order.
-fn splittable_shards(metadata: &ClusterMetadata, keyspace: Keyspace) -> Result<Vec<(ShardId, [SlotRange; 2])>, Error> {
-    if metadata.collection.shards.is_empty() {
-        return Err(super::jobs::shards_not_placed(metadata));
-    }
+fn splittable_shards(
+    collection: &CollectionState,
+    keyspace: Keyspace,
+) -> Result<Vec<(ShardId, [SlotRange; 2])>, Error> {
     // Otherwise a command that is repeated by mistake would split the new shards again.
-    if let Some(parent) = metadata.collection.shard_splits.keys().find(|parent| parent.keyspace == keyspace) {
+    if let Some(parent) = collection.shard_splits.keys().find(|parent| parent.keyspace == keyspace) {
         return Err(conflict(format!(
             "shard {parent} is being split already; wait until `docent shards list` shows no splits"
         )));
     }
     let mut parents: Vec<_> =
-        metadata.shards_in_keyspace(keyspace).filter_map(|shard| Some((shard.id, halves(shard.slots)?))).collect();
+        collection.shards_in_keyspace(keyspace).filter_map(|shard| Some((shard.id, halves(shard.slots)?))).collect();
     if parents.is_empty() {
         return Err(conflict(format!("there are {VIRTUAL_WORKERS} shards of this kind, which is the maximum")));
     }

@@ -1,18 +1,18 @@
 //! Hyperparameter studies. The planner chooses what to try; this module queues each trial once and records its score.
 
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::Error;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::collection::CollectionState;
 use docent_types::study::{MAX_STUDIES, Study, StudyState, StudyTrial};
 use docent_types::training::TrainSettings;
 
-impl CoordinatorState {
+impl CollectionEditor<'_> {
     pub(super) fn set_study(&mut self, study: Study, now_ms: i64) -> ApplyResult {
         study.validate()?;
-        if self.metadata.cluster.is_none() {
+        if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        match self.metadata.collection.studies.get(&study.name) {
+        match self.collection.studies.get(&study.name) {
             // This is a retry after a lost response.
             Some(existing) if existing.study == study => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             Some(_) => {
@@ -21,24 +21,25 @@ impl CoordinatorState {
                     study.name
                 )));
             }
-            None if self.metadata.collection.studies.len() >= MAX_STUDIES => {
+            None if self.collection.studies.len() >= MAX_STUDIES => {
                 return Err(conflict(format!("there are {MAX_STUDIES} studies already; remove one first")));
             }
             None => {}
         }
         let state = StudyState { trials: Vec::new(), best_job: None, created_ms: now_ms, study };
-        self.metadata_mut().collection.studies.insert(state.study.name.clone(), state);
+        self.collection_mut().studies.insert(state.study.name.clone(), state);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     /// Deletes a study and cancels its running trial. The final job with the best settings is left running.
     pub(super) fn remove_study(&mut self, name: &str) -> ApplyResult {
         let running = self.study(name)?.trials.iter().find(|trial| !trial.is_finished).map(|trial| trial.job);
-        if let Some(job) = running.filter(|job| self.metadata.jobs.get(job).is_some_and(|job| !job.state.is_finished()))
+        if let Some(job) =
+            running.filter(|job| self.collection.jobs.get(job).is_some_and(|job| !job.state.is_finished()))
         {
             self.cancel_job(job)?;
         }
-        self.metadata_mut().collection.studies.remove(name);
+        self.collection_mut().studies.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -55,8 +56,8 @@ impl CoordinatorState {
         let settings = state.study.trial_settings(&values)?;
         let settings = if is_best { settings } else { TrainSettings { refit: false, activate: false, ..settings } };
         let effect = self.queue_job(settings, now_ms)?;
-        let job = self.bookkeeping.last_job_id;
-        if let Some(state) = self.metadata_mut().collection.studies.get_mut(name) {
+        let job = self.last_job_id;
+        if let Some(state) = self.collection_mut().studies.get_mut(name) {
             if is_best {
                 state.best_job = Some(job);
             } else {
@@ -70,14 +71,13 @@ impl CoordinatorState {
         let state = self.study(name)?;
         let existing = state.trials.get(trial as usize).filter(|trial| !trial.is_finished);
         let existing = existing.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not running")))?;
-        if !is_job_finished(&self.metadata, existing.job) {
+        if !is_job_finished(&self.collection, existing.job) {
             return Err(conflict(format!("job {} of study {name} has not finished", existing.job)));
         }
-        let model =
-            self.metadata.jobs.get(&existing.job).and_then(|job| self.metadata.collection.models.get(&job.version?));
+        let model = self.collection.jobs.get(&existing.job).and_then(|job| self.collection.models.get(&job.version?));
         let score = model.and_then(|model| model.metrics.get(&state.study.metric).copied());
         if let Some(trial) =
-            self.metadata_mut().collection.studies.get_mut(name).and_then(|state| state.trials.get_mut(trial as usize))
+            self.collection_mut().studies.get_mut(name).and_then(|state| state.trials.get_mut(trial as usize))
         {
             trial.is_finished = true;
             trial.score = score;
@@ -86,11 +86,11 @@ impl CoordinatorState {
     }
 
     fn study(&self, name: &str) -> Result<&StudyState, Error> {
-        self.metadata.collection.studies.get(name).ok_or_else(|| not_found(format!("there is no study {name:?}")))
+        self.collection.studies.get(name).ok_or_else(|| not_found(format!("there is no study {name:?}")))
     }
 }
 
 /// Returns true if a job has finished. A job whose record has been evicted counts as finished.
-pub(crate) fn is_job_finished(metadata: &ClusterMetadata, job: u64) -> bool {
-    metadata.jobs.get(&job).is_none_or(|job| job.state.is_finished())
+pub(crate) fn is_job_finished(collection: &CollectionState, job: u64) -> bool {
+    collection.jobs.get(&job).is_none_or(|job| job.state.is_finished())
 }

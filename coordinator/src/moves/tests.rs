@@ -46,7 +46,7 @@ impl MovesFixture {
     fn report_with(&mut self, swap: bool) {
         let metadata = self.metadata();
         let mut reports: std::collections::BTreeMap<NodeId, Vec<ReplicaReport>> = std::collections::BTreeMap::new();
-        for shard in metadata.collection.shards.values() {
+        for shard in metadata.shards() {
             let is_swapped = swap && shard.active_move.is_some_and(|change| metadata.is_node_alive(change.new.node));
             let voters = if is_swapped { shard.target_replicas() } else { shard.replicas.clone() };
             let Some(leader) = voters.iter().find(|replica| metadata.is_node_alive(replica.node)) else { continue };
@@ -98,7 +98,7 @@ impl MovesFixture {
             {
                 self.log.expect_ok(CoordinatorCommand::ReplicasDeleted { node: deletion.node, replicas: vec![*id] });
             }
-            let is_quiet = metadata.collection.shards.values().all(|shard| shard.active_move.is_none());
+            let is_quiet = metadata.shards().all(|shard| shard.active_move.is_none());
             if due.is_empty() && is_quiet {
                 return begun;
             }
@@ -117,12 +117,7 @@ impl MovesFixture {
     }
 
     fn replica_ids(&self) -> Vec<ReplicaId> {
-        self.metadata()
-            .collection
-            .shards
-            .values()
-            .flat_map(|shard| shard.replicas.iter().map(|replica| replica.id))
-            .collect()
+        self.metadata().shards().flat_map(|shard| shard.replicas.iter().map(|replica| replica.id)).collect()
     }
 }
 
@@ -196,7 +191,7 @@ fn a_dead_node_is_repaired_after_the_delay_and_its_deletions_stay_pending() {
 #[test]
 fn a_lost_replica_is_rebuilt_under_a_new_id() {
     let mut fixture = MovesFixture::placed(3);
-    let shard = fixture.metadata().collection.shards.values().next().unwrap().clone();
+    let shard = fixture.metadata().shards().next().unwrap().clone();
     let lost = shard.replicas[1];
     fixture.report();
     let report = ReplicaReport { shard: shard.id, replica: lost.id, condition: ReplicaCondition::Lost("torn".into()) };
@@ -207,7 +202,7 @@ fn a_lost_replica_is_rebuilt_under_a_new_id() {
     };
     assert_eq!((of, old, to), (shard.id, lost.id, lost.node));
     fixture.run_until_stable();
-    let now = fixture.metadata().collection.shards[&shard.id].clone();
+    let now = fixture.metadata().collections.default_collection().shards[&shard.id].clone();
     assert!(!now.has_replica(lost.id) && now.replicas.iter().any(|replica| replica.node == lost.node));
 }
 
@@ -226,19 +221,19 @@ fn the_target_of_a_move_can_stage_a_version() {
     let (mut fixture, shard, new) = moving();
     let version = fixture.log.train(docent_types::training::TrainSettings::default());
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: new, version, shards: vec![shard] });
-    assert!(fixture.metadata().collection.models[&version].staged.contains(&(shard, new)));
+    assert!(fixture.metadata().collections.default_collection().models[&version].staged.contains(&(shard, new)));
 }
 
 #[test]
 fn a_move_to_a_node_that_dies_is_cancelled_and_its_replica_deleted() {
     let (mut fixture, shard, new) = moving();
-    let target = fixture.metadata().collection.shards[&shard].active_move.unwrap().new;
+    let target = fixture.metadata().collections.default_collection().shards[&shard].active_move.unwrap().new;
     fixture.kill_node(new);
     fixture.report();
     assert!(fixture.step().contains(&CoordinatorCommand::CancelMove(shard)));
     assert_eq!(fixture.metadata().pending_deletions[&target.id].node, new);
     assert_eq!(
-        fixture.metadata().collection.shards[&shard].active_move,
+        fixture.metadata().collections.default_collection().shards[&shard].active_move,
         None,
         "the move to a dead node should be cancelled without its confirmation"
     );
@@ -249,12 +244,12 @@ fn a_move_to_a_node_that_dies_is_cancelled_and_its_replica_deleted() {
 #[test]
 fn a_membership_change_that_raced_a_cancellation_is_adopted() {
     let (mut fixture, shard, _) = moving();
-    let before = fixture.metadata().collection.shards[&shard].clone();
+    let before = fixture.metadata().collections.default_collection().shards[&shard].clone();
     fixture.log.expect_ok(CoordinatorCommand::CancelMove(shard));
     let replicas = before.target_replicas();
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: replicas.clone() });
     let metadata = fixture.metadata();
-    let after = &metadata.collection.shards[&shard];
+    let after = &metadata.collections.default_collection().shards[&shard];
     assert_eq!((after.active_move, after.membership_index), (None, 9));
     let old = before.active_move.unwrap().old.unwrap();
     assert_eq!(
@@ -269,7 +264,7 @@ fn a_membership_change_that_raced_a_cancellation_is_adopted() {
 #[test]
 fn a_second_move_of_the_same_shard_is_rejected() {
     let (mut fixture, shard, _) = moving();
-    let known = fixture.metadata().collection.shards[&shard].clone();
+    let known = fixture.metadata().collections.default_collection().shards[&shard].clone();
     let again = CoordinatorCommand::BeginMove {
         shard,
         old: known.replicas.last().map(|r| r.id),
@@ -333,7 +328,7 @@ fn a_move_that_an_operator_cancels_ends_even_where_its_target_is_dead() {
     let (mut fixture, shard, new) = moving();
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(new, false)]));
     fixture.log.expect_ok(CoordinatorCommand::CancelMove(shard));
-    assert_eq!(fixture.metadata().collection.shards[&shard].active_move, None);
+    assert_eq!(fixture.metadata().collections.default_collection().shards[&shard].active_move, None);
     assert!(
         fixture.metadata().pending_deletions.values().any(|deletion| deletion.node == new && deletion.may_vote),
         "the cancelled replica should stay pending deletion while its node may still return"
@@ -365,18 +360,12 @@ fn leaderless_shards_and_overdue_moves_do_not_block_other_moves() {
     fixture.report();
     assert_eq!(fixture.step(), [], "no move should start once the limit on concurrent moves is reached");
     // The leaders of the moving shards have not reported since.
-    let moving: Vec<ShardId> = fixture
-        .metadata()
-        .collection
-        .shards
-        .values()
-        .filter(|shard| shard.active_move.is_some())
-        .map(|shard| shard.id)
-        .collect();
-    let lost = fixture.metadata().collection.shards[&moving[0]].replicas[2];
+    let moving: Vec<ShardId> =
+        fixture.metadata().shards().filter(|shard| shard.active_move.is_some()).map(|shard| shard.id).collect();
+    let lost = fixture.metadata().collections.default_collection().shards[&moving[0]].replicas[2];
     let count_moves_toward_limit = |fixture: &MovesFixture, liveness: &LivenessTracker| {
         let is_used = |shard: &&ShardPlacement| counts_toward_move_limit(&policy(), shard, liveness, MS(fixture.now));
-        fixture.metadata().collection.shards.values().filter(is_used).count()
+        fixture.metadata().shards().filter(is_used).count()
     };
     assert_eq!(count_moves_toward_limit(&fixture, &fixture.liveness), 2);
     assert_eq!(
@@ -390,28 +379,31 @@ fn leaderless_shards_and_overdue_moves_do_not_block_other_moves() {
         0,
         "overdue moves should not count towards the limit"
     );
-    assert!(fixture.metadata().collection.shards[&moving[0]].has_replica(lost.id) && fixture.load(new) > 0);
+    assert!(
+        fixture.metadata().collections.default_collection().shards[&moving[0]].has_replica(lost.id)
+            && fixture.load(new) > 0
+    );
 }
 
 #[test]
 fn a_cancelled_move_ends_if_its_replica_became_a_voter_beside_the_old_one() {
     let (mut fixture, shard, _) = moving();
-    let before = fixture.metadata().collection.shards[&shard].clone();
+    let before = fixture.metadata().collections.default_collection().shards[&shard].clone();
     fixture.log.expect_ok(CoordinatorCommand::CancelMove(shard));
     // The move of a sole voter passes through this membership.
     let mut replicas = before.replicas;
     replicas.push(before.active_move.unwrap().new);
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: replicas.clone() });
     let metadata = fixture.metadata();
-    assert_eq!(metadata.collection.shards[&shard].active_move, None);
-    assert_eq!(metadata.collection.shards[&shard].replicas, replicas);
+    assert_eq!(metadata.collections.default_collection().shards[&shard].active_move, None);
+    assert_eq!(metadata.collections.default_collection().shards[&shard].replicas, replicas);
     assert!(metadata.pending_deletions.is_empty(), "no voter may be deleted");
 }
 
 #[test]
 fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     let (mut fixture, shard, new) = moving();
-    let first = fixture.metadata().collection.shards[&shard].clone();
+    let first = fixture.metadata().collections.default_collection().shards[&shard].clone();
     let late = first.target_replicas();
     fixture.kill_node(new);
     fixture.report();
@@ -419,13 +411,13 @@ fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     let spare = fixture.join();
     let old = first.active_move.unwrap().old;
     fixture.log.expect_ok(CoordinatorCommand::BeginMove { shard, old, to: spare, cause: MoveCause::Command });
-    let second = fixture.metadata().collection.shards[&shard].active_move.unwrap().new;
+    let second = fixture.metadata().collections.default_collection().shards[&shard].active_move.unwrap().new;
     // The shard's leader had not learned that the first move was cancelled.
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: late.clone() });
     let metadata = fixture.metadata();
-    assert_eq!(metadata.collection.shards[&shard].replicas.len(), late.len());
+    assert_eq!(metadata.collections.default_collection().shards[&shard].replicas.len(), late.len());
     assert!(
-        metadata.collection.shards[&shard].active_move.is_some_and(|change| change.is_cancelled),
+        metadata.collections.default_collection().shards[&shard].active_move.is_some_and(|change| change.is_cancelled),
         "the superseded move should be cancelled"
     );
     assert!(
@@ -474,13 +466,7 @@ impl FakeShardGroups {
     fn new(replication: u8, nodes: u64) -> FakeShardGroups {
         let log = MetadataFixture::with_replication(replication, nodes);
         let fixture = MovesFixture { log, liveness: LivenessTracker::default(), now: 0 };
-        let groups = fixture
-            .metadata()
-            .collection
-            .shards
-            .values()
-            .map(|shard| (shard.id, (0, shard.replicas.clone())))
-            .collect();
+        let groups = fixture.metadata().shards().map(|shard| (shard.id, (0, shard.replicas.clone()))).collect();
         FakeShardGroups { fixture, groups, last_seen_targets: Default::default(), dead: BTreeSet::new() }
     }
 
@@ -501,9 +487,7 @@ impl FakeShardGroups {
     fn apply_event(&mut self, event: ClusterEvent) {
         let metadata = self.fixture.metadata();
         let node = |position: usize| metadata.nodes.keys().copied().nth(position % metadata.nodes.len());
-        let shard = |position: usize| {
-            metadata.collection.shards.keys().copied().nth(position % metadata.collection.shards.len())
-        };
+        let shard = |position: usize| metadata.shards().map(|shard| shard.id).nth(position % metadata.shards().count());
         match event {
             ClusterEvent::NodeDies(position) => {
                 let dead: BTreeSet<NodeId> = self.dead.iter().copied().chain(node(position)).collect();
@@ -531,7 +515,7 @@ impl FakeShardGroups {
             ClusterEvent::LateMembershipChange(position) => {
                 if let Some((shard, late)) =
                     shard(position).and_then(|shard| Some((shard, self.last_seen_targets.get(&shard)?.clone())))
-                    && self.groups[&shard].1 == metadata.collection.shards[&shard].replicas
+                    && self.groups[&shard].1 == metadata.collections.default_collection().shards[&shard].replicas
                 {
                     self.swap(shard, late);
                 }
@@ -543,7 +527,7 @@ impl FakeShardGroups {
     /// Runs one round of membership changes, deletions, reports and planning. Returns the commands that were due.
     fn round(&mut self) -> Vec<CoordinatorCommand> {
         let metadata = self.fixture.metadata();
-        for shard in metadata.collection.shards.values() {
+        for shard in metadata.shards() {
             let Some(change) = shard.active_move.filter(|change| !change.is_cancelled) else { continue };
             if self.groups[&shard.id].1 == shard.replicas && !self.dead.contains(&change.new.node) {
                 self.last_seen_targets.insert(shard.id, shard.target_replicas());
@@ -607,11 +591,11 @@ proptest::proptest! {
             idle_rounds = if cluster.round().is_empty() { idle_rounds + 1 } else { 0 };
         }
         let metadata = cluster.fixture.metadata();
-        let moving: Vec<_> = metadata.collection.shards.values().filter(|shard| shard.active_move.is_some()).collect();
+        let moving: Vec<_> = metadata.shards().filter(|shard| shard.active_move.is_some()).collect();
         proptest::prop_assert!(moving.is_empty(), "these moves did not finish: {:?}", moving);
         proptest::prop_assert!(idle_rounds > 10, "the placement never became stable: {:?}", cluster.fixture.due());
         let wanted = desired_moves(&policy(), &metadata, &cluster.fixture.liveness, MS(cluster.fixture.now));
-        proptest::prop_assert!(wanted.is_empty(), "planned moves were never started: {:?} in {:?}", wanted, metadata.collection.shards);
+        proptest::prop_assert!(wanted.is_empty(), "planned moves were never started: {:?} in {:?}", wanted, metadata.collections);
         let only_dead_nodes_remain = metadata.pending_deletions.values().all(|deletion| cluster.dead.contains(&deletion.node));
         proptest::prop_assert!(only_dead_nodes_remain, "replicas are still pending deletion: {:?}", metadata.pending_deletions);
     }

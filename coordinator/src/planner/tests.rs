@@ -192,7 +192,7 @@ fn a_version_is_staged_and_activated_when_every_living_replica_has_it() {
     let mut fixture = PlannerFixture::placed(3);
     let version = fixture.log.train(TrainSettings::default());
     assert_eq!(fixture.next(0), []);
-    let shards: Vec<_> = fixture.log.state.metadata().collection.shards.keys().copied().collect();
+    let shards: Vec<_> = fixture.log.collection().shards.keys().copied().collect();
     for node in [101, 102] {
         fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(node), version, shards: shards.clone() });
     }
@@ -214,7 +214,7 @@ fn a_version_is_staged_and_activated_when_every_living_replica_has_it() {
 fn two_replicas_per_shard_suffice_for_staging_after_the_timeout() {
     let mut fixture = PlannerFixture::placed(3);
     let version = fixture.log.train(TrainSettings { activate: false, ..Default::default() });
-    let shards: Vec<_> = fixture.log.state.metadata().collection.shards.keys().copied().collect();
+    let shards: Vec<_> = fixture.log.collection().shards.keys().copied().collect();
     assert_eq!(fixture.next(0), []);
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards: shards.clone() });
     fixture.record_all_heartbeats(6_000);
@@ -229,7 +229,7 @@ fn two_replicas_per_shard_suffice_for_staging_after_the_timeout() {
     assert_eq!(fixture.next(6_000), [CoordinatorCommand::Stage(version)]);
     fixture.run_until_stable(6_000);
     assert!(
-        fixture.log.state.metadata().collection.live.is_none(),
+        fixture.log.collection().live.is_none(),
         "the version should not go live, because its job did not request activation"
     );
 }
@@ -240,7 +240,7 @@ fn a_shard_with_one_replica_needs_only_that_one_to_stage() {
     let version = fixture.log.train(TrainSettings::default());
     fixture.log.stage_everywhere(version);
     fixture.run_until_stable(0);
-    assert_eq!(fixture.log.state.metadata().collection.live.map(|live| live.version), Some(version));
+    assert_eq!(fixture.log.collection().live.map(|live| live.version), Some(version));
 }
 
 #[test]
@@ -275,20 +275,20 @@ fn a_late_version_never_replaces_a_newer_one_nor_undoes_a_rollback() {
     let second = fixture.log.train(TrainSettings::default());
     fixture.log.stage_everywhere(second);
     fixture.run_until_stable(0);
-    assert_eq!(fixture.log.state.metadata().collection.live.map(|live| live.version), Some(second));
+    assert_eq!(fixture.log.collection().live.map(|live| live.version), Some(second));
     fixture.log.stage_everywhere(first);
     fixture.run_until_stable(0);
-    assert_eq!(fixture.log.state.metadata().collection.live.map(|live| live.version), Some(second));
+    assert_eq!(fixture.log.collection().live.map(|live| live.version), Some(second));
     let third = fixture.log.train(TrainSettings::default());
     fixture.log.stage_everywhere(third);
     fixture.run_until_stable(0);
     fixture.log.expect_ok(CoordinatorCommand::Rollback);
     fixture.run_until_stable(0);
-    assert_eq!(fixture.log.state.metadata().collection.live.map(|live| live.version), Some(second));
+    assert_eq!(fixture.log.collection().live.map(|live| live.version), Some(second));
 }
 
 fn live_version(fixture: &PlannerFixture) -> Option<u64> {
-    fixture.log.state.metadata().collection.live.map(|live| live.version)
+    fixture.log.collection().live.map(|live| live.version)
 }
 
 /// Trains and stages a version with this NDCG, lets the planner act on it, and returns its number.
@@ -307,7 +307,7 @@ fn a_version_worse_than_the_live_one_is_held_back_also_after_a_rollback() {
     let worse = train_with_ndcg(&mut fixture, 0.08);
     assert_eq!(live_version(&fixture), Some(first));
     assert_eq!(
-        fixture.log.state.metadata().collection.models[&worse].state,
+        fixture.log.collection().models[&worse].state,
         ModelState::Staged,
         "a held-back version should stay staged, so that it can be activated manually"
     );
@@ -385,7 +385,7 @@ fn an_experiment_keeps_its_version_while_others_go_live() {
         fixture.log.expect_ok(CoordinatorCommand::Stage(version));
         fixture.run_until_stable(0);
     };
-    let state = |fixture: &PlannerFixture, version: u64| fixture.log.state.metadata().collection.models[&version].state;
+    let state = |fixture: &PlannerFixture, version: u64| fixture.log.collection().models[&version].state;
     train(&mut fixture, true);
     train(&mut fixture, false);
     fixture.log.expect_ok(start_experiment(ArmModel::Version(2)));
@@ -459,7 +459,7 @@ fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     let mut fixture = scheduled(None, Some(100));
     assert_eq!(fixture.run_due(0), None, "no job should be queued before any node has reported an event count");
     let users: Vec<_> =
-        fixture.log.state.metadata().shards_in_keyspace(docent_types::Keyspace::Users).map(|shard| shard.id).collect();
+        fixture.log.collection().shards_in_keyspace(docent_types::Keyspace::Users).map(|shard| shard.id).collect();
     // All events are on the first shard; only the total over all shards matters.
     let report_event_counts = |fixture: &mut PlannerFixture, events| {
         for (index, shard) in users.iter().enumerate() {
@@ -480,7 +480,7 @@ fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     report_event_counts(&mut fixture, 230);
     assert!(fixture.run_due(0).is_some());
     // A replaced schedule continues to count from its last job.
-    let mut replaced = fixture.log.state.metadata().collection.schedules["s"].schedule.clone();
+    let mut replaced = fixture.log.collection().schedules["s"].schedule.clone();
     replaced.after_events = Some(101);
     fixture.log.expect_ok(CoordinatorCommand::SetSchedule { schedule: replaced, now_ms: 7 });
     assert_eq!(fixture.run_due(0), None);
@@ -509,7 +509,7 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
         fixture.log.expect_ok(next.clone());
         assert!(fixture.log.apply(next).is_err(), "a trial must not start twice");
         let metadata = fixture.log.state.metadata();
-        metadata.jobs.values().last().unwrap().clone()
+        metadata.collections.default_collection().jobs.values().last().unwrap().clone()
     };
     // The second trial is the best, the third fails.
     for (trial, score) in [Some(0.1), Some(0.2), None].into_iter().enumerate() {
@@ -539,14 +539,14 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
     }
     let best = start_next_trial(&mut fixture);
     assert!(best.settings.activate && best.settings.refit);
-    let studied = fixture.log.state.metadata().collection.studies["s"].clone();
+    let studied = fixture.log.collection().studies["s"].clone();
     let scores: Vec<_> = studied.trials.iter().map(|trial| trial.score).collect();
     assert_eq!(scores, [Some(0.1), Some(0.2), None]);
     assert_eq!(best.settings.algorithm, studied.study.trial_settings(&studied.trials[1].values).unwrap().algorithm);
     assert!(studied.is_finished() && studied.best_job == Some(best.id));
     assert!(!fixture.next(0).iter().any(|command| matches!(command, CoordinatorCommand::StartTrial { .. })));
     fixture.log.expect_ok(CoordinatorCommand::RemoveStudy("s".into()));
-    assert!(!fixture.log.state.metadata().jobs[&best.id].state.is_finished(), "the last job should keep running");
+    assert!(!fixture.log.collection().jobs[&best.id].state.is_finished(), "the last job should keep running");
 }
 
 #[test]
@@ -564,7 +564,7 @@ fn removing_a_study_cancels_its_trial() {
         fixture.next(0).into_iter().find(|command| matches!(command, CoordinatorCommand::StartTrial { .. })).unwrap();
     fixture.log.expect_ok(begin);
     fixture.log.expect_ok(CoordinatorCommand::RemoveStudy("s".into()));
-    let jobs: Vec<_> = fixture.log.state.metadata().jobs.values().map(|job| job.state).collect();
+    let jobs: Vec<_> = fixture.log.collection().jobs.values().map(|job| job.state).collect();
     assert_eq!(jobs, [JobState::Cancelled]);
     assert!(!fixture.next(0).iter().any(|command| matches!(
         command,
@@ -577,7 +577,11 @@ fn a_waiting_job_reports_its_reason() {
     let mut fixture = PlannerFixture::placed(2);
     let reason = |fixture: &PlannerFixture, job: u64| {
         let metadata = fixture.log.state.metadata();
-        metadata.waiting_reason(&metadata.jobs[&job]).unwrap_or_default()
+        metadata
+            .collections
+            .default_collection()
+            .waiting_reason(metadata, &metadata.collections.default_collection().jobs[&job])
+            .unwrap_or_default()
     };
     for _ in 0..3 {
         fixture.queue();
@@ -625,19 +629,19 @@ fn trials_and_evaluations_do_not_retire_a_version_awaiting_manual_activation() {
     let mut trials = Vec::new();
     for _ in 0..4 {
         fixture.run_until_stable(0);
-        let job = *fixture.log.state.metadata().jobs.keys().last().unwrap();
+        let job = *fixture.log.collection().jobs.keys().last().unwrap();
         let attempt = JobAttempt { job, epoch: 1, driver: NodeId(101) };
         fixture.log.expect_ok(CoordinatorCommand::RegisterModel {
             attempt,
             trained: crate::metadata::property_tests::trained_model(),
             now_ms: 0,
         });
-        let version = fixture.log.state.metadata().jobs[&job].version.unwrap();
+        let version = fixture.log.collection().jobs[&job].version.unwrap();
         fixture.log.stage_everywhere(version);
         trials.push(version);
     }
     fixture.run_until_stable(0);
-    let models = fixture.log.state.metadata().collection.models.values();
+    let models = fixture.log.collection().models.values();
     let staged: Vec<u64> =
         models.filter(|model| model.state == ModelState::Staged).map(|model| model.version).collect();
     assert_eq!(staged, [waiting, measured[1], measured[2], trials[2], trials[3]]);

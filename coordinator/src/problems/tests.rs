@@ -5,6 +5,7 @@ use crate::metadata::CoordinatorCommand;
 use crate::metadata::property_tests::MetadataFixture;
 use crate::planner::tests::policy;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
+use docent_types::CollectionId;
 use docent_types::ReplicaId;
 use docent_types::schema::{EventType, FeedbackKind, HidePolicy, Schema};
 
@@ -28,7 +29,7 @@ impl ProblemsFixture {
     fn report(&mut self, at: u64, has: impl Fn(NodeId) -> u64) {
         let metadata = self.log.state.metadata().clone();
         for node in metadata.nodes.values().filter(|node| node.is_alive) {
-            let led = metadata.collection.shards.values().filter_map(|shard| {
+            let led = metadata.shards().filter_map(|shard| {
                 let leader = shard.replicas.iter().find(|replica| metadata.nodes[&replica.node].is_alive)?;
                 let acknowledged = shard.replicas.iter().map(|replica| (replica.id, has(replica.node))).collect();
                 let membership = GroupMembership {
@@ -65,7 +66,7 @@ fn a_healthy_cluster_has_no_problems() {
 #[test]
 fn one_failure_under_replicates_the_shards_and_a_second_stops_writes() {
     let mut fixture = ProblemsFixture::placed();
-    let shards = fixture.log.state.metadata().collection.shards.len();
+    let shards = fixture.log.collection().shards.len();
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false)]));
     fixture.report(1_000, |_| 100);
     let problems = fixture.problems(1_000);
@@ -117,7 +118,9 @@ fn lasting_lag_is_reported_and_brief_lag_is_not() {
 fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
-    let logs_ending_at = |last: u64| metadata.collection.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
+    let logs_ending_at = |last: u64| {
+        metadata.collections.default_collection().shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>()
+    };
     let old = NodeId(102);
     let whole = NodeId(103);
     assert_eq!(
@@ -126,7 +129,7 @@ fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
         "a node that was only offline should have no stale replicas"
     );
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs_ending_at(99));
-    assert_eq!((found.len(), is_open), (metadata.collection.shards.len(), false));
+    assert_eq!((found.len(), is_open), (metadata.collections.default_collection().shards.len(), false));
     let replica: ReplicaId = found[0].1;
     assert!(fixture.liveness.is_lost(replica) && found[0].2 == 100);
     assert_eq!(
@@ -137,7 +140,7 @@ fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &[]);
     assert_eq!(
         (found.len(), is_open),
-        (metadata.collection.shards.len(), false),
+        (metadata.collections.default_collection().shards.len(), false),
         "all replicas of a node without logs should be stale"
     );
 }
@@ -147,24 +150,27 @@ fn a_stale_replica_is_reported_only_once_its_shard_has_a_leader() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
     // The shards that the node led before it stopped have no leader yet.
-    let led = metadata.collection.shards.values().filter(|shard| shard.replicas[0].node == NodeId(101)).count();
+    let led = metadata.shards().filter(|shard| shard.replicas[0].node == NodeId(101)).count();
     fixture.liveness.record_replica_reports(NodeId(101), vec![]);
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, NodeId(101), &[]);
-    assert_eq!((found.len(), is_open), (metadata.collection.shards.len() - led, led > 0));
+    assert_eq!((found.len(), is_open), (metadata.collections.default_collection().shards.len() - led, led > 0));
 }
 
 #[test]
 fn undeclared_types_are_reported_until_they_are_declared() {
     let mut fixture = ProblemsFixture::placed();
-    fixture.liveness.record_undeclared_types(NodeId(101), vec!["sniff".to_owned(), "view".to_owned()]);
-    fixture.liveness.record_undeclared_types(NodeId(102), vec!["sniff".to_owned()]);
+    fixture.liveness.record_undeclared_types(
+        NodeId(101),
+        [(CollectionId::DEFAULT, vec!["sniff".to_owned(), "view".to_owned()])].into(),
+    );
+    fixture.liveness.record_undeclared_types(NodeId(102), [(CollectionId::DEFAULT, vec!["sniff".to_owned()])].into());
     let problems = fixture.problems(1_000);
     let names_type_and_remedy = |why: &str| why.contains(": \"sniff\"; declare") && why.contains("docent schema apply");
     assert!(
         matches!(&problems[..], [(HealthProblemKind::UndeclaredTypes, why)] if names_type_and_remedy(why)),
         "{problems:?}"
     );
-    let mut schema = Schema::clone(&fixture.log.state.metadata().collection.schema);
+    let mut schema = Schema::clone(&fixture.log.collection().schema);
     schema.types.insert("sniff".to_owned(), EventType::new(FeedbackKind::Neutral, HidePolicy::Never));
     fixture.log.expect_ok(CoordinatorCommand::SetSchema(schema));
     assert_eq!(fixture.problems(2_000), []);
@@ -195,19 +201,19 @@ fn a_catalog_counts_as_empty_only_in_a_cluster_that_is_in_use() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
     for (events, items, expected_ms) in [(0, 0, 0), (5, 0, 9_000), (5, 1, 0)] {
-        let shards = metadata.collection.shards.keys();
+        let shards = metadata.collections.default_collection().shards.keys();
         let sizes: Vec<_> =
             shards.map(|id| (*id, if id.keyspace == Keyspace::Users { events } else { items })).collect();
         fixture.liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
         fixture.report(0, |_| 100);
-        assert_eq!(fixture.liveness.time_with_empty_catalog(MS(9_000)), MS(expected_ms));
+        assert_eq!(fixture.liveness.time_with_empty_catalog(CollectionId::DEFAULT, MS(9_000)), MS(expected_ms));
     }
 }
 
 #[test]
 fn a_replica_that_the_metadata_does_not_know_is_reported() {
     let mut fixture = ProblemsFixture::placed();
-    let shard = docent_types::ShardId { keyspace: Keyspace::Users, index: 999 };
+    let shard = docent_types::ShardId::in_default_collection(Keyspace::Users, 999);
     let report = ReplicaReport { shard, replica: ReplicaId(1 << 40), condition: ReplicaCondition::Follower };
     fixture.liveness.record_replica_reports(NodeId(101), vec![report]);
     let problems = fixture.problems(0);

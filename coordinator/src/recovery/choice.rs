@@ -1,5 +1,6 @@
 //! Chooses the copy of the cluster metadata from which a recovery continues, or the reason to refuse. It is pure.
 
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, MAX_GENERATION};
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,22 +100,30 @@ fn branched_off_ms(copy: &ClusterMetadata, other: &ClusterMetadata) -> Option<i6
     own_timelines.last().map(|timeline| timeline.started_ms)
 }
 
-/// Returns true if `copy` has a shard, an import, a node or a revocation that `other` lacks.
+/// Returns true if `copy` has a collection, a shard, an import, a node or a revocation that `other` lacks.
 fn has_changes_missing_from(copy: &ClusterMetadata, other: &ClusterMetadata) -> bool {
-    let has_shard = copy
-        .collection
-        .shards
-        .keys()
-        .any(|shard| other.hosted_shard(*shard).is_none() && !other.collection.retired_shards.contains_key(shard));
-    let has_import = copy.collection.imports.last_key_value().is_some_and(|(number, import)| {
-        other.collection.imports.get(number).is_none_or(|known| known.source != import.source)
+    let has_data = copy.collections.active().any(|collection| {
+        other.collections.get(collection.id).is_none_or(|known| has_data_missing_from(collection, known))
     });
     let has_node =
         copy.nodes.keys().any(|node| !other.nodes.contains_key(node) && !other.admission.removed_nodes.contains(node));
     let mut revoked_keys = copy.api_keys.values().filter(|key| key.revoked_ms.is_some());
     let has_revocation =
         revoked_keys.any(|key| other.api_keys.get(&key.id).is_some_and(|known| known.revoked_ms.is_none()));
-    has_shard || has_import || has_node || has_revocation
+    has_data || has_node || has_revocation
+}
+
+fn has_data_missing_from(copy: &CollectionState, other: &CollectionState) -> bool {
+    let has_shard = copy
+        .shards
+        .keys()
+        .any(|shard| other.hosted_shard(*shard).is_none() && !other.retired_shards.contains_key(shard));
+    let has_import = copy
+        .imports
+        .last_key_value()
+        .is_some_and(|(number, import)| other.imports.get(number).is_none_or(|known| known.source != import.source));
+    // Copies that have diverged may have given one id to two collections.
+    has_shard || has_import || copy.created_ms != other.created_ms
 }
 
 /// Returns true if `local` has all changes of `offer`, and more. Without timelines, its index proves nothing.
@@ -183,7 +192,7 @@ mod tests {
         assert_eq!(chosen_index(&restarted, &[&restarted, &original], &[]), Ok(20));
         assert_eq!(chosen_index(&restarted, &[&original, &restarted], &[]), Ok(20));
 
-        restarted.collection.imports.insert(1, ImportEntry::default());
+        restarted.collections.default_collection_mut().imports.insert(1, ImportEntry::default());
         assert!(chosen_index(&restarted, &[&original, &restarted], &[]).is_err());
         assert_eq!(chosen_index(&restarted, &[&original, &restarted], &[101]), Ok(99));
     }

@@ -8,7 +8,7 @@ use docent_types::split::SplitTarget;
 use docent_types::training::TrainSettings;
 use docent_types::{ErrorKind, NodeId, SLOTS};
 
-const PARENT: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+const PARENT: ShardId = ShardId::in_default_collection(Keyspace::Users, 0);
 const ALL_USERS: SplitTarget = SplitTarget::Keyspace(Keyspace::Users);
 
 fn with_stable_leaders(metadata: &ClusterMetadata) -> LivenessTracker {
@@ -23,17 +23,17 @@ fn with_stable_leaders(metadata: &ClusterMetadata) -> LivenessTracker {
         }
     };
     let mut liveness = LivenessTracker::default();
-    liveness.record_replica_reports(NodeId(101), metadata.collection.shards.values().map(report).collect());
+    liveness.record_replica_reports(NodeId(101), metadata.shards().map(report).collect());
     liveness
 }
 
 fn startable(log: &MetadataFixture) -> Vec<CoordinatorCommand> {
-    splits_to_start(&policy(), log.state.metadata(), &with_stable_leaders(log.state.metadata()))
+    splits_to_start(&policy(), log.collection(), &with_stable_leaders(log.state.metadata()))
 }
 
 /// Reports for `parent`, and applies the resulting command.
 fn report(log: &mut MetadataFixture, parent: ShardId, report: fn(docent_types::split::SplitId) -> SplitReport) {
-    let report = report(log.state.metadata().collection.shard_splits[&parent].id());
+    let report = report(log.collection().shard_splits[&parent].id());
     let command = command_for_report(log.state.metadata(), parent, report).unwrap();
     log.expect_ok(command);
     assert!(command_for_report(log.state.metadata(), parent, report).is_none(), "a repeated report should do nothing");
@@ -50,12 +50,12 @@ fn repeated_splits_cover_every_slot_once_and_end_at_the_maximum() {
             report(&mut log, parent, SplitReport::Retired);
 
             let mut ranges: Vec<_> =
-                log.state.metadata().shards_in_keyspace(Keyspace::Users).map(|shard| shard.slots).collect();
+                log.collection().shards_in_keyspace(Keyspace::Users).map(|shard| shard.slots).collect();
             ranges.sort();
             assert_eq!(ranges.iter().try_fold(0, |end, range| (range.first == end).then_some(range.end)), Some(SLOTS));
         }
     }
-    assert_eq!(log.state.metadata().shards_in_keyspace(Keyspace::Users).count(), 64);
+    assert_eq!(log.collection().shards_in_keyspace(Keyspace::Users).count(), 64);
 }
 
 #[test]
@@ -68,13 +68,14 @@ fn a_cancelled_split_deletes_its_children_unless_the_parent_has_retired_first() 
         report(&mut log, PARENT, if has_retired { SplitReport::Retired } else { SplitReport::Cancelled });
 
         let metadata = log.state.metadata();
-        assert_eq!(metadata.collection.shards.contains_key(&PARENT), !has_retired);
+        assert_eq!(metadata.collections.default_collection().shards.contains_key(&PARENT), !has_retired);
         assert_eq!(metadata.pending_deletions.len(), if has_retired { 3 } else { 6 });
         assert!(
-            metadata
-                .pending_deletions
-                .values()
-                .all(|deletion| !metadata.collection.shards.contains_key(&deletion.shard))
+            metadata.pending_deletions.values().all(|deletion| !metadata
+                .collections
+                .default_collection()
+                .shards
+                .contains_key(&deletion.shard))
         );
     }
 }
@@ -85,7 +86,7 @@ fn a_job_and_a_split_never_run_at_the_same_time() {
         let mut log = MetadataFixture::with_nodes(3);
         log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
         log.expect_ok(CoordinatorCommand::QueueSplits(SplitTarget::Shard(PARENT)));
-        let job = *log.state.metadata().jobs.keys().next().unwrap();
+        let job = *log.collection().jobs.keys().next().unwrap();
         (log, CoordinatorCommand::AssignJob { job, epoch: 1, driver: NodeId(101) })
     };
     let (mut log, assign_job) = with_queued_job_and_split();
@@ -104,10 +105,10 @@ fn the_advice_names_one_large_shard_or_the_whole_keyspace() {
     let advice = |sizes: &[(ShardId, u64)]| {
         let mut liveness = LivenessTracker::default();
         liveness.record_split_reports(NodeId(101), Vec::new(), sizes);
-        split_advice(&policy(), log.state.metadata(), &liveness, Keyspace::Users).map(|problem| problem.message)
+        split_advice(&policy(), log.collection(), &liveness, Keyspace::Users).map(|problem| problem.message)
     };
     assert_eq!(advice(&[(PARENT, 1_000)]), None);
     assert!(advice(&[(PARENT, 1_001)]).unwrap().contains("`docent shards split users/0`"));
-    let all: Vec<_> = log.state.metadata().shards_in_keyspace(Keyspace::Users).map(|shard| (shard.id, 2_000)).collect();
+    let all: Vec<_> = log.collection().shards_in_keyspace(Keyspace::Users).map(|shard| (shard.id, 2_000)).collect();
     assert!(advice(&all).unwrap().contains("`docent shards split users`"));
 }

@@ -7,6 +7,7 @@ use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
     CoordinatorRequest, CoordinatorResponse, Heartbeat, JoinRequest, WatchRequest,
 };
+use docent_proto::internal::metadata_stream::MetadataAssembler;
 use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{GrpcPeerClient, ProcessIdentity};
 use docent_runtime::net::{NetworkListener, NetworkProvider, Socket, TcpNetwork};
@@ -211,20 +212,31 @@ impl CoordinatorTestCluster {
     }
 
     /// Opens a metadata watch at one coordinator.
-    pub(crate) fn watch(&self, position: usize, after: u64) -> Result<ChunkStream, Error> {
+    pub(crate) fn watch(&self, position: usize, after: u64) -> Result<MetadataWatch, Error> {
         let body = codec::encode(&WatchRequest { after_index: after });
         let deadline = Deadline::after(Duration::from_secs(5));
         let addr = &self.settings[position].coordinators[position];
-        self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))
+        let chunks =
+            self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))?;
+        Ok(MetadataWatch { chunks, assembler: MetadataAssembler::default() })
     }
 
     /// Returns the next metadata from a watch, or `None` if the stream failed or ended.
-    pub(crate) fn next_metadata(&self, chunks: &mut ChunkStream) -> Option<ClusterMetadata> {
-        let next = async { tokio::time::timeout(TEST_TIMEOUT, chunks.next()).await };
-        let chunk: Option<Result<Bytes, Error>> =
-            self.runtime.block_on(next).expect("the watch should deliver an update or fail in time");
-        chunk?.ok().map(|bytes| codec::decode("a metadata", &bytes).unwrap())
+    pub(crate) fn next_metadata(&self, watch: &mut MetadataWatch) -> Option<ClusterMetadata> {
+        loop {
+            let next = async { tokio::time::timeout(TEST_TIMEOUT, watch.chunks.next()).await };
+            let chunk: Option<Result<Bytes, Error>> =
+                self.runtime.block_on(next).expect("the watch should deliver an update or fail in time");
+            if let Some(metadata) = watch.assembler.push(&chunk?.ok()?, &ClusterMetadata::default()).unwrap() {
+                return Some(metadata);
+            }
+        }
     }
+}
+
+pub(crate) struct MetadataWatch {
+    chunks: ChunkStream,
+    assembler: MetadataAssembler,
 }
 
 /// A TCP network whose port is bound in advance, so that no other process can take it.

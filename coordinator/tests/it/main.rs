@@ -127,7 +127,7 @@ fn the_metadata_survives_killing_all_coordinators_at_once() {
     for nonce in 1..=3 {
         cluster.join(nonce);
     }
-    let before = cluster.wait("the placement", |metadata| metadata.collection.shards.len() == 12);
+    let before = cluster.wait("the placement", |metadata| metadata.collections.default_collection().shards.len() == 12);
     for position in 0..3 {
         cluster.kill(position);
     }
@@ -136,8 +136,8 @@ fn the_metadata_survives_killing_all_coordinators_at_once() {
     }
     let after = cluster.wait("the metadata", |metadata| metadata.index >= before.index);
     assert_eq!(
-        (&after.nodes, &after.collection.shards, &after.cluster),
-        (&before.nodes, &before.collection.shards, &before.cluster)
+        (&after.nodes, &after.collections.default_collection().shards, &after.cluster),
+        (&before.nodes, &before.collections.default_collection().shards, &before.cluster)
     );
     assert_eq!(cluster.join(2), NodeId(102));
     assert_eq!(cluster.join(4), NodeId(104));
@@ -193,12 +193,12 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
     assert_eq!(too_early.kind, ErrorKind::Conflict);
     let nodes: Vec<FakeNode<'_>> =
         (1..=2).map(|nonce| FakeNode { cluster: &cluster, id: cluster.join(nonce) }).collect();
-    let placed = cluster.wait("the placement", |metadata| metadata.collection.shards.len() == 12);
+    let placed = cluster.wait("the placement", |metadata| metadata.collections.default_collection().shards.len() == 12);
     assert!(
-        placed.collection.shards.values().all(|shard| shard.replicas.len() == 2),
+        placed.collections.default_collection().shards.values().all(|shard| shard.replicas.len() == 2),
         "with two nodes, each shard should have two replicas"
     );
-    let shards: Vec<ShardId> = placed.collection.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = placed.collections.default_collection().shards.keys().copied().collect();
 
     for version in 1..=2 {
         let settings = TrainSettings { seed: version, ..Default::default() };
@@ -206,23 +206,28 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
         else {
             panic!("the command should have returned a job")
         };
-        cluster.wait("a driver", |metadata| metadata.jobs[&job.id].state == JobState::Running);
+        cluster.wait("a driver", |metadata| {
+            metadata.collections.default_collection().jobs[&job.id].state == JobState::Running
+        });
         let failed = JobUpdate::Failed { error: "lost a worker".into(), is_retryable: true };
         nodes[0].report(job.id, 1, failed).unwrap();
-        cluster.wait("another attempt", |metadata| metadata.jobs[&job.id].epoch == 2);
+        cluster.wait("another attempt", |metadata| metadata.collections.default_collection().jobs[&job.id].epoch == 2);
         let zombie = nodes[0].report(job.id, 1, JobUpdate::Finished(trained())).unwrap_err();
         assert_eq!(zombie.kind, ErrorKind::Conflict);
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].staged(version, shards.clone());
-        let half = cluster.wait("the version", |metadata| metadata.collection.models.contains_key(&version));
+        let half = cluster
+            .wait("the version", |metadata| metadata.collections.default_collection().models.contains_key(&version));
         assert_eq!(
-            half.collection.models[&version].state,
+            half.collections.default_collection().models[&version].state,
             ModelState::Validated,
             "the version should not be staged until node 102 has staged it"
         );
         nodes[1].staged(version, shards.clone());
-        cluster.wait("the activation", |metadata| metadata.collection.live.is_some_and(|live| live.version == version));
+        cluster.wait("the activation", |metadata| {
+            metadata.collections.default_collection().live.is_some_and(|live| live.version == version)
+        });
     }
     let CoordinatorResponse::Activated(back) = cluster.request(&CoordinatorRequest::Rollback).unwrap() else {
         panic!("the rollback did not return an activation")

@@ -12,8 +12,8 @@ pub use writer::{AuditSettings, AuditWriter};
 use crate::identity::rate_limiter::RateLimiter;
 use docent_api::operations::{AuditCategory, Operation};
 use docent_runtime::Clock;
-use docent_types::NodeId;
 use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_types::{CollectionName, NodeId};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::net::SocketAddr;
@@ -32,6 +32,8 @@ const REFUSAL_BURST: u32 = 10_000;
 pub struct AuditRecord {
     /// The caller's key, if it has proved that it holds one.
     pub key: Option<Arc<ApiKey>>,
+    /// The collection of the call. It is `None` for a call about the cluster, and while `default` is the only one.
+    pub collection: Option<CollectionName>,
     /// `None` for an unknown path or method.
     pub operation: Option<Operation>,
     /// `ok`, the name of an error's kind, or the reason for a refusal.
@@ -49,6 +51,8 @@ struct AuditLogLine<'a> {
     node: u64,
     key_id: Option<String>,
     key_name: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<&'a str>,
     operation: Option<&'static str>,
     result: &'static str,
     peer: Option<SocketAddr>,
@@ -119,6 +123,7 @@ impl AuditLog {
                 key_id: record.key.as_ref().map(|key| key.id.to_string()),
                 key_name: record.key.as_ref().map(|key| key.name.as_str()),
                 operation: record.operation.map(Operation::name),
+                collection: record.collection.as_ref().map(CollectionName::as_str),
                 result: record.result,
                 peer: record.peer,
                 target_key_id: record.target_key.map(|id| id.to_string()),

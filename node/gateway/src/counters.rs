@@ -1,10 +1,16 @@
-//! Creates the gateway's counters at zero, and counts the lists that it serves.
+//! Creates the gateway's counters at zero, and counts the lists that it serves and each collection's requests.
 
 use crate::admission::request_count::UNPARSED_METHOD;
 use docent_api::collector::UnusedReason;
-use docent_api::operations::{AuditCategory, Operation};
+use docent_api::operations::{AuditCategory, Operation, OperationScope};
 use docent_runtime::telemetry::{outcome_labels, register_counter};
+use docent_types::CollectionName;
+use docent_types::collection::MAX_COLLECTIONS;
 use docent_types::query::RecommendResponse;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The operations that serve lists of items.
 const LIST_OPERATIONS: [Operation; 9] = [
@@ -79,5 +85,43 @@ pub fn count_list(operation: Operation, response: &RecommendResponse) {
     metrics::counter!("docent_coverage_shards_missing_total").increment(u64::from(coverage.asked - coverage.answered));
     if !coverage.degraded.is_empty() {
         metrics::counter!("docent_responses_degraded_total").increment(1);
+    }
+}
+
+/// The most names that become the value of a label. A series lasts as long as the process, and collections come and go.
+const MAX_LABELLED_COLLECTIONS: usize = 2 * MAX_COLLECTIONS;
+/// The label of all further collections. It is not a valid name.
+const OTHER_COLLECTIONS_LABEL: &str = "_other";
+
+/// Counts requests by collection. These series lack the label `method`, which would multiply their number by a hundred.
+#[derive(Default)]
+pub(crate) struct CollectionMetrics {
+    labels: Mutex<BTreeSet<Arc<str>>>,
+}
+
+impl CollectionMetrics {
+    pub(crate) fn record(
+        &self,
+        collection: &CollectionName,
+        operation: Operation,
+        code: &'static str,
+        duration: Duration,
+    ) {
+        if operation.permission().scope == OperationScope::Cluster {
+            return;
+        }
+        let label = self.label_of(collection.as_str());
+        if code == "ok" && LIST_OPERATIONS.contains(&operation) {
+            metrics::histogram!("docent_collection_query_seconds", "collection" => label.clone()).record(duration);
+        }
+        metrics::counter!("docent_collection_requests_total", "collection" => label, "code" => code).increment(1);
+    }
+
+    fn label_of(&self, name: &str) -> Arc<str> {
+        let mut labels = self.labels.lock();
+        if !labels.contains(name) && labels.len() < MAX_LABELLED_COLLECTIONS {
+            labels.insert(name.into());
+        }
+        labels.get(name).cloned().unwrap_or_else(|| OTHER_COLLECTIONS_LABEL.into())
     }
 }

@@ -1,25 +1,27 @@
-//! The [`Gateway`] handle: the state that all requests share, and the caller for whom it acts.
+//! The [`Gateway`] handle: the state that all requests share, and the caller and collection for which it acts.
 
 mod admission;
+pub mod collection;
 pub mod health;
 mod identity;
+mod limits;
 pub mod metadata;
 pub mod pool;
 mod shard_calls;
 mod timing;
 
+use crate::admission::flood_throttle::FloodThrottle;
 use crate::admission::memory_budget::MemoryBudget;
+use crate::admission::shares::SharedPermits;
 use crate::audit::AuditLog;
+use crate::counters::CollectionMetrics;
 use crate::id_generator::IdGenerator;
 use crate::identity::authenticator::KeyAuthenticator;
 use crate::identity::principal::Principal;
 use crate::routing::router::ShardRouter;
-use crate::routing::router::append_rounds::AppendRounds;
-use crate::routing::router::leader_cache::LeaderCache;
-use crate::routing::router::peer_health::PeerHealth;
 use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
-use crate::state::freshness::FreshnessSamplers;
+use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, SampledWrite};
 use crate::state::held_lists::HeldLists;
 use crate::state::known_items::KnownItems;
 use crate::state::metadata_age::MetadataConfirmations;
@@ -29,29 +31,27 @@ use crate::state::public_items::PublicItems;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
 use bytes::Bytes;
+use collection::CollectionContext;
 use docent_api::NodeLimits;
 use docent_proto::internal::collector::UnusedTotal;
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, RecentAlerts};
 use docent_security::data_key::DataKey;
-use docent_security::pseudonym::PseudonymKey;
 use docent_types::api_key::Role;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::traffic::TrafficHistory;
 use docent_types::training::AlgorithmRegistry;
-use docent_types::{NodeId, Result};
+use docent_types::{CollectionId, NodeId, Result};
 use futures::future::BoxFuture;
 use health::GatewayServingState;
 use parking_lot::Mutex;
-use pool::{AdmissionPool, CallerClass, ShardWorkLimiter, new_semaphore};
+use pool::{AdmissionPool, CallerClass};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
-
-/// Initial estimate of an item's size in a response. It is deliberately high, because with a low estimate hundreds of
-/// large responses could be started at once.
-const INITIAL_ITEM_BYTES_ESTIMATE: usize = 64 << 10;
+use tokio::sync::watch;
 
 /// Sends requests to the leader of the coordinators.
 ///
@@ -96,6 +96,9 @@ pub trait CoordinatorClient: Send + Sync + 'static {
 pub struct Gateway {
     inner: Arc<GatewayInner>,
     principal: Arc<Principal>,
+    context: Arc<CollectionContext>,
+    /// See [`Gateway::is_cluster_wide`].
+    is_cluster_wide: bool,
     /// See [`Gateway::with_pseudonyms`].
     has_requested_pseudonyms: bool,
     /// The monotonic time at which the handle's request was read, if it has one.
@@ -108,6 +111,8 @@ struct GatewayInner {
     /// The OpenAPI document as JSON, built on first use.
     openapi_document: OnceLock<Bytes>,
 
+    contexts: Mutex<BTreeMap<CollectionId, Arc<CollectionContext>>>,
+    /// The router from which those of the collections are derived.
     router: ShardRouter,
     metadata_confirmations: Mutex<MetadataConfirmations>,
     pause_detector: Mutex<PauseDetector>,
@@ -116,22 +121,19 @@ struct GatewayInner {
     audit_log: Arc<AuditLog>,
     id_generator: IdGenerator,
     data_key: DataKey,
-    pseudonym_key: PseudonymKey,
+    /// The cache that the collections share.
     known_items: KnownItems,
     public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
-    freshness: FreshnessSamplers,
-    traffic: TrafficRecorder,
-    recent_unused_input: Mutex<RecentUnusedInput>,
+    freshness: FreshnessSampler,
     clock: Arc<dyn Clock>,
     backend_pool: AdmissionPool,
     public_pool: AdmissionPool,
-    public_shard_work: ShardWorkLimiter,
     recent_alerts: RecentAlerts,
-    /// Average size of an item in recent responses, used to reserve memory for the next ones.
-    item_bytes_estimate: AtomicUsize,
+    collection_metrics: CollectionMetrics,
     serving_state: watch::Sender<GatewayServingState>,
-    export_permits: Arc<Semaphore>,
+    export_permits: SharedPermits,
+    flood_throttle: Arc<FloodThrottle>,
     is_draining: AtomicBool,
     local_not_ready_reason: Mutex<Option<String>>,
 }
@@ -144,7 +146,7 @@ impl std::fmt::Debug for Gateway {
 
 impl Gateway {
     /// Creates the gateway of node `local_node_id`. This handle acts for the node itself: it has all roles, and its
-    /// calls are not audited. The query port derives a handle for each request.
+    /// calls are not audited. It acts in the default collection. The query port derives a handle for each request.
     #[expect(clippy::too_many_arguments, reason = "each is a dependency of its own type that a node and a test supply")]
     pub fn new(
         (settings, algorithms): (GatewaySettings, AlgorithmRegistry),
@@ -160,16 +162,19 @@ impl Gateway {
         let inner = GatewayInner {
             authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone(), &data_key)),
             audit_log: Arc::new(AuditLog::new(local_node_id, clock.clone())),
+            contexts: Mutex::default(),
             router: ShardRouter {
+                collection: CollectionId::DEFAULT,
                 peer_client,
                 local_node_id,
                 cluster_metadata,
                 clock: clock.clone(),
                 settings: settings.clone(),
-                leaders: LeaderCache::default(),
-                peer_health: PeerHealth::default(),
+                leaders: Arc::default(),
+                peer_health: Arc::default(),
                 retired_shards: RetiredShards::default(),
-                append_rounds: AppendRounds::default(),
+                append_rounds: Arc::default(),
+                append_load: Default::default(),
             },
             coordinators,
             algorithms,
@@ -178,27 +183,26 @@ impl Gateway {
             metadata_confirmations: Mutex::default(),
             pause_detector: Mutex::default(),
             id_generator: IdGenerator::new(&*clock),
-            pseudonym_key: PseudonymKey::new(&data_key),
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
             public_items: Mutex::default(),
             recommendation_outbox: RecommendationOutbox::default(),
-            freshness: FreshnessSamplers::default(),
-            traffic: TrafficRecorder::new(clock.clone()),
-            recent_unused_input: Mutex::default(),
+            freshness: FreshnessSampler::default(),
             clock,
             backend_pool: AdmissionPool::new(CallerClass::Backend, &settings, recent_alerts.clone()),
             public_pool: AdmissionPool::new(CallerClass::Public, &settings, recent_alerts.clone()),
-            public_shard_work: ShardWorkLimiter::new(&settings),
             recent_alerts,
-            item_bytes_estimate: AtomicUsize::new(INITIAL_ITEM_BYTES_ESTIMATE),
+            collection_metrics: CollectionMetrics::default(),
             serving_state: watch::Sender::default(),
-            export_permits: Arc::new(new_semaphore(settings.exports_max)),
+            export_permits: SharedPermits::new(settings.exports_max),
+            flood_throttle: Arc::new(FloodThrottle::new(settings.active_queries_max)),
             is_draining: AtomicBool::new(false),
             local_not_ready_reason: Mutex::default(),
             settings,
         };
         Gateway {
+            context: inner.context_of(&CollectionState::default()),
+            is_cluster_wide: true,
             inner: Arc::new(inner),
             principal: Arc::new(Principal::with_roles(&[Role::Admin])),
             has_requested_pseudonyms: false,
@@ -219,11 +223,11 @@ impl Gateway {
     }
 
     pub fn router(&self) -> &ShardRouter {
-        &self.inner.router
+        &self.context.router
     }
 
     pub fn coordinators(&self) -> &dyn CoordinatorClient {
-        &*self.inner.coordinators
+        &self.context.coordinators
     }
 
     pub fn clock(&self) -> &dyn Clock {
@@ -246,13 +250,17 @@ impl Gateway {
         &self.inner.id_generator
     }
 
-    /// Returns the budget of the caller's class.
-    pub fn memory_budget(&self) -> &MemoryBudget {
-        &self.caller_pool().memory_budget
+    /// Returns the budget of the caller's class, for reservations in its collection.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        self.caller_pool().memory_budget.for_collection(self.collection_id())
+    }
+
+    pub fn flood_throttle(&self) -> &Arc<FloodThrottle> {
+        &self.inner.flood_throttle
     }
 
     pub fn known_items(&self) -> &KnownItems {
-        &self.inner.known_items
+        &self.context.known_items
     }
 
     pub(crate) fn public_items(&self) -> &Mutex<PublicItems> {
@@ -268,24 +276,29 @@ impl Gateway {
         &self.caller_pool().held_lists
     }
 
-    pub fn freshness(&self) -> &FreshnessSamplers {
+    pub fn freshness(&self) -> &FreshnessSampler {
         &self.inner.freshness
     }
 
+    /// Offers a write to the freshness probes, if the recommendation store is on or an overview was requested lately.
+    pub fn sample_freshness(&self, write: SampledWrite) {
+        let requested_at = *self.context.overview_requested_at.lock();
+        let is_watched = requested_at.is_some_and(|time| self.clock().monotonic() < time + OVERVIEW_PROBING_PERIOD);
+        if is_watched || self.collection().schema.recommendations.is_some() {
+            self.inner.freshness.offer(self.collection_id(), write);
+        }
+    }
+
     pub fn traffic(&self) -> &TrafficRecorder {
-        &self.inner.traffic
+        &self.context.traffic
     }
 
     pub fn recent_unused_input(&self) -> &Mutex<RecentUnusedInput> {
-        &self.inner.recent_unused_input
-    }
-
-    pub(crate) fn recent_alerts(&self) -> &RecentAlerts {
-        &self.inner.recent_alerts
+        &self.context.recent_unused_input
     }
 
     pub fn item_bytes_estimate(&self) -> &AtomicUsize {
-        &self.inner.item_bytes_estimate
+        &self.context.item_bytes_estimate
     }
 
     pub fn serving_state(&self) -> &watch::Sender<GatewayServingState> {
@@ -298,12 +311,12 @@ impl Gateway {
 
     /// Returns this node's recent traffic for an overview, and measures freshness for the next ones.
     pub fn traffic_history(&self) -> TrafficHistory {
-        self.inner.freshness.record_overview_request();
-        self.inner.traffic.history()
+        *self.context.overview_requested_at.lock() = Some(self.clock().monotonic());
+        self.context.traffic.history()
     }
 
     /// Returns what this node's collector has recently not used.
     pub fn unused_collector_input(&self) -> Vec<UnusedTotal> {
-        self.inner.recent_unused_input.lock().totals(self.inner.clock.now_ms())
+        self.context.recent_unused_input.lock().totals(self.inner.clock.now_ms())
     }
 }

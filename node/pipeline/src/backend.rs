@@ -3,13 +3,14 @@
 
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::{Clock, Deadline};
+use docent_types::collection::CollectionState;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
-use docent_types::{Error, ItemId, NodeId, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ItemId, NodeId, Result, ShardId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster as one request, or one batch of requests, sees it.
@@ -21,9 +22,6 @@ pub trait PipelineBackend: Sync {
     type Reservation: Send;
 
     // Information about the node and the caller.
-
-    /// Returns the caller's tenant.
-    fn tenant(&self) -> TenantId;
 
     /// Returns true if a request under an alias may use the account's data. Otherwise an alias is an unknown user.
     fn follows_merges(&self) -> bool;
@@ -49,7 +47,7 @@ pub trait PipelineBackend: Sync {
     /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
     fn pseudonymize_owner(&self, named: &str) -> Result<String>;
 
-    /// Encrypts a cursor so that any node of the cluster can open it.
+    /// Encrypts a cursor so that any node can open it, but only in this collection.
     fn seal_cursor(&self, plain: &[u8]) -> Vec<u8>;
 
     /// Decrypts a cursor, or returns `None` if it is not authentic.
@@ -59,6 +57,9 @@ pub trait PipelineBackend: Sync {
 
     /// Returns the snapshot of the cluster metadata.
     fn metadata(&self) -> &ClusterMetadata;
+
+    /// Returns the request's collection in that snapshot.
+    fn collection(&self) -> &CollectionState;
 
     /// Looks up a scenario by name. Fails with `NotFound` if there is none.
     fn find_scenario(&self, name: &str) -> Result<&Scenario>;

@@ -118,6 +118,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let started_at = backend.clock().monotonic();
         let now_ms = backend.clock().now_ms();
         let metadata = backend.metadata();
+        let collection = backend.collection();
 
         docent_types::context::validate(&request.context)?;
         let scenario_names = scenario_names(request, assignment);
@@ -128,9 +129,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             let error = Error::new(ErrorKind::PermissionDenied, "a browser may not replace the store of its scenario");
             return Err(error.with_field_prefix("store"));
         }
-        let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
+        let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
         rules.check_cluster_format(metadata)?;
-        rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {
+        rules.replace_user_ids(&collection.schema.attributes.items, |named| {
             backend.authorize_named_owner(named)?;
             backend.pseudonymize_owner(named)
         })?;
@@ -153,9 +154,12 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         }
 
         let session = SessionToken::parse(request.session.as_deref())?;
-        if session.is_foreign(metadata) {
-            let warning =
-                "the session token is from another cluster or from before a restore; use the token in this response";
+        if session.is_foreign(metadata, collection.id) {
+            let warning = if metadata.collections.has_only_default() {
+                "the session token is from another cluster or from before a restore; use the token in this response"
+            } else {
+                "the session token is from another collection or cluster; use the token in this response"
+            };
             rules.warnings.push(warning.to_owned());
         }
 
@@ -174,7 +178,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             page_size: rules.options.n.unwrap_or(DEFAULT_PAGE_SIZE),
             rules,
             cursor,
-            session: session.reset_if_foreign(metadata),
+            session: session.reset_if_foreign(metadata, collection.id),
             rerank_requirements,
             fixed_version: None,
             is_preview: false,
@@ -213,7 +217,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// Returns the model version that serves the request, or 0 if there is none.
     pub(crate) fn model_version(&self) -> u64 {
         let of_arm = self.assignment.and_then(ArmAssignment::model_version);
-        let live = self.backend.metadata().collection.live.map(|live| live.version);
+        let live = self.backend.collection().live.map(|live| live.version);
         self.fixed_version.or(of_arm).or(live).unwrap_or(0)
     }
 
@@ -252,21 +256,21 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     /// Returns which reasons model `version` is to give for each item.
     pub(crate) fn reason_options(&self, version: u64) -> ReasonOptions {
-        let evidence = self.backend.metadata().similarity_evidence(version);
+        let evidence = self.backend.collection().similarity_evidence(version);
         ReasonOptions { max_per_item: self.backend.reasons_per_item().saturating_add(SPARE_REASONS), evidence }
     }
 
     pub(crate) fn schema(&self) -> &Schema {
-        &self.backend.metadata().collection.schema
+        &self.backend.collection().schema
     }
 
     /// Returns true if an item or its product is [ancillary](docent_types::ancillary).
     pub(crate) fn is_ancillary(&self, item: &Item) -> bool {
-        let metadata = self.backend.metadata();
+        let collection = self.backend.collection();
         let version = self.model_version();
-        let ids = metadata.ancillary_ids(version);
+        let ids = collection.ancillary_ids(version);
         let product =
-            metadata.served_product_attribute(Some(version)).and_then(|attribute| product_id(item, attribute));
+            collection.served_product_attribute(Some(version)).and_then(|attribute| product_id(item, attribute));
         ids.contains(&item.item_id) || product.is_some_and(|product| ids.contains(&product))
     }
 
@@ -308,7 +312,7 @@ pub(crate) fn experiment_for_request<'a>(
     if matches!(request.subject, QuerySubject::Onboarding(_)) {
         return None;
     }
-    backend.metadata().experiment_for_scenario(request.scenario.as_deref())
+    backend.collection().experiment_for_scenario(request.scenario.as_deref())
 }
 
 /// Returns the names of the scenarios that apply, in order of precedence.

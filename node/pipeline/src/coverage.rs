@@ -104,7 +104,7 @@ mod tests {
     use docent_types::Keyspace;
 
     fn shard(index: u16) -> ShardId {
-        ShardId { keyspace: Keyspace::Items, index }
+        ShardId::in_default_collection(Keyspace::Items, index)
     }
 
     fn hits(items: u64, is_stale: bool) -> ShardHits {

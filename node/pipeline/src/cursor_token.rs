@@ -3,11 +3,12 @@
 //! The counts of caps name attribute values that the client may not be allowed to see. It could test its guesses by
 //! reading a token or by writing one, so a token with counts is encrypted and authenticated. Any other token holds only
 //! what the client has received. Nodes of 0.1.0 read only plain tokens, so this begins when the upgrade is finalized.
+//! Outside the default collection every token is sealed, which binds it to its collection.
 
 use crate::backend::PipelineBackend;
 use docent_rules::cursor::PageCursor;
-use docent_types::Result;
 use docent_types::codec::NUMBERED_FIELDS_FORMAT;
+use docent_types::{Error, Result};
 
 /// Returns the token of a cursor, or `None` if it would be too long.
 pub(crate) fn encode(backend: &impl PipelineBackend, cursor: &PageCursor) -> Option<String> {
@@ -25,6 +26,10 @@ pub(crate) fn decode(backend: &impl PipelineBackend, token: &str, warnings: &mut
     if let Some(cursor) = PageCursor::parse_sealed(token, |sealed| backend.open_cursor(&sealed)) {
         return Ok(cursor);
     }
+    if !backend.collection().id.is_default() {
+        let message = "cursor is not from an earlier response in this collection; leave it out to get the first page";
+        return Err(Error::invalid("cursor", message));
+    }
     let mut cursor = PageCursor::parse(token)?;
     if must_be_sealed(backend, &cursor) {
         cursor.clear_cap_counts();
@@ -34,5 +39,6 @@ pub(crate) fn decode(backend: &impl PipelineBackend, token: &str, warnings: &mut
 }
 
 fn must_be_sealed(backend: &impl PipelineBackend, cursor: &PageCursor) -> bool {
-    cursor.has_cap_counts() && backend.metadata().format() >= NUMBERED_FIELDS_FORMAT
+    !backend.collection().id.is_default()
+        || (cursor.has_cap_counts() && backend.metadata().format() >= NUMBERED_FIELDS_FORMAT)
 }

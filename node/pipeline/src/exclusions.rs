@@ -31,7 +31,7 @@ impl ExcludedItems {
 
     /// Sets the items that the user has seen, as reported by the user's shard.
     pub(crate) fn set_seen(&mut self, backend: &impl PipelineBackend, seen: &[(SlotRange, Fingerprints)]) {
-        let shards = backend.metadata().shards_in_keyspace(Keyspace::Items);
+        let shards = backend.collection().shards_in_keyspace(Keyspace::Items);
         self.seen_by_shard = shards.map(|shard| (shard.id, Fingerprints::for_slots(seen, shard.slots))).collect();
     }
 

@@ -204,7 +204,7 @@ async fn explain_by_other_variant(
     item: &Item,
     report: &mut QueryReport,
 ) -> Option<Finding> {
-    let attribute = context.backend.metadata().served_product_attribute(Some(query.user.model_version))?;
+    let attribute = context.backend.collection().served_product_attribute(Some(query.user.model_version))?;
     let product = product_id(item, attribute)?;
     let mut shown_items = page.items().iter().flat_map(|shown| &shown.item);
     if let Some(shown) = shown_items.find(|shown| product_id(shown, attribute).as_ref() == Some(&product)) {

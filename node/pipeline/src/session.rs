@@ -1,7 +1,7 @@
 //! The session token, which records what a client has seen so that no later response is based on older state.
 
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, LogPosition, Result, codec};
+use docent_types::{CollectionId, Error, LogPosition, Result, codec};
 use serde::{Deserialize, Serialize};
 
 /// The newest state that a client has observed. The client holds it as an opaque token: a hex-encoded, versioned
@@ -15,8 +15,8 @@ pub struct SessionToken {
     user_log_position: Option<LogPosition>,
     /// The epoch of the model activation that served the previous response.
     activation_epoch: u64,
-    /// The low bits of the id of the cluster that issued the token, or 0 without a token. A restored cluster has a new
-    /// id, and restarts its positions and epochs.
+    /// The low bits of the id of the cluster that issued the token, combined with the collection's, or 0 without a
+    /// token. A restored cluster or collection has a new id, and restarts its positions and epochs.
     cluster_tag: u32,
 }
 
@@ -40,14 +40,14 @@ impl SessionToken {
         self.activation_epoch
     }
 
-    /// Returns true if another cluster issued the token, so that its position and epoch mean nothing here.
-    pub(crate) fn is_foreign(self, metadata: &ClusterMetadata) -> bool {
-        self != SessionToken::default() && self.cluster_tag != cluster_tag(metadata)
+    /// Returns true if another cluster or collection issued the token, so its position and epoch mean nothing here.
+    pub(crate) fn is_foreign(self, metadata: &ClusterMetadata, collection: CollectionId) -> bool {
+        self != SessionToken::default() && self.cluster_tag != cluster_tag(metadata, collection)
     }
 
-    /// Returns this session, or a new one if this cluster did not issue it.
-    pub fn reset_if_foreign(self, metadata: &ClusterMetadata) -> SessionToken {
-        let cluster_tag = cluster_tag(metadata);
+    /// Returns this session, or a new one if this collection did not issue it.
+    pub fn reset_if_foreign(self, metadata: &ClusterMetadata, collection: CollectionId) -> SessionToken {
+        let cluster_tag = cluster_tag(metadata, collection);
         if self.cluster_tag == cluster_tag { self } else { SessionToken { cluster_tag, ..SessionToken::default() } }
     }
 
@@ -80,8 +80,8 @@ impl SessionToken {
     }
 }
 
-fn cluster_tag(metadata: &ClusterMetadata) -> u32 {
-    metadata.cluster.as_ref().map_or(0, |cluster| cluster.id.0 as u32)
+fn cluster_tag(metadata: &ClusterMetadata, collection: CollectionId) -> u32 {
+    metadata.cluster.as_ref().map_or(0, |cluster| cluster.id.0 as u32 ^ collection.0)
 }
 
 fn decode_hex(token: &str) -> Option<Vec<u8>> {
@@ -98,7 +98,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn at(shard: u16, index: u64) -> Option<LogPosition> {
-        Some(LogPosition { shard: ShardId { keyspace: Keyspace::Users, index: shard }, index })
+        Some(LogPosition { shard: ShardId::in_default_collection(Keyspace::Users, shard), index })
     }
 
     #[test]

@@ -4,10 +4,12 @@
 use crate::change_tracker::ChangeTracker;
 use docent_proto::internal::query::EncodedQuery;
 use docent_types::item::ItemState;
+use docent_types::{SLOTS, SlotRange};
 use parking_lot::Mutex;
 use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Cached retrieval queries by user; `None` records that the user has no query.
 pub type QueryCache = VersionedCache<Option<EncodedQuery>>;
@@ -52,16 +54,43 @@ impl HeapSize for Option<Arc<ItemState>> {
     }
 }
 
-/// A cache with one entry for each id, bounded in bytes. It evicts rarely used entries first.
+/// The memory of all of a node's caches of one kind. It evicts rarely used entries first, whichever cache they are in,
+/// so an idle collection takes nothing from a busy one.
 #[derive(Debug)]
-pub struct VersionedCache<V> {
+pub struct CachePool<V> {
+    max_bytes: u64,
+    /// The sum of the shares of the caches that are in use. The pool holds no more than that either.
+    claimed_bytes: Mutex<u64>,
+    next_cache_number: AtomicU64,
+    entries: quick_cache::sync::Cache<PoolKey, VersionedEntry<V>, EntryWeighter>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct PoolKey {
+    cache_number: u64,
+    id: Arc<str>,
+}
+
+/// One replica's cache, with one entry for each id.
+#[derive(Debug)]
+pub struct VersionedCache<V: Clone + HeapSize> {
+    pool: Arc<CachePool<V>>,
+    number: u64,
+    /// The bytes by which the pool may grow while this cache is in use.
+    share_bytes: u64,
     /// The record of changed ids. It is used to reject a value that was computed from a read before its id's last
     /// change.
     changes: Arc<ChangeTracker>,
-    /// Incremented when the cache is cleared, so that values from earlier reads are rejected. The lock is held during
-    /// every insertion and invalidation.
-    generation: Mutex<u64>,
-    entries: quick_cache::sync::Cache<Arc<str>, VersionedEntry<V>, EntryWeighter>,
+    /// The lock is held during every insertion and invalidation.
+    state: Mutex<CacheState>,
+}
+
+#[derive(Debug, Default)]
+struct CacheState {
+    /// Incremented when the cache is cleared, so that values from earlier reads are rejected.
+    generation: u64,
+    /// Whether anything was inserted in this generation.
+    is_in_use: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -76,9 +105,9 @@ struct EntryWeighter;
 /// Overhead of an entry, including the allocations of its id and value.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
 
-impl<V: HeapSize> Weighter<Arc<str>, VersionedEntry<V>> for EntryWeighter {
-    fn weight(&self, id: &Arc<str>, entry: &VersionedEntry<V>) -> u64 {
-        (ENTRY_OVERHEAD_BYTES + id.len() + entry.value.heap_bytes()) as u64
+impl<V: HeapSize> Weighter<PoolKey, VersionedEntry<V>> for EntryWeighter {
+    fn weight(&self, key: &PoolKey, entry: &VersionedEntry<V>) -> u64 {
+        (ENTRY_OVERHEAD_BYTES + key.id.len() + entry.value.heap_bytes()) as u64
     }
 }
 
@@ -89,9 +118,9 @@ pub struct CacheReadToken {
     log_index: u64,
 }
 
-impl<V: Clone + HeapSize> VersionedCache<V> {
-    /// Creates a cache of at most `max_bytes`. A change must be recorded in `changes` before it is invalidated here.
-    pub fn new(max_bytes: u64, changes: Arc<ChangeTracker>) -> VersionedCache<V> {
+impl<V: Clone + HeapSize> CachePool<V> {
+    /// Creates a pool of at most `max_bytes`.
+    pub fn new(max_bytes: u64) -> Arc<CachePool<V>> {
         let estimated_entries = usize::try_from(max_bytes).unwrap_or(usize::MAX) / (4 * ENTRY_OVERHEAD_BYTES);
         // If the capacity were split among several cache shards, none of them would fit the longest histories.
         let options = OptionsBuilder::new()
@@ -106,42 +135,86 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
             DefaultHashBuilder::default(),
             DefaultLifecycle::default(),
         );
-        VersionedCache { changes, generation: Mutex::new(0), entries }
+        Arc::new(CachePool { max_bytes, claimed_bytes: Mutex::new(0), next_cache_number: AtomicU64::new(0), entries })
+    }
+
+    /// Creates the cache of a shard. A change must be recorded in `changes` before it is invalidated in the cache.
+    pub fn new_cache(self: &Arc<Self>, slots: SlotRange, changes: Arc<ChangeTracker>) -> VersionedCache<V> {
+        VersionedCache {
+            pool: self.clone(),
+            number: self.next_cache_number.fetch_add(1, Ordering::Relaxed),
+            share_bytes: self.max_bytes / u64::from(SLOTS) * u64::from(slots.end - slots.first),
+            changes,
+            state: Mutex::default(),
+        }
+    }
+
+    fn update_claims(&self, update: impl FnOnce(u64) -> u64) {
+        let mut claimed_bytes = self.claimed_bytes.lock();
+        *claimed_bytes = update(*claimed_bytes);
+        // At a capacity of zero, the library would forget how many evicted keys it should remember.
+        if *claimed_bytes > 0 {
+            self.entries.set_capacity(self.max_bytes.min(*claimed_bytes));
+        }
+    }
+}
+
+impl<V: Clone + HeapSize> Drop for VersionedCache<V> {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+impl<V: Clone + HeapSize> VersionedCache<V> {
+    fn key(&self, id: Arc<str>) -> PoolKey {
+        PoolKey { cache_number: self.number, id }
     }
 
     /// Returns the token for [`VersionedCache::put`]. Call it before reading the data from which the value is computed.
     pub fn start_read(&self) -> CacheReadToken {
-        CacheReadToken { generation: *self.generation.lock(), log_index: self.changes.last_recorded_index() }
+        CacheReadToken { generation: self.state.lock().generation, log_index: self.changes.last_recorded_index() }
     }
 
     /// Returns the cached value if it was computed with this schema revision and model version.
     pub fn get(&self, id: &Arc<str>, version: CacheVersion) -> Option<V> {
-        self.entries.get(id).filter(|entry| entry.version == version).map(|entry| entry.value)
+        self.pool.entries.get(&self.key(id.clone())).filter(|entry| entry.version == version).map(|entry| entry.value)
     }
 
     /// Caches a value, unless its id has changed or the cache was cleared since `token` was taken.
     pub fn put(&self, token: CacheReadToken, id: Arc<str>, version: CacheVersion, value: V) {
         // The lock covers both the check and the insertion, so a change recorded after the check still removes the
         // entry.
-        let generation = self.generation.lock();
-        if token.generation == *generation && !self.changes.has_changed_since(&id, token.log_index) {
-            self.entries.insert(id, VersionedEntry { version, value });
+        let mut state = self.state.lock();
+        if token.generation != state.generation || self.changes.has_changed_since(&id, token.log_index) {
+            return;
         }
+        if !state.is_in_use {
+            state.is_in_use = true;
+            self.pool.update_claims(|bytes| bytes.saturating_add(self.share_bytes));
+        }
+        self.pool.entries.insert(self.key(id), VersionedEntry { version, value });
     }
 
     /// Removes the entries of these ids.
     pub fn invalidate<'a>(&self, ids: impl IntoIterator<Item = &'a Arc<str>>) {
-        let _guard = self.generation.lock();
+        let state = self.state.lock();
+        if !state.is_in_use {
+            return;
+        }
         for id in ids {
-            self.entries.remove(id);
+            self.pool.entries.remove(&self.key(id.clone()));
         }
     }
 
     /// Removes all entries. Call it when the state was replaced without going through the log, as by a snapshot.
     pub fn clear(&self) {
-        let mut generation = self.generation.lock();
-        *generation += 1;
-        self.entries.clear();
+        let mut state = self.state.lock();
+        state.generation += 1;
+        if state.is_in_use {
+            state.is_in_use = false;
+            self.pool.entries.retain(|key, _| key.cache_number != self.number);
+            self.pool.update_claims(|bytes| bytes.saturating_sub(self.share_bytes));
+        }
     }
 }
 
@@ -149,11 +222,29 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
 mod tests {
     use super::*;
 
+    const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
     const ONE: CacheVersion = CacheVersion { schema_revision: 1, model_version: 1 };
 
     fn cache(max_bytes: u64) -> (Arc<ChangeTracker>, QueryCache) {
         let changes = Arc::new(ChangeTracker::new(10));
-        (changes.clone(), QueryCache::new(max_bytes, changes))
+        (changes.clone(), CachePool::new(max_bytes).new_cache(ALL_SLOTS, changes))
+    }
+
+    #[test]
+    fn the_caches_of_a_pool_share_its_memory_but_not_their_entries() {
+        let (changes, busy) = cache(100_000);
+        let others: Vec<QueryCache> = (0..50).map(|_| busy.pool.new_cache(ALL_SLOTS, changes.clone())).collect();
+        for other in &others {
+            assert!(other.get(&"u".into(), ONE).is_none());
+            other.put(other.start_read(), "u".into(), ONE, None);
+        }
+        for number in 0..1_000 {
+            busy.put(busy.start_read(), format!("u{number}").into(), ONE, None);
+        }
+        let pool = busy.pool.clone();
+        assert!((90_000..=100_000).contains(&pool.entries.weight()));
+        drop(busy);
+        assert!(pool.entries.len() <= others.len());
     }
 
     #[test]
@@ -191,7 +282,7 @@ mod tests {
             queries.put(queries.start_read(), user(number), ONE, Some(EncodedQuery::new(&vec![1.0f32; 64])));
             queries.get(&user(0), ONE);
         }
-        assert!(queries.entries.weight() <= 100_000);
+        assert!(queries.pool.entries.weight() <= 100_000);
         let kept = (0..1_000).filter(|number| queries.get(&user(*number), ONE).is_some()).count();
         assert!(
             (200..=250).contains(&kept),

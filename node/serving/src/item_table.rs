@@ -33,7 +33,7 @@ use docent_types::burst::SuspectedBurst;
 use docent_types::item::ItemState;
 use docent_types::query::ScoredItem;
 use docent_types::scratch::ScratchSpace;
-use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantId};
+use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -137,16 +137,14 @@ impl ItemTable {
         popularity.clear_items_keeping_counts();
         let mut facets = self.filter_evaluator.facets_mut();
         facets.clear();
-        scan_items(view, &TenantId::default(), self.slots, &mut |state| {
+        scan_items(view, self.slots, &mut |state| {
             let is_visible = availability.upsert_item(&state);
             popularity.upsert_item(&state.item, is_visible);
             facets.upsert_item(&state.item);
             Ok(ControlFlow::Continue(()))
         })?;
-        scan_store_rows(view, &TenantId::default(), self.slots, &mut |row| facets.set_store_row(&row))?;
-        scan_deleted_items(view, &TenantId::default(), self.slots, &mut |id| {
-            popularity.set_status(&id, ItemStatus::Deleted)
-        })?;
+        scan_store_rows(view, self.slots, &mut |row| facets.set_store_row(&row))?;
+        scan_deleted_items(view, self.slots, &mut |id| popularity.set_status(&id, ItemStatus::Deleted))?;
         drop(facets);
         drop(popularity);
         self.reload_products();
@@ -180,6 +178,11 @@ impl ItemTable {
         self.update_unliked();
         self.search_cache.remove_expired();
         self.titles.clear_if_idle(now_ms);
+    }
+
+    /// Divides the memory for cached results among this many collections. Returns true if this table needs a share.
+    pub fn share_search_cache(&self, busy_collection_count: usize) -> bool {
+        self.search_cache.share_among(busy_collection_count)
     }
 
     /// Returns the index of the items' titles.
@@ -436,7 +439,7 @@ impl ItemTable {
         /// A version is expected to be trained on a deleted item's likes within this time.
         const RECENT_DELETION_MS: i64 = 7 * 86_400_000;
 
-        scan_deleted_labels(view, &TenantId::default(), self.slots, &mut |labels| {
+        scan_deleted_labels(view, self.slots, &mut |labels| {
             let is_recent =
                 labels.expires_ms.is_some_and(|deleted_ms| now_ms.saturating_sub(deleted_ms) < RECENT_DELETION_MS);
             index.retriever().set_deleted_labels(labels, is_recent);
@@ -444,7 +447,7 @@ impl ItemTable {
     }
 
     fn for_each_item(&self, view: &dyn StateView, mut visit: impl FnMut(ItemState)) -> Result<()> {
-        scan_items(view, &TenantId::default(), self.slots, &mut |state| {
+        scan_items(view, self.slots, &mut |state| {
             visit(state);
             Ok(ControlFlow::Continue(()))
         })

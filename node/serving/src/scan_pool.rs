@@ -1,9 +1,7 @@
 //! Runs scans on blocking threads, so that they never delay the async threads that serve Raft and clients.
 
-use docent_runtime::BlockingExecutor;
-use docent_types::{Error, ErrorKind, Result};
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use docent_runtime::{BlockingExecutor, FairSemaphore};
+use docent_types::{CollectionId, Error, ErrorKind, Result};
 
 /// How a scan gets a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,12 +17,12 @@ pub enum ScanPriority {
 }
 
 /// A pool that runs as many concurrent scans as there are processors, and at least two. The gateways' admission control
-/// bounds the number of waiting callers.
+/// bounds the number of waiting callers, and collections take turns.
 #[derive(Debug)]
 pub struct ScanPool {
     executor: BlockingExecutor,
-    permits: Arc<Semaphore>,
-    low_priority_permits: Arc<Semaphore>,
+    permits: FairSemaphore,
+    low_priority_permits: FairSemaphore,
 }
 
 impl ScanPool {
@@ -33,8 +31,8 @@ impl ScanPool {
         let thread_count = executor.parallelism().max(2);
         ScanPool {
             executor,
-            permits: Arc::new(Semaphore::new(thread_count)),
-            low_priority_permits: Arc::new(Semaphore::new(thread_count / 2)),
+            permits: FairSemaphore::new(thread_count),
+            low_priority_permits: FairSemaphore::new(thread_count / 2),
         }
     }
 
@@ -44,15 +42,16 @@ impl ScanPool {
     /// `Internal` if it panicked.
     pub async fn run<T: Send + 'static>(
         &self,
+        collection: CollectionId,
         priority: ScanPriority,
         scan: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
         let low_priority_permit = match priority {
             ScanPriority::Inline => return Ok(scan()),
             ScanPriority::Normal => None,
-            ScanPriority::Low => acquire_permit(&self.low_priority_permits).await,
+            ScanPriority::Low => Some(self.low_priority_permits.acquire(collection).await),
         };
-        let thread_permit = acquire_permit(&self.permits).await;
+        let thread_permit = self.permits.acquire(collection).await;
 
         // The scan owns its permits, so that they stay taken until it ends even if the caller has gone.
         let permits = (low_priority_permit, thread_permit);
@@ -64,25 +63,23 @@ impl ScanPool {
     }
 }
 
-/// Waits for a permit. The result is never `None`, because these semaphores are never closed.
-async fn acquire_permit(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-    semaphore.clone().acquire_owned().await.ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures::future::join_all;
-    use std::sync::OnceLock;
+    use std::sync::{Arc, OnceLock};
 
     #[tokio::test]
     async fn a_normal_scan_gets_a_thread_however_many_low_priority_scans_came_first() {
         let pool = ScanPool::new(BlockingExecutor::Os);
         let gate = Arc::new(OnceLock::new());
         // The low-priority scans end only after the normal one has run.
-        let low_priority =
-            vec![gate.clone(); 300].into_iter().map(|gate| pool.run(ScanPriority::Low, move || *gate.wait()));
-        let normal = pool.run(ScanPriority::Normal, move || *gate.get_or_init(|| std::thread::current().id()));
+        let low_priority = vec![gate.clone(); 300]
+            .into_iter()
+            .map(|gate| pool.run(CollectionId::DEFAULT, ScanPriority::Low, move || *gate.wait()));
+        let normal = pool.run(CollectionId::DEFAULT, ScanPriority::Normal, move || {
+            *gate.get_or_init(|| std::thread::current().id())
+        });
         let (low_priority, normal) = tokio::join!(join_all(low_priority), normal);
         assert!(low_priority.iter().all(|result| *result == normal));
         assert_ne!(normal.unwrap(), std::thread::current().id());

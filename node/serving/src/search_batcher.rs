@@ -3,9 +3,9 @@
 //! An exact search reads every row of a shard, and is limited by memory bandwidth. A batch loads each row only once.
 
 use crate::scan_pool::{ScanPool, ScanPriority};
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{CollectionId, Error, ErrorKind, Result};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -15,9 +15,9 @@ const MAX_SEARCH_BATCH_SIZE: usize = 8;
 /// A search and the channel for its result.
 type PendingSearch<Q, A> = (Q, oneshot::Sender<A>);
 
-/// A queue of waiting searches, oldest first. Each caller adds one entry, which bounds its length.
+/// The waiting searches of each collection, oldest first. Each caller adds one entry, which bounds their number.
 #[derive(Debug)]
-pub struct SearchBatcher<Q, A>(Mutex<VecDeque<PendingSearch<Q, A>>>);
+pub struct SearchBatcher<Q, A>(Mutex<BTreeMap<CollectionId, VecDeque<PendingSearch<Q, A>>>>);
 
 impl<Q, A> Default for SearchBatcher<Q, A> {
     fn default() -> Self {
@@ -32,19 +32,21 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
     /// `Internal` if `run_batch` panics or returns too few results.
     pub async fn submit(
         self: &Arc<Self>,
+        collection: CollectionId,
         search: Q,
         pool: &ScanPool,
         run_batch: impl Fn(&[Q]) -> Vec<A> + Clone + Send + 'static,
     ) -> Result<A> {
         let (sender, mut receiver) = oneshot::channel();
-        self.lock_queue().push_back((search, sender));
+        self.lock_queues().entry(collection).or_default().push_back((search, sender));
         // Yielding lets other ready tasks queue their searches before a batch starts.
         tokio::task::yield_now().await;
         loop {
             let batcher = self.clone();
             let run_batch = run_batch.clone();
             // The batch is taken only when a thread is free, so that it includes the searches that arrived meanwhile.
-            let next_batch = pool.run(ScanPriority::Normal, move || batcher.run_next_batch(run_batch));
+            let next_batch =
+                pool.run(collection, ScanPriority::Normal, move || batcher.run_next_batch(collection, run_batch));
             let batch_size = tokio::select! {
                 biased;
                 result = &mut receiver => return result.map_err(|_| search_aborted_error()),
@@ -58,8 +60,8 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
     }
 
     /// Runs one batch and returns its size.
-    fn run_next_batch(&self, run_batch: impl Fn(&[Q]) -> Vec<A>) -> usize {
-        let (searches, senders) = self.take_batch();
+    fn run_next_batch(&self, collection: CollectionId, run_batch: impl Fn(&[Q]) -> Vec<A>) -> usize {
+        let (searches, senders) = self.take_batch(collection);
         if !searches.is_empty() {
             for (sender, result) in senders.into_iter().zip(run_batch(&searches)) {
                 // The caller may have timed out in the meantime.
@@ -70,15 +72,20 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
     }
 
     /// Takes the oldest searches whose callers are still waiting.
-    fn take_batch(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
-        let mut waiting = self.lock_queue();
-        std::iter::from_fn(|| waiting.pop_front())
+    fn take_batch(&self, collection: CollectionId) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
+        let mut queues = self.lock_queues();
+        let waiting = queues.entry(collection).or_default();
+        let batch = std::iter::from_fn(|| waiting.pop_front())
             .filter(|(_, sender)| !sender.is_closed())
             .take(MAX_SEARCH_BATCH_SIZE)
-            .unzip()
+            .unzip();
+        if waiting.is_empty() {
+            queues.remove(&collection);
+        }
+        batch
     }
 
-    fn lock_queue(&self) -> MutexGuard<'_, VecDeque<PendingSearch<Q, A>>> {
+    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<CollectionId, VecDeque<PendingSearch<Q, A>>>> {
         self.0.lock()
     }
 }
@@ -103,11 +110,12 @@ mod tests {
             SIZES.lock().push(searches.len());
             searches.iter().map(|search| search * 10).collect()
         };
-        let results = join_all((0..20).map(|search| batcher.submit(search, pool, run_batch))).await;
+        let results =
+            join_all((0..20).map(|search| batcher.submit(CollectionId::DEFAULT, search, pool, run_batch))).await;
         assert_eq!(results, (0..20).map(|search| Ok(search * 10)).collect::<Vec<_>>());
         assert_eq!(*SIZES.lock(), [8, 8, 4]);
         assert_eq!(
-            batcher.submit(7, pool, run_batch).await,
+            batcher.submit(CollectionId::DEFAULT, 7, pool, run_batch).await,
             Ok(70),
             "a search without others to batch with should still run"
         );
@@ -117,11 +125,17 @@ mod tests {
     async fn an_abandoned_search_is_skipped_and_a_missing_result_is_an_error() {
         let batcher = Arc::new(SearchBatcher::default());
         let pool = &ScanPool::new(BlockingExecutor::Inline);
-        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "the search should wait for its batch");
+        assert!(
+            batcher.submit(CollectionId::DEFAULT, 1, pool, |_| vec![0]).now_or_never().is_none(),
+            "the search should wait for its batch"
+        );
         let run_batch = |searches: &[i32]| {
             assert_eq!(searches, [2]);
             Vec::<i32>::new()
         };
-        assert_eq!(batcher.submit(2, pool, run_batch).await.unwrap_err().kind, ErrorKind::Internal);
+        assert_eq!(
+            batcher.submit(CollectionId::DEFAULT, 2, pool, run_batch).await.unwrap_err().kind,
+            ErrorKind::Internal
+        );
     }
 }

@@ -14,8 +14,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The memory for the results of all item shards together. Each has the share of its slots.
+/// The memory for the results of all item shards together. Each has the share of its slots, divided by
+/// the number of collections whose caches are busy.
 const TOTAL_BYTES: usize = 32 << 20;
+/// A cache is busy while it holds more than one part in this many of the share of its slots.
+const BUSY_SHARE_DIVISOR: usize = 256;
 /// The memory of an entry apart from its hits, whose ids it shares with the index.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// How long a result is reused. Its scores miss this much of the ageing of items and of other users' likes.
@@ -63,6 +66,7 @@ struct SearchCacheState {
     entries: HashMap<SearchDigest, CachedHits, foldhash::fast::RandomState>,
     queue: VecDeque<EvictionQueueEntry>,
     bytes: usize,
+    busy_collection_count: usize,
     /// The catalog's likes when the counts last invalidated the results.
     catalog_likes: u64,
     /// Whether the counts have changed since then.
@@ -120,6 +124,17 @@ impl SearchCache {
         while state.queue.front().is_some_and(|oldest| oldest.expiry.has_passed()) {
             state.evict_oldest();
         }
+        if state.queue.is_empty() {
+            state.queue.shrink_to_fit();
+            state.entries.shrink_to_fit();
+        }
+    }
+
+    /// Divides the memory among this many collections, and returns true if this cache is busy.
+    pub(crate) fn share_among(&self, busy_collection_count: usize) -> bool {
+        let mut state = self.state.lock();
+        state.busy_collection_count = busy_collection_count;
+        state.bytes > self.max_bytes / BUSY_SHARE_DIVISOR.max(2 * busy_collection_count)
     }
 
     fn find(&self, key: SearchKey) -> Option<Arc<[ScoredItem]>> {
@@ -148,7 +163,7 @@ impl SearchCache {
         state.entries.insert(key.digest, entry);
         state.queue.push_back(EvictionQueueEntry { digest: key.digest, bytes, expiry });
         state.bytes += bytes;
-        while state.bytes > self.max_bytes {
+        while state.bytes > self.max_bytes / state.busy_collection_count.max(1) {
             state.evict_oldest();
         }
     }

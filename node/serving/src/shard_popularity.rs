@@ -42,6 +42,8 @@ const MAX_CHANGED_USERS: usize = 100_000;
 /// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
 /// baseline to the current state at this age.
 const BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(1);
+/// The same for the shards of an idle collection, which are not asked for their counts.
+const IDLE_BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(5);
 /// While only stored recommendations change, the time between counts is this many times their duration, up to
 /// [`MAX_LIST_COUNT_DELAY`]. Every query can store one, and it says little until an event follows.
 const LIST_COUNT_DURATIONS: u32 = 400;
@@ -66,6 +68,8 @@ struct LatestCounts {
     user_count: u64,
     /// The monotonic time at which the counted state was current.
     counted_at: Duration,
+    /// The latest monotonic time at which that state was found to be still current.
+    confirmed_at: Duration,
     /// The applied log index of that state.
     counted_index: u64,
     /// How long the latest count took.
@@ -134,7 +138,7 @@ impl ChangeRate {
 }
 
 /// Everything that a shard's counts depend on, except for its stored recommendations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CountInput {
     /// The log index of the last change to a user.
     pub change_index: u64,
@@ -260,6 +264,31 @@ impl ShardPopularity {
         changed.forget();
     }
 
+    /// Returns true if the counts are those of `input` and of all recorded changes. An old baseline is then replaced by
+    /// the result of `pin_state`, which must not contain changes that were recorded after this call began.
+    pub fn confirm_current(
+        &self,
+        input: CountInput,
+        now: Duration,
+        pin_state: impl FnOnce() -> Option<CountBaseline>,
+    ) -> bool {
+        let mut latest = self.latest.lock();
+        let changed = self.changed_users.lock();
+        let has_changes = !changed.last_change.is_empty() || changed.incomplete_through > latest.counted_index;
+        drop(changed);
+        if has_changes || latest.input != Some(input) {
+            return false;
+        }
+        latest.confirmed_at = now;
+        if let Some(baseline) = &mut latest.baseline
+            && now >= baseline.taken_at + IDLE_BASELINE_RENEWAL_AGE
+            && let Some(current) = pin_state()
+        {
+            *baseline = current;
+        }
+        true
+    }
+
     /// Records a request that saw `input` at the monotonic time `polled_at`, and returns why the shard should be counted
     /// again, if it should.
     ///
@@ -351,7 +380,7 @@ impl ShardPopularity {
             users: latest.user_count,
             events: latest.counts.event_count()?,
             items: 0,
-            age_ms: now.saturating_sub(latest.counted_at).as_millis() as u64,
+            age_ms: now.saturating_sub(latest.counted_at.max(latest.confirmed_at)).as_millis() as u64,
         }))
     }
 

@@ -7,7 +7,7 @@ use crate::record::check_stored_id;
 use crate::user::UserShard;
 use crate::view::StateView;
 use docent_types::listing::ShardPage;
-use docent_types::{ItemId, Result, TenantId, UserId};
+use docent_types::{ItemId, Result, UserId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -38,8 +38,8 @@ pub struct AudienceEligibility<'a> {
 
 impl AudienceEligibility<'_> {
     /// Returns the user's whole history, or `None` if the user is not eligible.
-    pub fn history_if_eligible(&self, tenant: &TenantId, user_id: &UserId) -> Result<Option<UserHistoryView>> {
-        let history = self.shard.history(self.view, tenant, user_id, self.interpretation)?;
+    pub fn history_if_eligible(&self, user_id: &UserId) -> Result<Option<UserHistoryView>> {
+        let history = self.shard.history(self.view, user_id, self.interpretation)?;
         Ok(history.filter(|history| is_eligible(history, self.item_ids)))
     }
 
@@ -53,7 +53,7 @@ impl AudienceEligibility<'_> {
                 return Ok(ControlFlow::Break(()));
             }
             let user_id = check_stored_id(UserId::new(id))?;
-            let history = self.shard.history(self.view, scope.tenant, &user_id, self.interpretation)?;
+            let history = self.shard.history(self.view, &user_id, self.interpretation)?;
             if let Some(history) = &history {
                 history_entries += history.positives.len() + history.negatives.len() + history.hidden.len();
             }

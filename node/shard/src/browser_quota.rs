@@ -10,7 +10,7 @@ use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
 use docent_types::event_source::{BROWSER_MARK_KEY, DISLIKE_MARK_VALUE};
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -71,19 +71,14 @@ struct EvictionCandidate {
 
 impl UserShard {
     /// Evicts events if the user is over the quota, and returns their number.
-    pub(crate) fn enforce_browser_quota(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<u64> {
-        let user = self.user_record(tx, tenant, user_id)?;
+    pub(crate) fn enforce_browser_quota(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<u64> {
+        let user = self.user_record(tx, user_id)?;
         let Some(mut user) = user.filter(|user| user.browser_usage.is_over_quota()) else { return Ok(0) };
 
         let mut running_total = BrowserUsage::default();
         let mut evicted_count = 0;
         user.browser_usage = running_total;
-        for event in events_by_priority(tx, &self.key(tenant, RecordKind::Event, user_id))? {
+        for event in events_by_priority(tx, &self.key(RecordKind::Event, user_id))? {
             running_total += event.usage;
             if running_total.exceeds(MAX_USAGE_AFTER_EVICTION) {
                 tx.delete(event.key);
@@ -92,7 +87,7 @@ impl UserShard {
                 user.browser_usage = running_total;
             }
         }
-        tx.put(self.key(tenant, RecordKind::User, user_id), encode(&user));
+        tx.put(self.key(RecordKind::User, user_id), encode(&user));
         // An evicted event never expires, so without a purge it could stay in the files beyond its retention period.
         purge::record_removal(tx, evicted_count > 0, &UserOutcome::Done)?;
         Ok(evicted_count)
@@ -182,10 +177,10 @@ mod tests {
         let view = InMemoryView::default();
         let mut tx = Transaction::new(&view);
         let events = (0..=10_000).map(|time_ms| event(time_ms, "dislike", true)).collect();
-        let command = UserCommand::Append { tenant: TenantId::default(), events, received_ms: 0 };
+        let command = UserCommand::Append { events, received_ms: 0 };
         assert_eq!(shard.apply(&mut tx, 1, command).unwrap().1.evicted_event_count, 2_001);
 
-        let prefix = shard.key(&TenantId::default(), RecordKind::Event, &UserId::new("ann").unwrap());
+        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
         for (event_id, is_kept) in [("0", true), ("3999", true), ("4000", false), ("10000", true)] {
             assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
         }
@@ -197,7 +192,7 @@ mod tests {
         let view = InMemoryView::default();
         let mut tx = Transaction::new(&view);
         let mut append = |log_index: u64, events: Vec<Event>| {
-            let command = UserCommand::Append { tenant: TenantId::default(), events, received_ms: 0 };
+            let command = UserCommand::Append { events, received_ms: 0 };
             shard.apply(&mut tx, log_index, command).unwrap().1.evicted_event_count
         };
         assert_eq!(append(1, vec![event(0, "view", false), event(1, "dislike", true)]), 0);
@@ -206,7 +201,7 @@ mod tests {
         assert_eq!(append(4, vec![event(10_001, "view", true)]), 2_001);
         assert_eq!(append(5, vec![event(10_002, "view", true)]), 0);
 
-        let prefix = shard.key(&TenantId::default(), RecordKind::Event, &UserId::new("ann").unwrap());
+        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
         for (event_id, is_kept) in [("0", true), ("1", true), ("2002", false), ("2003", true), ("10001", true)] {
             assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
         }

@@ -8,7 +8,7 @@ use crate::view::Transaction;
 use docent_placement::hash::{item_revision, user_revision};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome, revision_mismatch_error};
 use docent_types::error::Result;
-use docent_types::{ItemId, TenantId, UserId};
+use docent_types::{ItemId, UserId};
 
 impl UserShard {
     /// Executes `command` if the user's revision is `expected_revision`, and rejects it otherwise.
@@ -16,15 +16,14 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: TenantId,
         user_id: UserId,
         expected_revision: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        match self.profile(tx, &tenant, &user_id)?.map(user_revision) {
-            None => Ok((UserOutcome::NotFound, ApplyEffects::for_tenant(tenant))),
+        match self.profile(tx, &user_id)?.map(user_revision) {
+            None => Ok((UserOutcome::NotFound, ApplyEffects::default())),
             Some(revision) if revision == expected_revision => self.execute(tx, log_index, command),
-            Some(_) => Ok((UserOutcome::Rejected(revision_mismatch_error()), ApplyEffects::for_tenant(tenant))),
+            Some(_) => Ok((UserOutcome::Rejected(revision_mismatch_error()), ApplyEffects::default())),
         }
     }
 }
@@ -34,15 +33,14 @@ impl ItemShard {
     pub(crate) fn apply_if_revision(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         item_id: ItemId,
         expected_revision: u64,
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        match self.item(tx, &tenant, &item_id)?.map(item_revision) {
-            None => Ok((ItemOutcome::NotFound, ApplyEffects::for_tenant(tenant))),
+        match self.item(tx, &item_id)?.map(item_revision) {
+            None => Ok((ItemOutcome::NotFound, ApplyEffects::default())),
             Some(revision) if revision == expected_revision => self.execute(tx, command),
-            Some(_) => Ok((ItemOutcome::Rejected(0, revision_mismatch_error()), ApplyEffects::for_tenant(tenant))),
+            Some(_) => Ok((ItemOutcome::Rejected(0, revision_mismatch_error()), ApplyEffects::default())),
         }
     }
 }

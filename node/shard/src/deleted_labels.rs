@@ -6,11 +6,11 @@ use crate::item_import::store_rows::scan_without_store_rows;
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, decode};
 use crate::view::StateView;
+use docent_types::SlotRange;
 use docent_types::command::LabelRetention;
 use docent_types::error::Result;
 use docent_types::item::Item;
 use docent_types::schema::attribute::parse_location;
-use docent_types::{SlotRange, TenantId};
 use std::ops::ControlFlow;
 
 /// The number of categories that are kept, and of attributes. All replicas must use the same limits.
@@ -32,15 +32,9 @@ pub(crate) fn extract_labels(item: Item, retention: &LabelRetention) -> Option<I
 }
 
 /// Visits the labels of the deleted items of `slots`, ordered by slot and then by id.
-pub fn scan_deleted_labels(
-    view: &dyn StateView,
-    tenant: &TenantId,
-    slots: SlotRange,
-    visit: &mut dyn FnMut(&Item),
-) -> Result<()> {
+pub fn scan_deleted_labels(view: &dyn StateView, slots: SlotRange, visit: &mut dyn FnMut(&Item)) -> Result<()> {
     scan_without_store_rows(view, slots, &mut |key, value| {
-        if let Some(ParsedKey { tenant: key_tenant, kind: RecordKind::Deleted, .. }) = key::parse(key)
-            && key_tenant == tenant.as_str()
+        if let Some(ParsedKey { kind: RecordKind::Deleted, .. }) = key::parse(key)
             && let Some(labels) = decode::<DeletedRecord>("deleted item", value)?.labels
         {
             visit(&labels);

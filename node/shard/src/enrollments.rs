@@ -15,7 +15,7 @@ use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
 use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, EnrollmentStatus, ExperimentId};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{ItemId, Result, Slot, SlotRange, TenantId, UserId};
+use docent_types::{ItemId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -56,13 +56,8 @@ impl EventsByTrust {
 
 impl UserShard {
     /// Returns a user's enrollments, in the order in which they were stored.
-    pub(crate) fn enrollments(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<Vec<Enrollment>> {
-        match view.get(&self.key(tenant, RecordKind::Enrollments, user_id))? {
+    pub(crate) fn enrollments(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<Enrollment>> {
+        match view.get(&self.key(RecordKind::Enrollments, user_id))? {
             Some(bytes) => decode("list of enrollments", &bytes),
             None => Ok(Vec::new()),
         }
@@ -76,15 +71,14 @@ impl UserShard {
     pub fn enrollment_status(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         experiment: ExperimentId,
         now_ms: i64,
     ) -> Result<EnrollmentStatus> {
-        let status = self.status_in_log(view, tenant, user_id, experiment, now_ms)?;
+        let status = self.status_in_log(view, user_id, experiment, now_ms)?;
         let is_still_erased = status == EnrollmentStatus::Eligible
-            && !view.contains(&self.key(tenant, RecordKind::User, user_id))?
-            && self.erasures(view, tenant, user_id)?.latest_ms().is_some();
+            && !view.contains(&self.key(RecordKind::User, user_id))?
+            && self.erasures(view, user_id)?.latest_ms().is_some();
         Ok(if is_still_erased { EnrollmentStatus::Ineligible } else { status })
     }
 
@@ -93,37 +87,30 @@ impl UserShard {
     fn status_in_log(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         experiment: ExperimentId,
         now_ms: i64,
     ) -> Result<EnrollmentStatus> {
-        let enrollments = self.enrollments(view, tenant, user_id)?;
+        let enrollments = self.enrollments(view, user_id)?;
         if let Some(enrollment) = enrollments.iter().find(|enrollment| enrollment.experiment == experiment) {
             return Ok(EnrollmentStatus::Enrolled(enrollment.arm));
         }
-        let user = match self.user_record(view, tenant, user_id)? {
+        let user = match self.user_record(view, user_id)? {
             Some(user) => user,
-            None => self.erasures(view, tenant, user_id)?.initial_record(),
+            None => self.erasures(view, user_id)?.initial_record(),
         };
-        let is_erased = self.last_erased_ms(view, tenant, user_id, &user)?.is_some_and(|erased_ms| now_ms <= erased_ms);
+        let is_erased = self.last_erased_ms(view, user_id, &user)?.is_some_and(|erased_ms| now_ms <= erased_ms);
         let is_eligible = user.consent == FULL_CONSENT && !user.redirects_writes() && !is_erased;
         Ok(if is_eligible { EnrollmentStatus::Eligible } else { EnrollmentStatus::Ineligible })
     }
 
     /// Stores an enrollment, unless the user has an arm in that experiment already or may not be enrolled.
-    pub(crate) fn enroll(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-        enrollment: Enrollment,
-    ) -> Result<()> {
-        let status = self.status_in_log(tx, tenant, user_id, enrollment.experiment, enrollment.enrolled_ms)?;
+    pub(crate) fn enroll(&self, tx: &mut Transaction<'_>, user_id: &UserId, enrollment: Enrollment) -> Result<()> {
+        let status = self.status_in_log(tx, user_id, enrollment.experiment, enrollment.enrolled_ms)?;
         if status == EnrollmentStatus::Eligible {
-            let mut enrollments = self.enrollments(tx, tenant, user_id)?;
+            let mut enrollments = self.enrollments(tx, user_id)?;
             enrollments.push(enrollment);
-            tx.put(self.key(tenant, RecordKind::Enrollments, user_id), encode(&enrollments));
+            tx.put(self.key(RecordKind::Enrollments, user_id), encode(&enrollments));
         }
         Ok(())
     }
@@ -132,13 +119,12 @@ impl UserShard {
     pub(crate) fn remove_enrollments(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         user_id: &UserId,
         experiments: &[ExperimentId],
     ) -> Result<()> {
-        let mut enrollments = self.enrollments(tx, tenant, user_id)?;
+        let mut enrollments = self.enrollments(tx, user_id)?;
         enrollments.retain(|enrollment| !experiments.contains(&enrollment.experiment));
-        let key = self.key(tenant, RecordKind::Enrollments, user_id);
+        let key = self.key(RecordKind::Enrollments, user_id);
         if enrollments.is_empty() {
             tx.delete(key);
         } else {
@@ -148,13 +134,8 @@ impl UserShard {
     }
 
     /// Removes all of a user's enrollments.
-    pub(crate) fn clear_enrollments(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<()> {
-        let key = self.key(tenant, RecordKind::Enrollments, user_id);
+    pub(crate) fn clear_enrollments(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<()> {
+        let key = self.key(RecordKind::Enrollments, user_id);
         if tx.contains(&key)? {
             tx.delete(key);
         }
@@ -169,23 +150,22 @@ impl UserShard {
     pub fn count_experiment(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         slots: SlotRange,
         context: CountContext<'_>,
     ) -> Result<ExperimentCounts> {
         let request = context.request;
         let window_ms = i64::from(request.attribution.window_hours) * HOUR_MS;
         let mut counts = ExperimentCounts::new(context.counted_at_ms, vec![ArmCounts::default(); request.arm_count]);
-        scan_enrollments(view, tenant, slots, |user_id, enrollments| {
+        scan_enrollments(view, slots, |user_id, enrollments| {
             let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
             let Some(enrollment) = enrollment.filter(|enrollment| enrollment.arm < request.arm_count) else {
                 return Ok(());
             };
-            let events = match self.user_record(view, tenant, &user_id)? {
+            let events = match self.user_record(view, &user_id)? {
                 None => EventsByTrust::default(),
                 // A visitor who is being merged is counted with the account.
                 Some(user) if user.consent != FULL_CONSENT || user.redirects_writes() => return Ok(()),
-                Some(_) => self.attributable_events(view, tenant, &user_id, context)?,
+                Some(_) => self.attributable_events(view, &user_id, context)?,
             };
             counts.untrusted_event_count += events.untrusted.len() as u64;
             counts.add_user(enrollment.arm, events.into_totals(window_ms));
@@ -198,14 +178,13 @@ impl UserShard {
     fn attributable_events(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         CountContext { request, schema, product_id, .. }: CountContext<'_>,
     ) -> Result<EventsByTrust> {
         let hasher = ExperimentHasher::new(&self.hasher, request.id);
         let AttributionRules { purchase_types, refund_types, .. } = &request.attribution;
         let mut events = EventsByTrust::default();
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             let recommendation_id = event.recommendation_id.filter(|id| hasher.has_mark(id));
             let role = if purchase_types.iter().any(|name| name == event.event_type) {
@@ -229,7 +208,7 @@ impl UserShard {
             });
             Ok(ControlFlow::Continue(()))
         })?;
-        self.add_early_refunds(view, tenant, user_id, &mut events.trusted)?;
+        self.add_early_refunds(view, user_id, &mut events.trusted)?;
         Ok(events)
     }
 }
@@ -240,12 +219,11 @@ impl UserShard {
 /// Fails if the store cannot be read, a record is corrupt, or `visit` fails.
 pub fn scan_enrollments(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     mut visit: impl FnMut(UserId, Vec<Enrollment>) -> Result<()>,
 ) -> Result<()> {
     for slot in slots.first..slots.end {
-        let prefix = key::prefix(Slot(slot), tenant, RecordKind::Enrollments);
+        let prefix = key::prefix(Slot(slot), RecordKind::Enrollments);
         view.scan_prefix(&prefix, &mut |key, value| {
             let (user_id, _) = key::split_id(&key[prefix.len()..])?;
             visit(check_stored_id(UserId::new(user_id))?, decode("list of enrollments", value)?)?;

@@ -17,7 +17,7 @@ use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
 use docent_types::user::Consent;
 use docent_types::user_export::UserErasure;
-use docent_types::{Slot, TenantId, UserId};
+use docent_types::{Slot, UserId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -38,14 +38,14 @@ impl ErasureHasher {
         ErasureHasher { key }
     }
 
-    fn user_hash(&self, tenant: &TenantId, user_id: &UserId) -> u64 {
-        SlotHasher::new(&self.key).erasure_hash(tenant, user_id.as_str())
+    fn user_hash(&self, user_id: &UserId) -> u64 {
+        SlotHasher::new(&self.key).erasure_hash(user_id.as_str())
     }
 
     /// Hashes an event id to four bytes. The probability that a new event id collides with one of 1,000 erased ones is
     /// 2 in 10^7.
-    pub(crate) fn event_hash(&self, tenant: &TenantId, event_id: &str) -> [u8; 4] {
-        (SlotHasher::new(&self.key).erasure_hash(tenant, event_id) as u32).to_be_bytes()
+    pub(crate) fn event_hash(&self, event_id: &str) -> [u8; 4] {
+        (SlotHasher::new(&self.key).erasure_hash(event_id) as u32).to_be_bytes()
     }
 }
 
@@ -63,9 +63,9 @@ impl UserErasures {
     }
 
     /// Returns true if the event with this id and time was erased, or is no newer than an erasure.
-    pub(crate) fn covers(&self, tenant: &TenantId, event_id: &str, timestamp_ms: i64) -> bool {
+    pub(crate) fn covers(&self, event_id: &str, timestamp_ms: i64) -> bool {
         self.marks.iter().any(|(hasher, mark)| {
-            timestamp_ms <= mark.erased_ms || mark.event_id_hashes.contains(&hasher.event_hash(tenant, event_id))
+            timestamp_ms <= mark.erased_ms || mark.event_id_hashes.contains(&hasher.event_hash(event_id))
         })
     }
 
@@ -97,14 +97,14 @@ pub(crate) struct RemovedEvents {
 }
 
 impl UserShard {
-    pub(crate) fn erasures(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<UserErasures> {
+    pub(crate) fn erasures(&self, view: &dyn StateView, user_id: &UserId) -> Result<UserErasures> {
         let mut erasures = UserErasures::default();
-        if let Some(mark) = read_mark(view, &self.own_mark_key(tenant, user_id))? {
+        if let Some(mark) = read_mark(view, &self.own_mark_key(user_id))? {
             erasures.marks.push((self.erasure_hasher, mark));
         }
         for hash_key in imported_hash_keys(view)? {
             let hasher = ErasureHasher { key: hash_key };
-            let mark_key = key::imported_erasure(tenant, &hash_key, hasher.user_hash(tenant, user_id));
+            let mark_key = key::imported_erasure(&hash_key, hasher.user_hash(user_id));
             if let Some(mark) = read_mark(view, &mark_key)? {
                 erasures.marks.push((hasher, mark));
             }
@@ -112,31 +112,30 @@ impl UserShard {
         Ok(erasures)
     }
 
-    pub(crate) fn own_mark_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
-        key::erasure_mark(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
+    pub(crate) fn own_mark_key(&self, user_id: &UserId) -> Vec<u8> {
+        key::erasure_mark(self.slot(user_id), self.erasure_hasher.user_hash(user_id))
     }
 
     /// Erases a user who is not an alias, and records that the user's aliases must be erased too.
     pub(crate) fn erase_person(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         user_id: UserId,
         erased_ms: i64,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let user = self.user_record(tx, &tenant, &user_id)?;
+        let user = self.user_record(tx, &user_id)?;
         let was_known = user.is_some();
-        let was_enrolled = !self.enrollments(tx, &tenant, &user_id)?.is_empty();
+        let was_enrolled = !self.enrollments(tx, &user_id)?.is_empty();
         let visitors = user.as_ref().map(|user| user.visitors.clone()).unwrap_or_default();
-        let mark = self.erase_id(tx, &tenant, &user_id, user, erased_ms)?;
+        let mark = self.erase_id(tx, &user_id, user, erased_ms)?;
 
-        let mut pending = self.pending_erasures(tx, &tenant, &user_id)?;
+        let mut pending = self.pending_erasures(tx, &user_id)?;
         for (visitor, merged_visitor) in visitors {
             let link = MergeLink { visitor, account: user_id.clone(), merge_id: merged_visitor.merge_id };
             pending.push(PendingAliasErasure { link, erased_ms: mark.erased_ms, consent: mark.consent });
         }
         let outcome = if !pending.is_empty() {
-            self.put_pending_erasures(tx, &tenant, &user_id, &pending)?;
+            self.put_pending_erasures(tx, &user_id, &pending)?;
             UserOutcome::AliasesRemain
         } else if was_known || was_enrolled {
             UserOutcome::Done
@@ -144,7 +143,7 @@ impl UserShard {
             UserOutcome::NotFound
         };
         let users_changed = if was_known { vec![user_id] } else { Vec::new() };
-        Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::default() }))
     }
 
     /// Deletes everything that is stored under one id and stores an erasure mark (a tombstone), which it returns.
@@ -154,12 +153,11 @@ impl UserShard {
     pub(crate) fn erase_id(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         user_id: &UserId,
         user: Option<UserRecord>,
         mut erased_ms: i64,
     ) -> Result<ErasedRecord> {
-        let earlier = self.erasures(tx, tenant, user_id)?;
+        let earlier = self.erasures(tx, user_id)?;
         if let Some(earlier_ms) = earlier.latest_ms() {
             // Imports identify an erasure by its time, so each erasure of a user must have a later time than the one
             // before.
@@ -167,17 +165,17 @@ impl UserShard {
         }
         let mut event_id_hashes = Vec::new();
         if user.is_some() {
-            let removed = self.remove_events(tx, tenant, user_id)?;
+            let removed = self.remove_events(tx, user_id)?;
             erased_ms = erased_ms.max(removed.latest_ms);
             event_id_hashes = removed.newest_id_hashes;
-            tx.delete(self.key(tenant, RecordKind::User, user_id));
-            tx.delete(self.key(tenant, RecordKind::Blocks, user_id));
-            self.stored_recommendations(tenant, user_id).expire(tx, i64::MAX)?;
+            tx.delete(self.key(RecordKind::User, user_id));
+            tx.delete(self.key(RecordKind::Blocks, user_id));
+            self.stored_recommendations(user_id).expire(tx, i64::MAX)?;
         }
-        self.clear_enrollments(tx, tenant, user_id)?;
+        self.clear_enrollments(tx, user_id)?;
 
         let user = user.unwrap_or_else(|| earlier.initial_record());
-        let mark_key = self.own_mark_key(tenant, user_id);
+        let mark_key = self.own_mark_key(user_id);
         event_id_hashes.extend(user.moved_event_hashes.into_iter().rev());
         event_id_hashes.extend(user.deleted_events.iter().rev().map(|deleted| deleted.id_hash));
         if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
@@ -190,13 +188,8 @@ impl UserShard {
     }
 
     /// Deletes all events that are stored under an id.
-    pub(crate) fn remove_events(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<RemovedEvents> {
-        let prefix = self.key(tenant, RecordKind::Event, user_id);
+    pub(crate) fn remove_events(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<RemovedEvents> {
+        let prefix = self.key(RecordKind::Event, user_id);
         let mut latest_ms = i64::MIN;
         let mut events: Vec<(EventSequence, Vec<u8>)> = Vec::new();
         tx.scan_prefix(&prefix, &mut |key, value| {
@@ -211,20 +204,15 @@ impl UserShard {
         for (_, key) in events.into_iter().rev() {
             if newest_id_hashes.len() < MAX_ERASED_EVENT_IDS {
                 let event_id = record::decode_event_id(&key[prefix.len()..])?;
-                newest_id_hashes.push(self.erasure_hasher.event_hash(tenant, event_id));
+                newest_id_hashes.push(self.erasure_hasher.event_hash(event_id));
             }
             tx.delete(key);
         }
         Ok(RemovedEvents { latest_ms, newest_id_hashes })
     }
 
-    pub(crate) fn pending_erasures(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        account: &UserId,
-    ) -> Result<Vec<PendingAliasErasure>> {
-        match view.get(&self.key(tenant, RecordKind::PendingErasures, account))? {
+    pub(crate) fn pending_erasures(&self, view: &dyn StateView, account: &UserId) -> Result<Vec<PendingAliasErasure>> {
+        match view.get(&self.key(RecordKind::PendingErasures, account))? {
             Some(bytes) => decode("list of aliases to erase", &bytes),
             None => Ok(Vec::new()),
         }
@@ -233,25 +221,24 @@ impl UserShard {
     pub(crate) fn put_pending_erasures(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         account: &UserId,
         pending: &[PendingAliasErasure],
     ) -> Result<()> {
-        let key = self.key(tenant, RecordKind::PendingErasures, account);
+        let key = self.key(RecordKind::PendingErasures, account);
         if pending.is_empty() {
             tx.delete(key);
         } else {
             tx.put(key, encode(&pending));
         }
-        self.record_merge_activity(tx, tenant, account)
+        self.record_merge_activity(tx, account)
     }
 
     /// Returns the erasure marks (tombstones) of the users of one slot who were erased in this cluster.
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
-    pub fn own_erasure_marks(&self, view: &dyn StateView, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureMark>> {
-        let prefix = key::prefix(slot, tenant, RecordKind::Erased);
+    pub fn own_erasure_marks(&self, view: &dyn StateView, slot: Slot) -> Result<Vec<ErasureMark>> {
+        let prefix = key::prefix(slot, RecordKind::Erased);
         let mut marks = Vec::new();
         view.scan_prefix(&prefix, &mut |key, value| {
             marks.push(portable_mark(self.erasure_hasher.key, &key[prefix.len()..], value)?);
@@ -266,16 +253,11 @@ impl UserShard {
 ///
 /// # Errors
 /// Fails if the store cannot be read or a record is corrupt.
-pub fn imported_marks(
-    view: &dyn StateView,
-    tenant: &TenantId,
-    after: Option<&ErasureMark>,
-    limit: usize,
-) -> Result<Vec<ErasureMark>> {
-    let prefix = key::prefix(key::SHARD_WIDE, tenant, RecordKind::ImportedErasure);
+pub fn imported_marks(view: &dyn StateView, after: Option<&ErasureMark>, limit: usize) -> Result<Vec<ErasureMark>> {
+    let prefix = key::prefix(key::SHARD_WIDE, RecordKind::ImportedErasure);
     let start = match after {
         // The smallest key above another one is that key followed by a zero byte.
-        Some(mark) => [key::imported_erasure(tenant, &mark.hash_key, mark.user_hash), vec![0]].concat(),
+        Some(mark) => [key::imported_erasure(&mark.hash_key, mark.user_hash), vec![0]].concat(),
         None => prefix.clone(),
     };
     let mut marks = Vec::new();
@@ -289,11 +271,7 @@ pub fn imported_marks(
 
 /// Stores the erasure marks of another cluster. Two marks for the same user are combined so that the restrictions of
 /// both apply.
-pub(crate) fn import_marks(
-    tx: &mut Transaction<'_>,
-    tenant: &TenantId,
-    marks: Vec<ErasureMark>,
-) -> Result<UserOutcome> {
+pub(crate) fn import_marks(tx: &mut Transaction<'_>, marks: Vec<ErasureMark>) -> Result<UserOutcome> {
     let mut hash_keys = imported_hash_keys(tx)?;
     hash_keys.extend(marks.iter().map(|mark| mark.hash_key));
     if hash_keys.len() > MAX_IMPORTED_ERASURE_KEYS {
@@ -302,7 +280,7 @@ pub(crate) fn import_marks(
     tx.put(key::imported_erasure_keys(), encode(&hash_keys));
 
     for mark in marks {
-        let mark_key = key::imported_erasure(tenant, &mark.hash_key, mark.user_hash);
+        let mark_key = key::imported_erasure(&mark.hash_key, mark.user_hash);
         add_mark(tx, mark_key, mark.into())?;
     }
     Ok(UserOutcome::Done)

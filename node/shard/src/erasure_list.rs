@@ -17,7 +17,7 @@ use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
 use docent_types::command::{RestoreChunk, RestoreOutcome, UnfilteredDigest};
 use docent_types::error::Result;
 use docent_types::user::Consent;
-use docent_types::{Keyspace, Slot, TenantId, UserId};
+use docent_types::{Keyspace, Slot, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -46,10 +46,10 @@ impl UserShard {
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
-    pub fn erasure_list(&self, view: &dyn StateView, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureListEntry>> {
-        let marks = self.own_erasure_marks(view, tenant, slot)?;
+    pub fn erasure_list(&self, view: &dyn StateView, slot: Slot) -> Result<Vec<ErasureListEntry>> {
+        let marks = self.own_erasure_marks(view, slot)?;
         let mut entries: Vec<_> = marks.into_iter().map(|mark| ErasureListEntry::Erasure { slot, mark }).collect();
-        let prefix = key::prefix(slot, tenant, RecordKind::User);
+        let prefix = key::prefix(slot, RecordKind::User);
         view.scan_prefix(&prefix, &mut |key, value| {
             let UserRecord { consent, visitors, .. } = decode("user", value)?;
             if consent != Consent::default() {
@@ -137,7 +137,7 @@ impl UserShard {
         }
         let (user_id, after_id) = key::split_id(parsed.suffix)?;
         current.key_prefix = record_key[..record_key.len() - after_id.len()].to_vec();
-        current.mark_key = self.own_mark_key(&TenantId::new(parsed.tenant)?, &UserId::new(user_id)?);
+        current.mark_key = self.own_mark_key(&UserId::new(user_id)?);
         current.erased_ms = read_mark(view, &current.mark_key)?.map(|mark| mark.erased_ms);
         Ok(current.erased_ms)
     }
@@ -148,7 +148,6 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         restore: RestoreId,
-        tenant: &TenantId,
         entries: Vec<ErasureListEntry>,
     ) -> Result<RestoreOutcome> {
         let stored = restore::read_lineage(tx, Keyspace::Users)?;
@@ -161,17 +160,17 @@ impl UserShard {
         for entry in entries {
             match entry {
                 ErasureListEntry::Erasure { slot, mark } => {
-                    erasure::add_mark(tx, key::erasure_mark(slot, tenant, mark.user_hash), mark.into())?;
+                    erasure::add_mark(tx, key::erasure_mark(slot, mark.user_hash), mark.into())?;
                 }
                 ErasureListEntry::ImportedErasure(mark) => {
                     hash_keys.insert(mark.hash_key);
-                    erasure::add_mark(tx, key::imported_erasure(tenant, &mark.hash_key, mark.user_hash), mark.into())?;
+                    erasure::add_mark(tx, key::imported_erasure(&mark.hash_key, mark.user_hash), mark.into())?;
                 }
                 ErasureListEntry::OptOut { user_id, consent } => {
-                    let earlier = self.user_record(tx, tenant, &user_id)?.unwrap_or_default();
+                    let earlier = self.user_record(tx, &user_id)?.unwrap_or_default();
                     // The user's mark, if there is one, may arrive later. Setting the flag without a mark is harmless.
                     let user = UserRecord { consent: consent.intersect(earlier.consent), was_erased: true, ..earlier };
-                    tx.put(self.key(tenant, RecordKind::User, &user_id), encode(&user));
+                    tx.put(self.key(RecordKind::User, &user_id), encode(&user));
                 }
             }
         }

@@ -11,7 +11,7 @@ use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::{DeletionReason, EventSelector, UserOutcome};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -30,33 +30,31 @@ impl UserShard {
     pub(crate) fn delete_events(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         user_id: UserId,
         selector: EventSelector,
         reason: Option<DeletionReason>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let keys = select_events(tx, &self.key(&tenant, RecordKind::Event, &user_id), selector)?;
+        let keys = select_events(tx, &self.key(RecordKind::Event, &user_id), selector)?;
         if keys.is_empty() {
-            return Ok((UserOutcome::Deleted(0), ApplyEffects::for_tenant(tenant)));
+            return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
         }
         if let Some(DeletionReason::Unwanted { deleted_ms }) = reason {
-            self.mark_deleted_events(tx, &tenant, &user_id, &keys, deleted_ms)?;
+            self.mark_deleted_events(tx, &user_id, &keys, deleted_ms)?;
         }
         let outcome = UserOutcome::Deleted(keys.len() as u64);
         for key in keys {
             tx.delete(key);
         }
-        if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &tenant, &user_id)? {
-            tx.delete(self.key(&tenant, RecordKind::User, &user_id));
+        if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &user_id)? {
+            tx.delete(self.key(RecordKind::User, &user_id));
         }
-        Ok((outcome, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
     }
 
     /// Returns true if `event` repeats one of the `deleted` ones. An id can be used again for other content, or with a
     /// time after the deletion. That time must be the client's own, and not `received_ms`, which each retry gets anew.
     pub(crate) fn repeats_deleted_event(
         &self,
-        tenant: &TenantId,
         deleted: &[DeletedEvent],
         event: &EventView<'_>,
         received_ms: Option<i64>,
@@ -64,42 +62,34 @@ impl UserShard {
         if deleted.is_empty() {
             return false;
         }
-        let id_hash = self.erasure_hasher.event_hash(tenant, event.event_id);
-        let content_hash = self.content_hash(tenant, event.event_id, event.item_id, event.event_type, event.value);
+        let id_hash = self.erasure_hasher.event_hash(event.event_id);
+        let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
         let has_own_time = received_ms.is_some_and(|received_ms| received_ms != event.timestamp_ms);
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
     }
 
-    fn content_hash(
-        &self,
-        tenant: &TenantId,
-        event_id: &str,
-        item_id: &str,
-        event_type: &str,
-        value: Option<f32>,
-    ) -> [u8; 4] {
+    fn content_hash(&self, event_id: &str, item_id: &str, event_type: &str, value: Option<f32>) -> [u8; 4] {
         let value_bits = value.map_or(u32::MAX, f32::to_bits);
-        self.erasure_hasher.event_hash(tenant, &format!("{event_id}\0{item_id}\0{event_type}\0{value_bits}"))
+        self.erasure_hasher.event_hash(&format!("{event_id}\0{item_id}\0{event_type}\0{value_bits}"))
     }
 
     fn mark_deleted_events(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         user_id: &UserId,
         keys: &[Vec<u8>],
         deleted_ms: i64,
     ) -> Result<()> {
-        let prefix_len = self.key(tenant, RecordKind::Event, user_id).len();
+        let prefix_len = self.key(RecordKind::Event, user_id).len();
         let mut marks = Vec::with_capacity(keys.len());
         for key in keys {
             let Some(bytes) = tx.get(key)? else { continue };
             let event: EventRecord<'_> = decode("event", &bytes)?;
             let event_id = decode_event_id(&key[prefix_len..])?;
             let mark = DeletedEvent {
-                id_hash: self.erasure_hasher.event_hash(tenant, event_id),
-                content_hash: self.content_hash(tenant, event_id, event.item_id, event.event_type, event.value),
+                id_hash: self.erasure_hasher.event_hash(event_id),
+                content_hash: self.content_hash(event_id, event.item_id, event.event_type, event.value),
                 deleted_ms: deleted_ms.max(event.timestamp_ms),
             };
             marks.push((event.sequence, mark));
@@ -107,24 +97,24 @@ impl UserShard {
         // The events that arrived last are the most likely to be retried, so their marks are dropped last.
         marks.sort_by_key(|(sequence, _)| *sequence);
 
-        let mut user = self.record_or_initial(tx, tenant, user_id)?;
+        let mut user = self.record_or_initial(tx, user_id)?;
         user.deleted_events.extend(marks.into_iter().map(|(_, mark)| mark));
         let excess_count = user.deleted_events.len().saturating_sub(MAX_ERASED_EVENT_IDS);
         user.deleted_events.drain(..excess_count);
-        tx.put(self.key(tenant, RecordKind::User, user_id), encode(&user));
+        tx.put(self.key(RecordKind::User, user_id), encode(&user));
         Ok(())
     }
 
     /// Returns true if more is stored about a user than that they exist.
-    fn has_any_data(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<bool> {
-        if self.user_record(view, tenant, user_id)? != Some(UserRecord::default())
-            || view.contains(&self.key(tenant, RecordKind::Blocks, user_id))?
-            || view.contains(&self.key(tenant, RecordKind::RecommendationWindow, user_id))?
+    fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        if self.user_record(view, user_id)? != Some(UserRecord::default())
+            || view.contains(&self.key(RecordKind::Blocks, user_id))?
+            || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?
         {
             return Ok(true);
         }
         let mut has_events = false;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, _| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
             has_events = true;
             Ok(ControlFlow::Break(()))
         })?;

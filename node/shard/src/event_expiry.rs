@@ -10,7 +10,7 @@ use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
 use docent_types::retention::{ExpiryPass, ExpiryProgress};
-use docent_types::{EventId, Result, Slot, SlotRange, TenantId, UserId};
+use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
 /// The most events that one step reads.
@@ -57,7 +57,6 @@ pub fn read_expiry_progress(view: &dyn StateView) -> Result<Option<ExpiryProgres
 /// Fails if the store cannot be read or a record is corrupt.
 pub fn find_expired_events(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     pass: &ExpiryPass,
     mut from: ExpiryCursor,
@@ -66,7 +65,7 @@ pub fn find_expired_events(
     let mut scanned_count = 0;
     let mut expired_count = 0;
     for slot in from.slot.max(slots.first)..slots.end {
-        let prefix = key::prefix(Slot(slot), tenant, RecordKind::Event);
+        let prefix = key::prefix(Slot(slot), RecordKind::Event);
         let start = from.next_key.take().unwrap_or_else(|| prefix.clone());
         view.scan(&start, key::successor(&prefix).as_deref(), &mut |event_key, value| {
             if scanned_count == MAX_SCANNED_EVENTS || expired_count == MAX_DELETED_EVENTS {
@@ -107,14 +106,13 @@ impl UserShard {
     pub(crate) fn expire_events(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         events: Vec<(UserId, Vec<EventId>)>,
         progress: &ExpiryProgress,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut deleted_count = 0;
         let mut users_changed = Vec::new();
         for (user_id, event_ids) in events {
-            let prefix = self.key(&tenant, RecordKind::Event, &user_id);
+            let prefix = self.key(RecordKind::Event, &user_id);
             for event_id in &event_ids {
                 let event_key = key::event(&prefix, event_id);
                 let Some(bytes) = tx.get(&event_key)? else { continue };
@@ -129,7 +127,7 @@ impl UserShard {
         }
         users_changed.sort();
         tx.put(key::expiry_progress(), encode(progress));
-        Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::default() }))
     }
 }
 
@@ -170,7 +168,7 @@ mod tests {
             context: Default::default(),
             import: None,
         };
-        let command = UserCommand::Append { tenant: TenantId::default(), events: vec![event], received_ms: 0 };
+        let command = UserCommand::Append { events: vec![event], received_ms: 0 };
         shard().apply(tx, 1, command).unwrap();
     }
 
@@ -183,11 +181,11 @@ mod tests {
     }
 
     fn find(tx: &Transaction<'_>, from: ExpiryCursor) -> ExpiredEvents {
-        find_expired_events(tx, &TenantId::default(), ALL_SLOTS, &progress().pass, from).unwrap()
+        find_expired_events(tx, ALL_SLOTS, &progress().pass, from).unwrap()
     }
 
     fn expire(events: Vec<(UserId, Vec<EventId>)>) -> UserCommand {
-        UserCommand::ExpireEvents { tenant: TenantId::default(), events, progress: progress() }
+        UserCommand::ExpireEvents { events, progress: progress() }
     }
 
     #[test]
@@ -210,7 +208,7 @@ mod tests {
             outcomes.push(outcome);
         }
         assert_eq!(outcomes, [UserOutcome::Deleted(MAX_DELETED_EVENTS as u64), UserOutcome::Deleted(1)]);
-        assert_eq!(shard().user(&tx, &TenantId::default(), &ann()).unwrap().unwrap().events, 2);
+        assert_eq!(shard().user(&tx, &ann()).unwrap().unwrap().events, 2);
         assert_eq!(read_expiry_progress(&tx).unwrap(), Some(progress()));
     }
 
@@ -221,13 +219,7 @@ mod tests {
         append(&mut tx, "1", "view", 5);
         let found = find(&tx, ExpiryCursor::at_slot(0));
         let events = EventSelector::Ids(found.events[0].1.clone());
-        shard()
-            .apply(
-                &mut tx,
-                2,
-                UserCommand::DeleteEvents { tenant: TenantId::default(), reason: None, user_id: ann(), events },
-            )
-            .unwrap();
+        shard().apply(&mut tx, 2, UserCommand::DeleteEvents { reason: None, user_id: ann(), events }).unwrap();
         append(&mut tx, "1", "view", NOW_MS);
         assert_eq!(shard().apply(&mut tx, 3, expire(found.events)).unwrap().0, UserOutcome::Deleted(0));
     }

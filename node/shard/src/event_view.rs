@@ -8,7 +8,7 @@ use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES};
 use docent_types::pseudonym::has_valid_id_length;
-use docent_types::{Result, TenantId, codec};
+use docent_types::{Result, codec};
 use serde::Deserialize;
 
 /// A command of a user shard, as [`crate::UserShard::apply`] takes it.
@@ -94,15 +94,14 @@ impl EventView<'_> {
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(try_from = "EncodedAppendCommand<'a>", bound(deserialize = "'de: 'a"))]
 pub struct AppendView<'a> {
-    pub(crate) tenant: TenantId,
     pub(crate) events: Vec<EventView<'a>>,
     /// The time that the gateway gave to the events that had none, if the command states it.
     pub(crate) received_ms: Option<i64>,
 }
 
 impl<'a> AppendView<'a> {
-    pub(crate) fn new(tenant: TenantId, events: &'a [Event]) -> AppendView<'a> {
-        AppendView { tenant, events: events.iter().map(EventView::from).collect(), received_ms: None }
+    pub(crate) fn new(events: &'a [Event]) -> AppendView<'a> {
+        AppendView { events: events.iter().map(EventView::from).collect(), received_ms: None }
     }
 
     pub(crate) fn received_at(self, received_ms: i64) -> AppendView<'a> {
@@ -119,8 +118,7 @@ impl<'a> AppendView<'a> {
 #[derive(Deserialize)]
 enum EncodedAppendCommand<'a> {
     Append {
-        tenant: TenantId,
-        #[serde(borrow)]
+        #[serde(borrow, with = "codec::after_namespace")]
         events: Vec<EventView<'a>>,
         received_ms: i64,
     },
@@ -130,11 +128,11 @@ impl<'a> TryFrom<EncodedAppendCommand<'a>> for AppendView<'a> {
     type Error = &'static str;
 
     fn try_from(command: EncodedAppendCommand<'a>) -> Result<AppendView<'a>, &'static str> {
-        let EncodedAppendCommand::Append { tenant, events, received_ms } = command;
+        let EncodedAppendCommand::Append { events, received_ms } = command;
         if !events.iter().all(EventView::is_well_formed) {
             return Err("an event has an invalid id or context");
         }
-        Ok(AppendView { tenant, events, received_ms: Some(received_ms) })
+        Ok(AppendView { events, received_ms: Some(received_ms) })
     }
 }
 
@@ -173,14 +171,14 @@ mod tests {
     }
 
     fn encode_append(events: Vec<Event>) -> Vec<u8> {
-        codec::encode(&UserCommand::Append { tenant: TenantId::default(), events, received_ms: 1 << 40 }).to_vec()
+        codec::encode(&UserCommand::Append { events, received_ms: 1 << 40 }).to_vec()
     }
 
     proptest! {
         #[test]
         fn every_append_is_read_in_place(events in proptest::collection::vec(any_event(), 0..4)) {
             let bytes = encode_append(events.clone());
-            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events).received_at(1 << 40));
+            let expected = UserCommandView::Append(AppendView::new(&events).received_at(1 << 40));
             prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), expected);
         }
 
@@ -191,20 +189,19 @@ mod tests {
             let mut bytes = encode_append(vec![Event { value: None, ..event }]);
             *position.get_mut(&mut bytes) = byte;
             if let Some(view) = try_decode::<AppendView<'_>>(&bytes) {
-                let Ok(UserCommand::Append { tenant, events, received_ms }) = codec::decode("a command", &bytes) else {
+                let Ok(UserCommand::Append { events, received_ms }) = codec::decode("a command", &bytes) else {
                     panic!("{view:?} is not an append");
                 };
                 // The comparison is of the text, because a changed byte may turn a value into NaN.
-                let expected = AppendView::new(tenant, &events).received_at(received_ms);
+                let expected = AppendView::new(&events).received_at(received_ms);
                 prop_assert_eq!(format!("{view:?}"), format!("{expected:?}"));
             }
         }
 
         #[test]
         fn other_commands_with_events_are_not_read_as_appends(event in any_event()) {
-            let tenant = TenantId::default();
-            let replace = UserCommand::ReplaceEvents { tenant: tenant.clone(), events: vec![event.clone()] };
-            let import = UserCommand::ImportEvents { tenant, events: vec![event] };
+            let replace = UserCommand::ReplaceEvents { events: vec![event.clone()] };
+            let import = UserCommand::ImportEvents { events: vec![event] };
             for command in [replace, import] {
                 let bytes = codec::encode(&command);
                 prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), UserCommandView::Owned(command));

@@ -9,12 +9,12 @@ use crate::ApplyEffects;
 use crate::merge::conflict;
 use crate::user::UserShard;
 use crate::view::Transaction;
+use docent_types::UserId;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::import::UserUpdate;
 use docent_types::merge::MergeLink;
 use docent_types::user::{Consent, UserChange};
-use docent_types::{TenantId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl UserShard {
@@ -24,19 +24,18 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: TenantId,
         links: &[MergeLink],
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut ended = Vec::new();
         for (position, link) in (0..).zip(links) {
-            let account = self.user_record(tx, &tenant, &link.account)?;
+            let account = self.user_record(tx, &link.account)?;
             if !account.is_some_and(|account| account.has_accepted(link)) {
                 ended.push(position);
             }
         }
         if !ended.is_empty() {
-            return Ok((UserOutcome::LinksEnded(ended), ApplyEffects::for_tenant(tenant)));
+            return Ok((UserOutcome::LinksEnded(ended), ApplyEffects::default()));
         }
 
         let (account_id, change) = match command {
@@ -50,7 +49,7 @@ impl UserShard {
             }
             UserCommand::SetConsent { user_id, consent, .. } => (user_id, opt_out_change(consent)),
             UserCommand::SetBlocks { user_id, blocks, .. } if blocks.is_empty() => {
-                let unblock = self.blocks(tx, &tenant, &user_id)?;
+                let unblock = self.blocks(tx, &user_id)?;
                 (user_id, UserChange { unblock, ..Default::default() })
             }
             UserCommand::SetBlocks { user_id, blocks, .. } => {
@@ -76,29 +75,23 @@ impl UserShard {
             other => return self.execute(tx, log_index, other),
         };
 
-        if self.lifts_restriction(tx, &tenant, &account_id, &change)? {
+        if self.lifts_restriction(tx, &account_id, &change)? {
             let message = "an opt-out or a block cannot be lifted under an alias; use the account that \
                            GET /v1/users/{id} names as merged_into";
-            return Ok((conflict(message), ApplyEffects::for_tenant(tenant)));
+            return Ok((conflict(message), ApplyEffects::default()));
         }
-        self.execute(tx, log_index, UserCommand::Change { tenant, user_id: account_id, change })
+        self.execute(tx, log_index, UserCommand::Change { user_id: account_id, change })
     }
 
-    fn lifts_restriction(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        account_id: &UserId,
-        change: &UserChange,
-    ) -> Result<bool> {
-        let consent = self.record_or_initial(tx, tenant, account_id)?.consent;
+    fn lifts_restriction(&self, tx: &mut Transaction<'_>, account_id: &UserId, change: &UserChange) -> Result<bool> {
+        let consent = self.record_or_initial(tx, account_id)?.consent;
         let opts_in = (change.collect == Some(true) && !consent.collect)
             || (change.recommend == Some(true) && !consent.recommend)
             || (change.train == Some(true) && !consent.train);
         if opts_in || change.unblock.is_empty() {
             return Ok(opts_in);
         }
-        let blocked: BTreeSet<_> = self.blocks(tx, tenant, account_id)?.into_iter().collect();
+        let blocked: BTreeSet<_> = self.blocks(tx, account_id)?.into_iter().collect();
         Ok(change.unblock.iter().any(|item_id| blocked.contains(item_id)))
     }
 }

@@ -19,7 +19,7 @@ use docent_types::query::EventSignal;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::user::{Consent, User};
 use docent_types::visit::EventMoment;
-use docent_types::{EventId, ItemId, Slot, SlotRange, TenantId, UserId};
+use docent_types::{EventId, ItemId, Slot, SlotRange, UserId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -189,10 +189,10 @@ pub struct EventPage {
 
 impl UserShard {
     /// Returns a user as the API shows it, or `None` if nothing is stored. Scans the user's events to count them.
-    pub fn user(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<Option<User>> {
-        let Some(user) = self.profile(view, tenant, user_id)? else { return Ok(None) };
+    pub fn user(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
+        let Some(user) = self.profile(view, user_id)? else { return Ok(None) };
         let mut events = 0;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, _| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
             events += 1;
             Ok(ControlFlow::Continue(()))
         })?;
@@ -200,15 +200,15 @@ impl UserShard {
     }
 
     /// Returns a user without scanning their events. The `events` count is left at zero.
-    pub(crate) fn profile(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<Option<User>> {
-        let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
+    pub(crate) fn profile(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
+        let Some(record) = self.user_record(view, user_id)? else { return Ok(None) };
         Ok(Some(User {
             user_id: user_id.clone(),
-            last_erased_ms: self.last_erased_ms(view, tenant, user_id, &record)?,
+            last_erased_ms: self.last_erased_ms(view, user_id, &record)?,
             merged_into: record.merged_into().cloned(),
             attributes: record.attributes,
             consent: record.consent,
-            blocks: self.blocks(view, tenant, user_id)?,
+            blocks: self.blocks(view, user_id)?,
             events: 0,
             merged: record.visitors.into_keys().collect(),
         }))
@@ -219,25 +219,23 @@ impl UserShard {
     pub(crate) fn last_erased_ms(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         record: &UserRecord,
     ) -> Result<Option<i64>> {
         if !record.was_erased {
             return Ok(None);
         }
-        Ok(self.erasures(view, tenant, user_id)?.latest_ms())
+        Ok(self.erasures(view, user_id)?.latest_ms())
     }
 
     /// Reads the user data that a query needs, in one scan of the history; `None` if nothing is stored.
     pub fn history(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         interpretation: EventInterpretation<'_>,
     ) -> Result<Option<UserHistoryView>> {
-        self.bounded_history(view, tenant, user_id, interpretation, usize::MAX)
+        self.bounded_history(view, user_id, interpretation, usize::MAX)
     }
 
     /// Like [`Self::history`], but stops reading after `max_events` events. A user who has more gets a result without
@@ -245,16 +243,15 @@ impl UserShard {
     pub fn bounded_history(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         interpretation: EventInterpretation<'_>,
         max_events: usize,
     ) -> Result<Option<UserHistoryView>> {
-        let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
+        let Some(record) = self.user_record(view, user_id)? else { return Ok(None) };
         let fatigue_threshold = interpretation.schema.fatigue_threshold();
         let mut aggregator = HistoryAggregator { fatigue_threshold, ..HistoryAggregator::default() };
         let mut is_complete = true;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             if aggregator.events.len() >= max_events {
                 is_complete = false;
                 return Ok(ControlFlow::Break(()));
@@ -267,7 +264,7 @@ impl UserShard {
         Ok(Some(UserHistoryView {
             consent: record.consent,
             merged_into: record.merged_into().cloned(),
-            blocks: self.blocks(view, tenant, user_id)?,
+            blocks: self.blocks(view, user_id)?,
             attribute_features: attribute_features(&record.attributes, interpretation.schema),
             attributes: record.attributes,
             is_complete,
@@ -280,12 +277,11 @@ impl UserShard {
     pub fn events_after(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         after: Option<&EventId>,
         (max_events, max_bytes): (usize, usize),
     ) -> Result<(Vec<Event>, Option<EventId>)> {
-        let prefix = self.key(tenant, RecordKind::Event, user_id);
+        let prefix = self.key(RecordKind::Event, user_id);
         let from = match after {
             Some(event_id) => key::next_key(&key::event(&prefix, event_id)),
             None => prefix.clone(),
@@ -307,13 +303,8 @@ impl UserShard {
     }
 
     /// Returns all stored events of a user in order of arrival.
-    pub fn user_events(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<Vec<SequencedEvent>> {
-        let prefix = self.key(tenant, RecordKind::Event, user_id);
+    pub fn user_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<SequencedEvent>> {
+        let prefix = self.key(RecordKind::Event, user_id);
         let mut events = Vec::new();
         view.scan_prefix(&prefix, &mut |key, value| {
             events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?);
@@ -324,26 +315,21 @@ impl UserShard {
     }
 
     /// Returns true if at least one event of the user is stored.
-    pub fn has_events(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<bool> {
+    pub fn has_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         let mut has_events = false;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, _| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
             has_events = true;
             Ok(ControlFlow::Break(()))
         })?;
         Ok(has_events)
     }
 
-    pub(crate) fn user_record(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<Option<UserRecord>> {
-        view.get(&self.key(tenant, RecordKind::User, user_id))?.map(|bytes| decode("user", &bytes)).transpose()
+    pub(crate) fn user_record(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<UserRecord>> {
+        view.get(&self.key(RecordKind::User, user_id))?.map(|bytes| decode("user", &bytes)).transpose()
     }
 
-    pub(crate) fn blocks(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<Vec<ItemId>> {
-        match view.get(&self.key(tenant, RecordKind::Blocks, user_id))? {
+    pub(crate) fn blocks(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<ItemId>> {
+        match view.get(&self.key(RecordKind::Blocks, user_id))? {
             None => Ok(Vec::new()),
             Some(bytes) => decode::<Vec<&str>>("block list", &bytes)?
                 .into_iter()
@@ -356,12 +342,11 @@ impl UserShard {
 /// Visits each user of `slots` with their consent, ordered by slot and then by id.
 pub fn scan_users(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     visit: &mut dyn FnMut(UserId, Consent) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     for slot in slots.first..slots.end {
-        let prefix = key::prefix(Slot(slot), tenant, RecordKind::User);
+        let prefix = key::prefix(Slot(slot), RecordKind::User);
         let mut is_stopped = false;
         view.scan_prefix(&prefix, &mut |key, value| {
             let (user_id, _) = key::split_id(&key[prefix.len()..])?;
@@ -382,7 +367,6 @@ pub fn scan_users(
 /// least one event if any remain.
 pub fn export_events(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     after: Option<&ExportCursor>,
     max_bytes: usize,
@@ -391,7 +375,7 @@ pub fn export_events(
     let mut page_bytes = 0;
     let first_slot = after.map_or(slots.first, |cursor| cursor.slot.max(slots.first));
     for slot in first_slot..slots.end {
-        let prefix = key::prefix(Slot(slot), tenant, RecordKind::Event);
+        let prefix = key::prefix(Slot(slot), RecordKind::Event);
         let from = match after {
             Some(cursor) if cursor.slot == slot => key::next_key(&cursor.last_key),
             _ => prefix.clone(),

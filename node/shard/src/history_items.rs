@@ -7,7 +7,7 @@ use crate::view::StateView;
 use docent_types::error::Result;
 use docent_types::history_items::{HistoryChange, HistorySelector};
 use docent_types::schema::Schema;
-use docent_types::{ItemId, TenantId, UserId};
+use docent_types::{ItemId, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -23,20 +23,19 @@ impl UserShard {
     pub fn history_items(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         selectors: &[HistorySelector],
         schema: &Schema,
         max_events: usize,
     ) -> Result<Option<Vec<Vec<ItemId>>>> {
-        let record = self.user_record(view, tenant, user_id)?;
+        let record = self.user_record(view, user_id)?;
         if !record.is_some_and(|record| record.consent.recommend && record.merged_into().is_none()) {
             return Ok(Some(vec![Vec::new(); selectors.len()]));
         }
 
         let mut changes_by_selector = vec![NewestChanges::new(); selectors.len()];
         let mut event_count = 0;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             event_count += 1;
             if event_count > max_events {
                 return Ok(ControlFlow::Break(()));

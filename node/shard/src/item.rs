@@ -10,7 +10,7 @@ use docent_placement::SlotHasher;
 use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::error::{Error, Result};
 use docent_types::item::{Item, ItemChange, ItemState};
-use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId};
+use docent_types::{ItemId, Keyspace, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -90,33 +90,29 @@ impl ItemShard {
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         match command {
-            ItemCommand::CreateStubs { tenant, item_ids } => self.create_stubs(tx, tenant, item_ids),
-            ItemCommand::CreateTombstones { tenant, item_ids } => self.create_tombstones(tx, tenant, item_ids),
-            ItemCommand::ReleaseStubs { tenant, item_ids } => self.release_stubs(tx, tenant, item_ids),
-            ItemCommand::RemoveStubs { tenant, item_ids } => self.remove_stubs(tx, tenant, item_ids),
-            ItemCommand::Put { tenant, items } => {
-                self.put_items(tx, tenant, items.into_iter().map(|item| (item, false)), true)
-            }
-            ItemCommand::Import { tenant, items, restore_deleted } => {
+            ItemCommand::CreateStubs { item_ids } => self.create_stubs(tx, item_ids),
+            ItemCommand::CreateTombstones { item_ids } => self.create_tombstones(tx, item_ids),
+            ItemCommand::ReleaseStubs { item_ids } => self.release_stubs(tx, item_ids),
+            ItemCommand::RemoveStubs { item_ids } => self.remove_stubs(tx, item_ids),
+            ItemCommand::Put { items } => self.put_items(tx, items.into_iter().map(|item| (item, false)), true),
+            ItemCommand::Import { items, restore_deleted } => {
                 let items = items.into_iter().map(|state| (state.item, state.is_taken_down));
-                self.put_items(tx, tenant, items, restore_deleted)
+                self.put_items(tx, items, restore_deleted)
             }
-            ItemCommand::ImportUpdates { tenant, updates, options, import, tracks_listing } => {
-                self.import_updates(tx, tenant, updates, options, import, tracks_listing)
+            ItemCommand::ImportUpdates { updates, options, import, tracks_listing } => {
+                self.import_updates(tx, updates, options, import, tracks_listing)
             }
-            ItemCommand::UndoImport { tenant, import, slots, is_dry_run } => {
-                self.undo_import(tx, tenant, import, slots, is_dry_run)
+            ItemCommand::UndoImport { import, slots, is_dry_run } => self.undo_import(tx, import, slots, is_dry_run),
+            ItemCommand::SetTakenDown { item_id, is_taken_down, taken_down_ms } => {
+                self.set_taken_down(tx, item_id, is_taken_down, taken_down_ms)
             }
-            ItemCommand::SetTakenDown { tenant, item_id, is_taken_down, taken_down_ms } => {
-                self.set_taken_down(tx, tenant, item_id, is_taken_down, taken_down_ms)
-            }
-            ItemCommand::Delete { tenant, item_id, keep_labels } => self.delete(tx, tenant, item_id, keep_labels),
-            ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
+            ItemCommand::Delete { item_id, keep_labels } => self.delete(tx, item_id, keep_labels),
+            ItemCommand::Change { changes } => self.apply_changes(tx, changes),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
             // A split command is applied only if no other command wraps it.
             ItemCommand::Split(_) => Ok((ItemOutcome::NotServing, ApplyEffects::default())),
-            ItemCommand::IfRevision { tenant, item_id, expected_revision, command } => {
-                self.apply_if_revision(tx, tenant, item_id, expected_revision, *command)
+            ItemCommand::IfRevision { item_id, expected_revision, command } => {
+                self.apply_if_revision(tx, item_id, expected_revision, *command)
             }
             // If idempotent commands are nested, only the outermost key counts.
             ItemCommand::Idempotent { command, .. } => self.execute(tx, *command),
@@ -137,20 +133,20 @@ impl ItemShard {
         let mut effects = ApplyEffects::for_split_step();
         let mut item_ids = BTreeSet::new();
         for changed_key in changed_keys {
-            let Some(parsed) = key::parse(changed_key).filter(|parsed| parsed.tenant == effects.tenant.as_str()) else {
+            let Some(parsed) = key::parse(changed_key) else {
                 continue;
             };
             if matches!(parsed.kind, RecordKind::Item | RecordKind::Deleted) {
                 item_ids.insert(check_stored_id(ItemId::new(key::split_id(parsed.suffix)?.0))?);
             } else if parsed.kind == RecordKind::StoreRow {
-                effects.store_rows.push(self.store_row(view, &effects.tenant, StoreRowId::from_key(changed_key)?)?);
+                effects.store_rows.push(self.store_row(view, StoreRowId::from_key(changed_key)?)?);
             }
         }
         for item_id in item_ids {
-            match self.item(view, &effects.tenant, &item_id)? {
+            match self.item(view, &item_id)? {
                 Some(state) => effects.items_upserted.push(state),
                 None => {
-                    let tombstone = self.tombstone(view, &effects.tenant, &item_id)?;
+                    let tombstone = self.tombstone(view, &item_id)?;
                     if tombstone.is_none() {
                         effects.items_forgotten.push(item_id.clone());
                     }
@@ -163,21 +159,16 @@ impl ItemShard {
     }
 
     /// Returns an item, or `None` if it does not exist. Its `events` count is left at zero.
-    pub fn item(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<Option<ItemState>> {
-        let Some(record) = self.item_record(view, tenant, item_id)? else { return Ok(None) };
+    pub fn item(&self, view: &dyn StateView, item_id: &ItemId) -> Result<Option<ItemState>> {
+        let Some(record) = self.item_record(view, item_id)? else { return Ok(None) };
         Ok(Some(to_item_state(record)))
     }
 
     /// Creates a record without metadata for each item that is neither stored nor deleted.
-    fn create_stubs(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: TenantId,
-        item_ids: Vec<ItemId>,
-    ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let mut effects = ApplyEffects::for_tenant(tenant);
+    fn create_stubs(&self, tx: &mut Transaction<'_>, item_ids: Vec<ItemId>) -> Result<(ItemOutcome, ApplyEffects)> {
+        let mut effects = ApplyEffects::default();
         for item_id in item_ids {
-            if !self.is_known(tx, &effects.tenant, &item_id)? {
+            if !self.is_known(tx, &item_id)? {
                 self.put_stub(tx, &mut effects, item_id);
             }
         }
@@ -188,29 +179,28 @@ impl ItemShard {
     fn create_tombstones(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         item_ids: Vec<ItemId>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut items_deleted = Vec::new();
         for item_id in item_ids {
-            if !self.is_known(tx, &tenant, &item_id)? {
+            if !self.is_known(tx, &item_id)? {
                 let deleted = DeletedRecord { is_taken_down: false, is_undone_import: false, labels: None };
-                tx.put(self.key(&tenant, RecordKind::Deleted, &item_id), encode(&deleted));
+                tx.put(self.key(RecordKind::Deleted, &item_id), encode(&deleted));
                 items_deleted.push(item_id);
             }
         }
-        Ok((ItemOutcome::Done, ApplyEffects { items_deleted, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((ItemOutcome::Done, ApplyEffects { items_deleted, ..ApplyEffects::default() }))
     }
 
     /// Returns true if the item exists or has a tombstone. Events create stubs only for other items.
-    pub fn is_known(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<bool> {
-        Ok(view.contains(&self.key(tenant, RecordKind::Item, item_id))?
-            || view.contains(&self.key(tenant, RecordKind::Deleted, item_id))?)
+    pub fn is_known(&self, view: &dyn StateView, item_id: &ItemId) -> Result<bool> {
+        Ok(view.contains(&self.key(RecordKind::Item, item_id))?
+            || view.contains(&self.key(RecordKind::Deleted, item_id))?)
     }
 
     fn put_stub(&self, tx: &mut Transaction<'_>, effects: &mut ApplyEffects, item_id: ItemId) {
         let record = ItemRecord::new(Item::stub(item_id), false);
-        tx.put(self.key(&effects.tenant, RecordKind::Item, &record.item.item_id), encode(&record));
+        tx.put(self.key(RecordKind::Item, &record.item.item_id), encode(&record));
         effects.items_upserted.push(to_item_state(record));
     }
 
@@ -219,32 +209,30 @@ impl ItemShard {
     fn put_items(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         items: impl Iterator<Item = (Item, bool)>,
         restore_deleted: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let mut effects = ApplyEffects::for_tenant(tenant);
+        let mut effects = ApplyEffects::default();
         let mut skipped = Vec::new();
         for (index, (item, take_down)) in (0..).zip(items) {
-            let tenant = &effects.tenant;
-            let stored = self.item_record(tx, tenant, &item.item_id)?;
+            let stored = self.item_record(tx, &item.item_id)?;
             let stored_take_down = stored.as_ref().map(|record| record.is_taken_down);
-            let tombstone = if stored_take_down.is_none() { self.tombstone(tx, tenant, &item.item_id)? } else { None };
+            let tombstone = if stored_take_down.is_none() { self.tombstone(tx, &item.item_id)? } else { None };
             if tombstone.as_ref().is_some_and(|tombstone| !tombstone.is_undone_import) && !restore_deleted {
                 skipped.push(index);
                 continue;
             }
             if tombstone.is_some() {
-                tx.delete(self.key(tenant, RecordKind::Deleted, &item.item_id));
+                tx.delete(self.key(RecordKind::Deleted, &item.item_id));
             }
             if take_down && stored_take_down == Some(true) {
-                self.keep_taken_down(tx, tenant, &item.item_id, None)?;
+                self.keep_taken_down(tx, &item.item_id, None)?;
             }
             let was_taken_down = stored_take_down.or(tombstone.map(|tombstone| tombstone.is_taken_down));
             let is_taken_down = take_down || was_taken_down.unwrap_or(false);
             let taken_down_ms = stored.and_then(|record| record.taken_down_ms);
             let record = ItemRecord { taken_down_ms, ..ItemRecord::new(item, is_taken_down) };
-            tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), encode(&record));
+            tx.put(self.key(RecordKind::Item, &record.item.item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -259,10 +247,9 @@ impl ItemShard {
     fn apply_changes(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         changes: Vec<(ItemId, ItemChange)>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let mut effects = ApplyEffects::for_tenant(tenant);
+        let mut effects = ApplyEffects::default();
         let mut changed = BTreeMap::<ItemId, ChangedItem>::new();
         let mut changed_rows = BTreeMap::new();
         let mut skipped = Vec::new();
@@ -271,7 +258,7 @@ impl ItemShard {
             let mut record = match changed.remove(&item_id) {
                 Some(earlier) => earlier.record,
                 None => {
-                    let Some(bytes) = tx.get(&self.key(&effects.tenant, RecordKind::Item, &item_id))? else {
+                    let Some(bytes) = tx.get(&self.key(RecordKind::Item, &item_id))? else {
                         skipped.push(index);
                         continue;
                     };
@@ -287,7 +274,7 @@ impl ItemShard {
                 let id = StoreRowId { item_id: item_id.clone(), store_code };
                 let before = match changed_rows.remove(&id) {
                     Some(earlier) => earlier,
-                    None => self.store_record(tx, &effects.tenant, &id)?,
+                    None => self.store_record(tx, &id)?,
                 };
                 match before.with_change(&id, change, false, None) {
                     Ok(after) => changed_rows.insert(id, after),
@@ -310,7 +297,7 @@ impl ItemShard {
             self.put_store_record(tx, &mut effects, id, record);
         }
         for (item_id, ChangedItem { record, .. }) in changed {
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
+            tx.put(self.key(RecordKind::Item, &item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -320,20 +307,19 @@ impl ItemShard {
     fn set_taken_down(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         item_id: ItemId,
         is_taken_down: bool,
         taken_down_ms: Option<i64>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let mut effects = ApplyEffects::for_tenant(tenant);
-        let Some(mut record) = self.item_record(tx, &effects.tenant, &item_id)? else {
+        let mut effects = ApplyEffects::default();
+        let Some(mut record) = self.item_record(tx, &item_id)? else {
             return Ok((ItemOutcome::NotFound, effects));
         };
-        self.keep_taken_down(tx, &effects.tenant, &item_id, None)?;
+        self.keep_taken_down(tx, &item_id, None)?;
         if record.is_taken_down != is_taken_down {
             record.is_taken_down = is_taken_down;
             record.taken_down_ms = taken_down_ms.filter(|_| is_taken_down);
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
+            tx.put(self.key(RecordKind::Item, &item_id), encode(&record));
             if is_taken_down {
                 effects.items_taken_down.push(item_id);
             } else {
@@ -347,51 +333,40 @@ impl ItemShard {
     fn delete(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         item_id: ItemId,
         keep_labels: Option<LabelRetention>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let mut effects = ApplyEffects::for_tenant(tenant);
-        let Some(ItemRecord { is_taken_down, item, .. }) = self.item_record(tx, &effects.tenant, &item_id)? else {
+        let mut effects = ApplyEffects::default();
+        let Some(ItemRecord { is_taken_down, item, .. }) = self.item_record(tx, &item_id)? else {
             // If undoing an import removed the item, this explicit deletion replaces that tombstone, so that later
             // imports do not recreate the item.
-            if let Some(deleted) = self.tombstone(tx, &effects.tenant, &item_id)? {
+            if let Some(deleted) = self.tombstone(tx, &item_id)? {
                 let deleted = DeletedRecord { is_undone_import: false, ..deleted };
-                tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));
+                tx.put(self.key(RecordKind::Deleted, &item_id), encode(&deleted));
             }
             return Ok((ItemOutcome::NotFound, effects));
         };
-        tx.delete(self.key(&effects.tenant, RecordKind::Item, &item_id));
-        tx.delete(self.key(&effects.tenant, RecordKind::ImportUndo, &item_id));
+        tx.delete(self.key(RecordKind::Item, &item_id));
+        tx.delete(self.key(RecordKind::ImportUndo, &item_id));
         self.delete_store_rows(tx, &mut effects, &item_id)?;
         let labels = keep_labels.and_then(|retention| extract_labels(item, &retention));
         effects.deleted_labels.extend(labels.clone());
         let deleted = DeletedRecord { is_taken_down, is_undone_import: false, labels };
-        tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));
+        tx.put(self.key(RecordKind::Deleted, &item_id), encode(&deleted));
         effects.items_deleted.push(item_id);
         Ok((ItemOutcome::Done, effects))
     }
 
-    pub(crate) fn key(&self, tenant: &TenantId, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
-        key::item(self.hasher.slot(tenant, item_id.as_str()), tenant, kind, item_id)
+    pub(crate) fn key(&self, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
+        key::item(self.hasher.slot(item_id.as_str()), kind, item_id)
     }
 
-    pub(crate) fn item_record(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        item_id: &ItemId,
-    ) -> Result<Option<ItemRecord>> {
-        view.get(&self.key(tenant, RecordKind::Item, item_id))?.map(|bytes| decode("item", &bytes)).transpose()
+    pub(crate) fn item_record(&self, view: &dyn StateView, item_id: &ItemId) -> Result<Option<ItemRecord>> {
+        view.get(&self.key(RecordKind::Item, item_id))?.map(|bytes| decode("item", &bytes)).transpose()
     }
 
-    pub(crate) fn tombstone(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        item_id: &ItemId,
-    ) -> Result<Option<DeletedRecord>> {
-        let bytes = view.get(&self.key(tenant, RecordKind::Deleted, item_id))?;
+    pub(crate) fn tombstone(&self, view: &dyn StateView, item_id: &ItemId) -> Result<Option<DeletedRecord>> {
+        let bytes = view.get(&self.key(RecordKind::Deleted, item_id))?;
         bytes.map(|bytes| decode("deleted item", &bytes)).transpose()
     }
 }
@@ -408,24 +383,16 @@ pub(crate) fn to_item_state(record: ItemRecord) -> ItemState {
 /// A node scans once to build its popularity list and search index, and then keeps them current from [`ApplyEffects`].
 pub fn scan_items(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     visit: &mut dyn FnMut(ItemState) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    scan_item_records(view, tenant, slots, &mut |_, record| visit(to_item_state(record)))
+    scan_item_records(view, slots, &mut |_, record| visit(to_item_state(record)))
 }
 
 /// Visits the ids of the deleted items of `slots`, ordered by slot and then by id.
-pub fn scan_deleted_items(
-    view: &dyn StateView,
-    tenant: &TenantId,
-    slots: SlotRange,
-    visit: &mut dyn FnMut(ItemId),
-) -> Result<()> {
+pub fn scan_deleted_items(view: &dyn StateView, slots: SlotRange, visit: &mut dyn FnMut(ItemId)) -> Result<()> {
     scan_without_store_rows(view, slots, &mut |key, _| {
-        if let Some(ParsedKey { tenant: key_tenant, kind: RecordKind::Deleted, suffix, .. }) = key::parse(key)
-            && key_tenant == tenant.as_str()
-        {
+        if let Some(ParsedKey { kind: RecordKind::Deleted, suffix, .. }) = key::parse(key) {
             visit(check_stored_id(ItemId::new(key::split_id(suffix)?.0))?);
         }
         Ok(ControlFlow::Continue(()))
@@ -435,15 +402,12 @@ pub fn scan_deleted_items(
 /// Visits the item records of `slots`, ordered by slot and then by id.
 pub fn scan_item_records(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     visit: &mut dyn FnMut(Slot, ItemRecord) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     // One scan covers all slots, because starting a scan costs as much as reading a few hundred records.
     scan_without_store_rows(view, slots, &mut |key, value| match key::parse(key) {
-        Some(ParsedKey { slot, tenant: key_tenant, kind: RecordKind::Item, .. }) if key_tenant == tenant.as_str() => {
-            visit(slot, decode("item", value)?)
-        }
+        Some(ParsedKey { slot, kind: RecordKind::Item, .. }) => visit(slot, decode("item", value)?),
         _ => Ok(ControlFlow::Continue(())),
     })
 }

@@ -21,7 +21,7 @@ use docent_types::import::{
     ItemUpdate, MAX_IMPORTS, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
 };
 use docent_types::item::{Item, ItemChange};
-use docent_types::{ItemId, Slot, SlotRange, TenantId};
+use docent_types::{ItemId, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -328,14 +328,13 @@ impl ItemShard {
     pub(crate) fn import_updates(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         import_id: Option<u32>,
         tracks_listing: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
-        let mut effects = ApplyEffects::for_tenant(tenant.clone());
+        let mut effects = ApplyEffects::default();
         // An item is listed once however many lines change it, because a copy for each line could be very large.
         let mut changed: BTreeMap<ItemId, ItemRecord> = BTreeMap::new();
         let mut bytes_read = 0;
@@ -344,9 +343,9 @@ impl ItemShard {
                 outcome.rejected.push(overload_rejection(index));
                 break;
             }
-            let existing = self.item_record(tx, &tenant, &item_id)?;
+            let existing = self.item_record(tx, &item_id)?;
             bytes_read += encoded_len(&existing);
-            let tombstone = if existing.is_none() { self.tombstone(tx, &tenant, &item_id)? } else { None };
+            let tombstone = if existing.is_none() { self.tombstone(tx, &item_id)? } else { None };
             let prior_state = match (&existing, &tombstone) {
                 (Some(_), _) => PriorState::Present,
                 (None, Some(tombstone)) if !tombstone.is_undone_import => PriorState::Deleted,
@@ -364,7 +363,7 @@ impl ItemShard {
                 // An empty change remains, which creates or confirms the item like a line that has only its id.
                 let row_change = std::mem::take(&mut change);
                 let id = StoreRowId { item_id: item_id.clone(), store_code };
-                let stored = self.store_record(tx, &tenant, &id)?;
+                let stored = self.store_record(tx, &id)?;
                 bytes_read += encoded_len(&stored);
                 match stored.with_change(&id, row_change, options.replace, import_id) {
                     Ok(record) if record == stored => {}
@@ -387,13 +386,13 @@ impl ItemShard {
                 after.suspended_expires_ms = before.item.expires_ms;
             }
             if take_down && before.is_taken_down {
-                self.keep_taken_down(tx, &tenant, &item_id, import_id)?;
+                self.keep_taken_down(tx, &item_id, import_id)?;
             }
 
             let is_changed = prior_state != PriorState::Present || after != before;
             let changing_import = import_id.filter(|_| is_changed);
             if changing_import.is_some() || tracks_listing {
-                let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+                let mut undo_log = self.undo_record(tx, &item_id)?;
                 bytes_read += encoded_len(&undo_log);
                 if let Some(import_id) = changing_import {
                     let is_hiding = matches!(stated, Some(StatedFields::Hiding));
@@ -402,7 +401,7 @@ impl ItemShard {
                 let confirming_id = import_id.unwrap_or(PERMANENT);
                 let has_confirmed = stated.is_some_and(|stated| undo_log.confirm(confirming_id, &stated, &after.item));
                 if changing_import.is_some() || has_confirmed {
-                    self.put_undo_record(tx, &tenant, &item_id, &undo_log);
+                    self.put_undo_record(tx, &item_id, &undo_log);
                 }
             }
             if !is_changed {
@@ -411,9 +410,9 @@ impl ItemShard {
 
             outcome.removals += u32::from(loses_value(&before.item, &after.item));
             if tombstone.is_some() {
-                tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
+                tx.delete(self.key(RecordKind::Deleted, &item_id));
             }
-            tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&after));
+            tx.put(self.key(RecordKind::Item, &item_id), encode(&after));
             changed.insert(item_id, after);
         }
         let items_upserted = changed.into_values().map(to_item_state).collect();
@@ -423,18 +422,17 @@ impl ItemShard {
     pub(crate) fn undo_import(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         import_id: u32,
         slots: SlotRange,
         is_dry_run: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut progress = UndoProgress { next_slot: slots.first, ..UndoProgress::default() };
-        let mut effects = ApplyEffects::for_tenant(tenant.clone());
+        let mut effects = ApplyEffects::default();
         let mut item_ids = Vec::new();
         let mut bytes_read = 0;
         let end = slots.end.min(slots.first.saturating_add(MAX_SLOTS_PER_UNDO));
         while progress.next_slot < end && bytes_read < MAX_COMMAND_READ_BYTES {
-            let prefix = key::prefix(Slot(progress.next_slot), &tenant, RecordKind::ImportUndo);
+            let prefix = key::prefix(Slot(progress.next_slot), RecordKind::ImportUndo);
             tx.scan_prefix(&prefix, &mut |key, value| {
                 bytes_read += key.len() + value.len();
                 let mut undo_log: UndoRecord = decode("undo log", value)?;
@@ -442,7 +440,7 @@ impl ItemShard {
                 if has_entry || undo_log.withdraw_confirmations(import_id) {
                     let (item_id, _) = key::split_id(&key[prefix.len()..])?;
                     let item_id = check_stored_id(ItemId::new(item_id))?;
-                    bytes_read += tx.get(&self.key(&tenant, RecordKind::Item, &item_id))?.map_or(0, |item| item.len());
+                    bytes_read += tx.get(&self.key(RecordKind::Item, &item_id))?.map_or(0, |item| item.len());
                     item_ids.push(item_id);
                 }
                 if !has_entry && undo_log.expired_imports.contains(&import_id) {
@@ -455,15 +453,15 @@ impl ItemShard {
         }
 
         for item_id in item_ids {
-            let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+            let mut undo_log = self.undo_record(tx, &item_id)?;
             undo_log.withdraw_confirmations(import_id);
             let Some(position) = undo_log.entries.iter().position(|entry| entry.import_id == import_id) else {
                 if !is_dry_run {
-                    self.put_undo_record(tx, &tenant, &item_id, &undo_log);
+                    self.put_undo_record(tx, &item_id, &undo_log);
                 }
                 continue;
             };
-            let Some(mut record) = self.item_record(tx, &tenant, &item_id)? else { continue };
+            let Some(mut record) = self.item_record(tx, &item_id)? else { continue };
             let result = undo_log.undo(position, &mut record);
             match result {
                 UndoResult::Reverted => progress.reverted += 1,
@@ -476,13 +474,13 @@ impl ItemShard {
             if let UndoResult::Delete { was_deleted } = result {
                 let tombstone =
                     DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted, labels: None };
-                tx.put(self.key(&tenant, RecordKind::Deleted, &item_id), encode(&tombstone));
-                tx.delete(self.key(&tenant, RecordKind::Item, &item_id));
-                tx.delete(self.key(&tenant, RecordKind::ImportUndo, &item_id));
+                tx.put(self.key(RecordKind::Deleted, &item_id), encode(&tombstone));
+                tx.delete(self.key(RecordKind::Item, &item_id));
+                tx.delete(self.key(RecordKind::ImportUndo, &item_id));
                 effects.items_deleted.push(item_id);
             } else {
-                self.put_undo_record(tx, &tenant, &item_id, &undo_log);
-                tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&record));
+                self.put_undo_record(tx, &item_id, &undo_log);
+                tx.put(self.key(RecordKind::Item, &item_id), encode(&record));
                 effects.items_upserted.push(to_item_state(record));
             }
         }
@@ -494,28 +492,27 @@ impl ItemShard {
     pub(crate) fn keep_taken_down(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         item_id: &ItemId,
         own_import: Option<u32>,
     ) -> Result<()> {
-        let mut log = self.undo_record(tx, tenant, item_id)?;
+        let mut log = self.undo_record(tx, item_id)?;
         let entry = log.entries.iter_mut().find(|entry| entry.took_down && Some(entry.import_id) != own_import);
         if let Some(entry) = entry {
             entry.took_down = false;
-            self.put_undo_record(tx, tenant, item_id, &log);
+            self.put_undo_record(tx, item_id, &log);
         }
         Ok(())
     }
 
-    fn undo_record(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<UndoRecord> {
-        match view.get(&self.key(tenant, RecordKind::ImportUndo, item_id))? {
+    fn undo_record(&self, view: &dyn StateView, item_id: &ItemId) -> Result<UndoRecord> {
+        match view.get(&self.key(RecordKind::ImportUndo, item_id))? {
             Some(bytes) => decode("undo log", &bytes),
             None => Ok(UndoRecord::default()),
         }
     }
 
-    fn put_undo_record(&self, tx: &mut Transaction<'_>, tenant: &TenantId, item_id: &ItemId, log: &UndoRecord) {
-        let key = self.key(tenant, RecordKind::ImportUndo, item_id);
+    fn put_undo_record(&self, tx: &mut Transaction<'_>, item_id: &ItemId, log: &UndoRecord) {
+        let key = self.key(RecordKind::ImportUndo, item_id);
         if *log == UndoRecord::default() {
             tx.delete(key);
         } else {

@@ -1,4 +1,4 @@
-//! The layout of a shard's keys: `[keyspace u8][slot u16 BE][tenant length u8][tenant][kind u8][id ...]`.
+//! The layout of a shard's keys: `[keyspace u8][slot u16 BE][length u8][namespace][kind u8][id ...]`.
 //!
 //! The store adds its own `store_id` prefix, so these bytes, and hence snapshots and digests, are the same on every
 //! replica. A user id or item id has its zero bytes escaped and is followed by a terminator. As a result no id's key is
@@ -6,9 +6,10 @@
 //!
 //! The layout must never change: existing clusters could no longer find their records.
 
+use docent_types::codec::NAMESPACE;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::purge::ReceiptId;
-use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, TenantId, UserId};
+use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, UserId};
 use std::borrow::Cow;
 
 /// The bytes that end an id in a key. They sort below any escaped or plain byte, so an id sorts before the longer ids
@@ -165,8 +166,8 @@ pub(crate) fn expiry_progress() -> Vec<u8> {
 }
 
 /// Returns the key of an erasure's receipt. It has no slot, which would tell something about the person.
-pub(crate) fn receipt(tenant: &TenantId, id: ReceiptId) -> Vec<u8> {
-    [prefix(SHARD_WIDE, tenant, RecordKind::Receipt), id.0.to_be_bytes().to_vec()].concat()
+pub(crate) fn receipt(id: ReceiptId) -> Vec<u8> {
+    [prefix(SHARD_WIDE, RecordKind::Receipt), id.0.to_be_bytes().to_vec()].concat()
 }
 
 /// Returns the key of the record that lists the hash keys of imported erasure marks.
@@ -175,14 +176,14 @@ pub(crate) fn imported_erasure_keys() -> Vec<u8> {
 }
 
 /// Returns the key of an erasure mark that was imported from the cluster with this hash key.
-pub(crate) fn imported_erasure(tenant: &TenantId, hash_key: &[u8; 16], user_hash: u64) -> Vec<u8> {
-    let mut key = prefix(SHARD_WIDE, tenant, RecordKind::ImportedErasure);
+pub(crate) fn imported_erasure(hash_key: &[u8; 16], user_hash: u64) -> Vec<u8> {
+    let mut key = prefix(SHARD_WIDE, RecordKind::ImportedErasure);
     key.extend_from_slice(hash_key);
     key.extend_from_slice(&user_hash.to_be_bytes());
     key
 }
 
-/// Returns the key, or key prefix, of a record that belongs to no slot and no tenant.
+/// Returns the key, or key prefix, of a record that has no slot and an empty namespace.
 fn shard_wide(kind: RecordKind) -> Vec<u8> {
     let [high, low] = SHARD_WIDE.0.to_be_bytes();
     vec![keyspace_byte(kind.keyspace()), high, low, 0, kind as u8]
@@ -220,8 +221,6 @@ fn numbered_key(kind: RecordKind, number: u64) -> Vec<u8> {
 pub struct ParsedKey<'a> {
     /// [`SHARD_WIDE`] for records of the shard as a whole.
     pub slot: Slot,
-    /// Empty for records that belong to no tenant.
-    pub tenant: &'a str,
     pub kind: RecordKind,
     /// The id, and what follows it.
     pub suffix: &'a [u8],
@@ -230,31 +229,29 @@ pub struct ParsedKey<'a> {
 /// Parses a key. Returns `None` if it is malformed or of a kind that this binary does not know.
 pub fn parse(key: &[u8]) -> Option<ParsedKey<'_>> {
     let (header, rest) = key.split_at_checked(4)?;
-    let (tenant, rest) = rest.split_at_checked(usize::from(header[3]))?;
+    let (_namespace, rest) = rest.split_at_checked(usize::from(header[3]))?;
     let (&kind, suffix) = rest.split_first()?;
     let kind = RecordKind::from_byte(kind)?;
     if header[0] != keyspace_byte(kind.keyspace()) {
         return None;
     }
     let slot = Slot(u16::from_be_bytes([header[1], header[2]]));
-    let tenant = std::str::from_utf8(tenant).ok()?;
-    Some(ParsedKey { slot, tenant, kind, suffix })
+    Some(ParsedKey { slot, kind, suffix })
 }
 
-/// Returns the prefix of all of a tenant's records of one kind in one slot.
-pub fn prefix(slot: Slot, tenant: &TenantId, kind: RecordKind) -> Vec<u8> {
-    let tenant = tenant.as_str().as_bytes();
+/// Returns the prefix of all records of one kind in one slot.
+pub fn prefix(slot: Slot, kind: RecordKind) -> Vec<u8> {
     // Reserve space for a typical id, because reallocating is the most expensive part of building a key.
-    let mut key = Vec::with_capacity(5 + tenant.len() + 64);
+    let mut key = Vec::with_capacity(5 + NAMESPACE.len() + 64);
     key.push(keyspace_byte(kind.keyspace()));
     key.extend_from_slice(&slot.0.to_be_bytes());
-    key.push(tenant.len() as u8); // A `TenantId` has at most 63 bytes.
-    key.extend_from_slice(tenant);
+    key.push(NAMESPACE.len() as u8);
+    key.extend_from_slice(NAMESPACE.as_bytes());
     key.push(kind as u8);
     key
 }
 
-/// Returns the inclusive start key and exclusive end key of the records in `slots`, across all tenants and kinds.
+/// Returns the inclusive start key and exclusive end key of the records in `slots`, of all kinds.
 pub fn slot_bounds(keyspace: Keyspace, slots: SlotRange) -> (Vec<u8>, Vec<u8>) {
     (slot_start(keyspace, slots.first), slot_start(keyspace, slots.end))
 }
@@ -273,20 +270,20 @@ fn keyspace_byte(keyspace: Keyspace) -> u8 {
 }
 
 /// Returns the key of a user's record. For [`RecordKind::Event`] this is the prefix of all of the user's events.
-pub fn user(slot: Slot, tenant: &TenantId, kind: RecordKind, user_id: &UserId) -> Vec<u8> {
-    append_id(prefix(slot, tenant, kind), user_id.as_str())
+pub fn user(slot: Slot, kind: RecordKind, user_id: &UserId) -> Vec<u8> {
+    append_id(prefix(slot, kind), user_id.as_str())
 }
 
 /// Returns the key of an erased user's tombstone, which contains only a hash of the id.
-pub fn erasure_mark(slot: Slot, tenant: &TenantId, user_hash: u64) -> Vec<u8> {
-    let mut key = prefix(slot, tenant, RecordKind::Erased);
+pub fn erasure_mark(slot: Slot, user_hash: u64) -> Vec<u8> {
+    let mut key = prefix(slot, RecordKind::Erased);
     key.extend_from_slice(&user_hash.to_be_bytes());
     key
 }
 
 /// Returns the key of an item's record.
-pub fn item(slot: Slot, tenant: &TenantId, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
-    append_id(prefix(slot, tenant, kind), item_id.as_str())
+pub fn item(slot: Slot, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
+    append_id(prefix(slot, kind), item_id.as_str())
 }
 
 /// Returns the key of an event, given the prefix of its user's events. The event id comes last and needs no terminator.
@@ -379,17 +376,16 @@ mod tests {
 
     #[test]
     fn the_layout_never_changes() {
-        let tenant = TenantId::default();
-        let events = user(Slot(0x0abc), &tenant, RecordKind::Event, &user_id("u\0x"));
+        let events = user(Slot(0x0abc), RecordKind::Event, &user_id("u\0x"));
         assert_eq!(events, b"\x01\x0a\xbc\x07default\x03u\x00\xffx\x00\x01");
         assert_eq!(event(&events, &EventId::new("e1").unwrap()), [&events[..], b"e1"].concat());
         let item_id = ItemId::new("i").unwrap();
-        assert_eq!(item(Slot(1), &tenant, RecordKind::Item, &item_id), b"\x02\x00\x01\x07default\x10i\x00\x01");
-        assert_eq!(item(Slot(1), &tenant, RecordKind::Deleted, &item_id), b"\x02\x00\x01\x07default\x13i\x00\x01");
-        assert_eq!(user(Slot(1), &tenant, RecordKind::User, &user_id("u")), b"\x01\x00\x01\x07default\x01u\x00\x01");
-        assert_eq!(user(Slot(1), &tenant, RecordKind::Blocks, &user_id("u")), b"\x01\x00\x01\x07default\x02u\x00\x01");
-        assert_eq!(erasure_mark(Slot(1), &tenant, 258), b"\x01\x00\x01\x07default\x09\0\0\0\0\0\0\x01\x02");
-        assert_eq!(item(Slot(1), &tenant, RecordKind::Deleted, &item_id), b"\x02\x00\x01\x07default\x13i\x00\x01");
+        assert_eq!(item(Slot(1), RecordKind::Item, &item_id), b"\x02\x00\x01\x07default\x10i\x00\x01");
+        assert_eq!(item(Slot(1), RecordKind::Deleted, &item_id), b"\x02\x00\x01\x07default\x13i\x00\x01");
+        assert_eq!(user(Slot(1), RecordKind::User, &user_id("u")), b"\x01\x00\x01\x07default\x01u\x00\x01");
+        assert_eq!(user(Slot(1), RecordKind::Blocks, &user_id("u")), b"\x01\x00\x01\x07default\x02u\x00\x01");
+        assert_eq!(erasure_mark(Slot(1), 258), b"\x01\x00\x01\x07default\x09\0\0\0\0\0\0\x01\x02");
+        assert_eq!(item(Slot(1), RecordKind::Deleted, &item_id), b"\x02\x00\x01\x07default\x13i\x00\x01");
         assert_eq!(lineage(Keyspace::Users), b"\x01\x10\x00\x00\x07");
         assert_eq!(lineage(Keyspace::Items), b"\x02\x10\x00\x00\x12");
         assert_eq!(write_outcome(Keyspace::Users, 258), b"\x01\x10\x00\x00\x0a\0\0\0\0\0\0\x01\x02");
@@ -398,10 +394,8 @@ mod tests {
 
     #[test]
     fn valid_keys_parse_and_malformed_keys_do_not() {
-        let tenant = TenantId::default();
-        let event = event(&user(Slot(0x0abc), &tenant, RecordKind::Event, &user_id("u")), &EventId::new("e1").unwrap());
-        let expected =
-            ParsedKey { slot: Slot(0x0abc), tenant: "default", kind: RecordKind::Event, suffix: b"u\x00\x01e1" };
+        let event = event(&user(Slot(0x0abc), RecordKind::Event, &user_id("u")), &EventId::new("e1").unwrap());
+        let expected = ParsedKey { slot: Slot(0x0abc), kind: RecordKind::Event, suffix: b"u\x00\x01e1" };
         assert_eq!(parse(&event), Some(expected));
         assert_eq!(parse(&lineage(Keyspace::Items)).unwrap().kind, RecordKind::ItemLineage);
         for bad in [
@@ -437,15 +431,14 @@ mod tests {
         fn a_scan_of_one_user_never_catches_another(
             a in adversarial_id(), b in adversarial_id(), event_id in adversarial_id(),
         ) {
-            let tenant = TenantId::default();
-            let user_key = |id: &str| user(Slot(7), &tenant, RecordKind::Event, &user_id(id));
+            let user_key = |id: &str| user(Slot(7), RecordKind::Event, &user_id(id));
             let key = event(&user_key(&b), &EventId::new(&event_id).unwrap());
             prop_assert_eq!(key.starts_with(&user_key(&a)), a == b);
         }
 
         #[test]
         fn keys_sort_as_ids(a in adversarial_id(), b in adversarial_id()) {
-            let user_key = |id: &str| user(Slot(7), &TenantId::default(), RecordKind::User, &user_id(id));
+            let user_key = |id: &str| user(Slot(7), RecordKind::User, &user_id(id));
             prop_assert_eq!(user_key(&a).cmp(&user_key(&b)), a.as_bytes().cmp(b.as_bytes()));
         }
 
@@ -466,15 +459,9 @@ mod tests {
         #[test]
         fn slot_bounds_contain_exactly_their_slots(first in 0u16..SLOTS, slot in 0u16..=SLOTS, id in adversarial_id()) {
             let (from, to) = slot_bounds(Keyspace::Users, SlotRange { first, end: SLOTS.min(first + 64) });
-            let key = user(Slot(slot), &TenantId::default(), RecordKind::Event, &user_id(&id));
+            let key = user(Slot(slot), RecordKind::Event, &user_id(&id));
             let is_within = (first..SLOTS.min(first + 64)).contains(&slot);
             prop_assert_eq!((&from..&to).contains(&&key), is_within);
-        }
-
-        #[test]
-        fn tenants_do_not_share_prefixes(a in "[a-z0-9-]{1,4}", b in "[a-z0-9-]{1,4}") {
-            let tenant_prefix = |tenant: &str| prefix(Slot(3), &TenantId::new(tenant).unwrap(), RecordKind::Event);
-            prop_assert_eq!(tenant_prefix(&a).starts_with(&tenant_prefix(&b)), a == b);
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::record::{decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_placement::SlotHasher;
+use docent_types::Result;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::merge::MergeStep;
 use docent_types::user::{Consent, User, UserChange};
 use docent_types::write_timing::{WriteTiming, late_write_error};
-use docent_types::{Result, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -110,8 +110,8 @@ impl SlotWriteTimes {
     }
 }
 
-/// The tenant of a command, and what it does to each of its ids.
-type WrittenIds<'a> = (&'a TenantId, Vec<(&'a str, WriteKind)>);
+/// What a command does to each of its ids.
+type WrittenIds<'a> = Vec<(&'a str, WriteKind)>;
 
 /// A write to one id, whose time is recorded if its command is applied.
 struct IdWrite {
@@ -130,15 +130,15 @@ fn check_writes(
     timing: WriteTiming,
 ) -> Result<Option<Vec<IdWrite>>> {
     let mut writes = Vec::new();
-    let Some((tenant, ids)) = written_ids else { return Ok(Some(writes)) };
+    let Some(ids) = written_ids else { return Ok(Some(writes)) };
     for &(id, kind) in &ids {
         let should_check = timing.is_late() && kind != WriteKind::Restriction;
         let should_record = ids.len() <= MAX_RECORDED_BATCH_IDS || kind != WriteKind::Update;
         if !should_check && !should_record {
             continue;
         }
-        let key = key::prefix(hasher.slot(tenant, id), tenant, record_kind);
-        let id_hash = hasher.erasure_hash(tenant, id) as u32;
+        let key = key::prefix(hasher.slot(id), record_kind);
+        let id_hash = hasher.erasure_hash(id) as u32;
         if should_check && SlotWriteTimes::read(view, &key)?.has_newer_write(id_hash, timing) {
             return Ok(None);
         }
@@ -182,18 +182,18 @@ impl UserShard {
 
     /// Events and merges replace nothing, so they conflict only with an erasure.
     fn creates_user_erased_since(&self, view: &dyn StateView, command: &UserCommand, sent_ms: i64) -> Result<bool> {
-        let (tenant, user_ids): (_, BTreeSet<_>) = match command.innermost() {
-            UserCommand::Append { tenant, events, .. } | UserCommand::ReplaceEvents { tenant, events } => {
-                (tenant, events.iter().map(|event| &event.user_id).collect())
+        let user_ids: BTreeSet<_> = match command.innermost() {
+            UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events } => {
+                events.iter().map(|event| &event.user_id).collect()
             }
-            UserCommand::Merge { tenant, link, step: step @ (MergeStep::Freeze | MergeStep::AcceptVisitor { .. }) } => {
-                (tenant, BTreeSet::from([step.target(link)]))
+            UserCommand::Merge { link, step: step @ (MergeStep::Freeze | MergeStep::AcceptVisitor { .. }) } => {
+                BTreeSet::from([step.target(link)])
             }
-            UserCommand::RefundOrder { tenant, user_id, .. } => (tenant, BTreeSet::from([user_id])),
+            UserCommand::RefundOrder { user_id, .. } => BTreeSet::from([user_id]),
             _ => return Ok(false),
         };
         for user_id in user_ids {
-            if self.erasures(view, tenant, user_id)?.latest_ms() > Some(sent_ms) {
+            if self.erasures(view, user_id)?.latest_ms() > Some(sent_ms) {
                 return Ok(true);
             }
         }
@@ -206,12 +206,12 @@ impl UserShard {
         log_index: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let UserCommand::Merge { tenant, link, step: MergeStep::AcceptVisitor { .. } } = command else {
+        let UserCommand::Merge { link, step: MergeStep::AcceptVisitor { .. } } = command else {
             return Ok((UserOutcome::Superseded, ApplyEffects::default()));
         };
         // The frozen visitor needs a decision. Without a profile, the step keeps an earlier one and otherwise rejects.
         let step = MergeStep::AcceptVisitor { profile: None, enrollments: Vec::new() };
-        Ok(match self.apply_merge_step(tx, log_index, tenant, &link, step)? {
+        Ok(match self.apply_merge_step(tx, log_index, &link, step)? {
             (UserOutcome::Rejected(_), effects) => (UserOutcome::Rejected(late_write_error()), effects),
             accepted_earlier => accepted_earlier,
         })
@@ -240,34 +240,34 @@ impl ItemShard {
 
 fn written_users(command: &UserCommand) -> Option<WrittenIds<'_>> {
     Some(match command.innermost() {
-        UserCommand::SetConsent { tenant, user_id, consent } => {
-            (tenant, vec![(user_id.as_str(), WriteKind::for_consent(*consent))])
+        UserCommand::SetConsent { user_id, consent } => {
+            vec![(user_id.as_str(), WriteKind::for_consent(*consent))]
         }
-        UserCommand::SetBlocks { tenant, user_id, blocks } => {
-            (tenant, vec![(user_id.as_str(), WriteKind::for_update(!blocks.is_empty()))])
+        UserCommand::SetBlocks { user_id, blocks } => {
+            vec![(user_id.as_str(), WriteKind::for_update(!blocks.is_empty()))]
         }
-        UserCommand::Change { tenant, user_id, change } => {
-            (tenant, vec![(user_id.as_str(), WriteKind::for_change(change))])
+        UserCommand::Change { user_id, change } => {
+            vec![(user_id.as_str(), WriteKind::for_change(change))]
         }
-        UserCommand::DeleteUser { tenant, user_id, .. } => (tenant, vec![(user_id.as_str(), WriteKind::Restriction)]),
-        UserCommand::Merge { tenant, link, step: MergeStep::EraseAlias { .. } } => {
-            (tenant, vec![(link.visitor.as_str(), WriteKind::Restriction)])
+        UserCommand::DeleteUser { user_id, .. } => vec![(user_id.as_str(), WriteKind::Restriction)],
+        UserCommand::Merge { link, step: MergeStep::EraseAlias { .. } } => {
+            vec![(link.visitor.as_str(), WriteKind::Restriction)]
         }
         // The account takes over the visitor's opt-outs and blocks.
-        UserCommand::Merge { tenant, link, step: MergeStep::AcceptVisitor { profile: Some(visitor), .. } }
+        UserCommand::Merge { link, step: MergeStep::AcceptVisitor { profile: Some(visitor), .. } }
             if WriteKind::for_imported_user(visitor) != WriteKind::Update =>
         {
-            (tenant, vec![(link.account.as_str(), WriteKind::Restriction)])
+            vec![(link.account.as_str(), WriteKind::Restriction)]
         }
-        UserCommand::PutProfiles { tenant, profiles } => {
-            (tenant, profiles.iter().map(|profile| (profile.user_id.as_str(), WriteKind::Update)).collect())
+        UserCommand::PutProfiles { profiles } => {
+            profiles.iter().map(|profile| (profile.user_id.as_str(), WriteKind::Update)).collect()
         }
-        UserCommand::ImportUsers { tenant, users, .. } => {
-            (tenant, users.iter().map(|user| (user.user_id.as_str(), WriteKind::for_imported_user(user))).collect())
+        UserCommand::ImportUsers { users, .. } => {
+            users.iter().map(|user| (user.user_id.as_str(), WriteKind::for_imported_user(user))).collect()
         }
-        UserCommand::ImportUpdates { tenant, updates, .. } => {
+        UserCommand::ImportUpdates { updates, .. } => {
             let users = updates.iter().map(|update| &update.user);
-            (tenant, users.map(|user| (user.user_id.as_str(), WriteKind::for_imported_user(user))).collect())
+            users.map(|user| (user.user_id.as_str(), WriteKind::for_imported_user(user))).collect()
         }
         _ => return None,
     })
@@ -276,25 +276,23 @@ fn written_users(command: &UserCommand) -> Option<WrittenIds<'_>> {
 fn written_items(command: &ItemCommand) -> Option<WrittenIds<'_>> {
     Some(match command {
         ItemCommand::IfRevision { command, .. } => return written_items(command),
-        ItemCommand::SetTakenDown { tenant, item_id, is_taken_down, .. } => {
+        ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => {
             let kind = if *is_taken_down { WriteKind::Restriction } else { WriteKind::Update };
-            (tenant, vec![(item_id.as_str(), kind)])
+            vec![(item_id.as_str(), kind)]
         }
-        ItemCommand::Delete { tenant, item_id, .. } => (tenant, vec![(item_id.as_str(), WriteKind::RestrictingUpdate)]),
-        ItemCommand::Put { tenant, items } => {
-            (tenant, items.iter().map(|item| (item.item_id.as_str(), WriteKind::Update)).collect())
+        ItemCommand::Delete { item_id, .. } => vec![(item_id.as_str(), WriteKind::RestrictingUpdate)],
+        ItemCommand::Put { items } => items.iter().map(|item| (item.item_id.as_str(), WriteKind::Update)).collect(),
+        ItemCommand::Change { changes } => {
+            changes.iter().map(|(item_id, _)| (item_id.as_str(), WriteKind::Update)).collect()
         }
-        ItemCommand::Change { tenant, changes } => {
-            (tenant, changes.iter().map(|(item_id, _)| (item_id.as_str(), WriteKind::Update)).collect())
-        }
-        ItemCommand::Import { tenant, items, .. } => {
+        ItemCommand::Import { items, .. } => {
             let ids =
                 items.iter().map(|state| (state.item.item_id.as_str(), WriteKind::for_update(state.is_taken_down)));
-            (tenant, ids.collect())
+            ids.collect()
         }
-        ItemCommand::ImportUpdates { tenant, updates, .. } => {
+        ItemCommand::ImportUpdates { updates, .. } => {
             let ids = updates.iter().map(|update| (update.item_id.as_str(), WriteKind::for_update(update.take_down)));
-            (tenant, ids.collect())
+            ids.collect()
         }
         _ => return None,
     })

@@ -103,13 +103,12 @@ pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 use docent_types::command::RestoreOutcome;
 use docent_types::item::{Item, ItemState};
 use docent_types::store_row::StoreRow;
-use docent_types::{ItemId, TenantId, UserId};
+use docent_types::{ItemId, UserId};
 
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
 /// committed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ApplyEffects {
-    pub tenant: TenantId,
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
@@ -138,10 +137,6 @@ pub struct ApplyEffects {
 }
 
 impl ApplyEffects {
-    fn for_tenant(tenant: TenantId) -> ApplyEffects {
-        ApplyEffects { tenant, ..ApplyEffects::default() }
-    }
-
     fn for_split_step() -> ApplyEffects {
         ApplyEffects { is_split_step: true, ..ApplyEffects::default() }
     }

@@ -10,7 +10,7 @@ use docent_types::listing::{
     ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, PrefixPage, SampledEvent, ShardPage, UserEventSample,
 };
 use docent_types::user::User;
-use docent_types::{Result, Slot, SlotRange, TenantId, UserId};
+use docent_types::{Result, Slot, SlotRange, UserId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -25,7 +25,6 @@ const MAX_USER_RECORDS_READ: u64 = 100_000;
 /// The part of a listing that one shard is asked for.
 #[derive(Clone, Copy, Debug)]
 pub struct ListScope<'a> {
-    pub tenant: &'a TenantId,
     pub from: &'a ListPosition,
     /// One past the shard's last slot.
     pub end_slot: u16,
@@ -65,7 +64,7 @@ pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>)
         if budget.is_exhausted() {
             return Ok(ControlFlow::Break(()));
         }
-        if let Some(user) = shard.user(view, scope.tenant, &check_stored_id(UserId::new(id))?)? {
+        if let Some(user) = shard.user(view, &check_stored_id(UserId::new(id))?)? {
             records_read += user.events;
             budget.charge(&user);
             users.push(user);
@@ -78,7 +77,6 @@ pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>)
 /// The part of a listing by prefix that one shard is asked for.
 #[derive(Clone, Copy, Debug)]
 pub struct PrefixScope<'a> {
-    pub tenant: &'a TenantId,
     /// The shard's slots.
     pub slots: SlotRange,
     pub prefix: &'a str,
@@ -96,7 +94,7 @@ pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<Prefix
     let max_ids = scope.budget.entries + 1;
     let mut keys_by_id: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for slot in scope.slots.first..scope.slots.end {
-        let slot_prefix = key::prefix(Slot(slot), scope.tenant, RecordKind::Item);
+        let slot_prefix = key::prefix(Slot(slot), RecordKind::Item);
         let start_key = key::append_id(slot_prefix.clone(), scope.first_id);
         let end_key = key::successor(&key::append_id_prefix(slot_prefix.clone(), scope.prefix));
         view.scan(&start_key, end_key.as_deref(), &mut |record_key, _| {
@@ -177,9 +175,9 @@ pub(crate) fn scan_records(
     kind: RecordKind,
     visit: RecordVisitor<'_>,
 ) -> Result<Option<ListPosition>> {
-    let ListScope { tenant, from, end_slot, .. } = scope;
+    let ListScope { from, end_slot, .. } = scope;
     let end_key = key::slot_start(kind.keyspace(), end_slot);
-    let mut seek_key = Some(key::append_id(key::prefix(from.slot, tenant, kind), &from.first_id));
+    let mut seek_key = Some(key::append_id(key::prefix(from.slot, kind), &from.first_id));
     let mut stopped_at = None;
     while let Some(start_key) = seek_key.take()
         && start_key < end_key
@@ -187,7 +185,7 @@ pub(crate) fn scan_records(
         let mut skipped_records = 0;
         view.scan(&start_key, Some(&end_key), &mut |record_key, value| {
             let Some(parsed) = key::parse(record_key) else { return Ok(ControlFlow::Continue(())) };
-            if parsed.kind == kind && parsed.tenant == tenant.as_str() {
+            if parsed.kind == kind {
                 skipped_records = 0;
                 let (id, _) = key::split_id(parsed.suffix)?;
                 let flow = visit(&id, value)?;
@@ -201,12 +199,12 @@ pub(crate) fn scan_records(
             if skipped_records < MAX_SKIPPED_RECORDS {
                 return Ok(ControlFlow::Continue(()));
             }
-            // Another tenant's records may come before the wanted ones in the same slot.
-            let wanted_prefix = key::prefix(parsed.slot, tenant, kind);
+            // Records of other kinds may come before the wanted ones in the same slot.
+            let wanted_prefix = key::prefix(parsed.slot, kind);
             if record_key < wanted_prefix.as_slice() {
                 seek_key = Some(wanted_prefix);
             } else {
-                seek_key = Some(key::prefix(Slot(parsed.slot.0 + 1), tenant, kind));
+                seek_key = Some(key::prefix(Slot(parsed.slot.0 + 1), kind));
             }
             Ok(ControlFlow::Break(()))
         })?;

@@ -20,7 +20,7 @@ use docent_types::limits::{
 };
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
 use docent_types::user::{Consent, User};
-use docent_types::{Error, ErrorKind, EventId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, EventId, UserId};
 
 /// The wait that is suggested to a client when too many merges are unfinished, in milliseconds.
 const RETRY_AFTER_MS: u32 = 1_000;
@@ -75,34 +75,34 @@ impl UserShard {
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
-    pub fn merge_state(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<MergeState> {
-        let target = self.user_record(view, tenant, user_id)?.and_then(|record| record.merge_target);
+    pub fn merge_state(&self, view: &dyn StateView, user_id: &UserId) -> Result<MergeState> {
+        let target = self.user_record(view, user_id)?.and_then(|record| record.merge_target);
         let visitor = match target {
             None => None,
             Some(target) if target.is_committed => Some(VisitorState::Alias(target.link(user_id))),
             Some(target) => {
-                let profile = self.profile(view, tenant, user_id)?;
-                let enrollments = self.enrollments(view, tenant, user_id)?;
+                let profile = self.profile(view, user_id)?;
+                let enrollments = self.enrollments(view, user_id)?;
                 profile.map(|profile| VisitorState::Frozen { link: target.link(user_id), profile, enrollments })
             }
         };
-        Ok(MergeState { visitor, pending_erasures: self.pending_erasures(view, tenant, user_id)? })
+        Ok(MergeState { visitor, pending_erasures: self.pending_erasures(view, user_id)? })
     }
 
     /// Returns true if the command addresses a single user who is being merged or is an alias, so that it must not be
     /// applied.
     pub(crate) fn must_redirect(&self, view: &dyn StateView, command: &UserCommand) -> Result<bool> {
-        let (UserCommand::SetConsent { tenant, user_id, .. }
-        | UserCommand::SetBlocks { tenant, user_id, .. }
-        | UserCommand::Change { tenant, user_id, .. }
-        | UserCommand::DeleteEvents { tenant, user_id, .. }
-        | UserCommand::DeleteUser { tenant, user_id, .. }
-        | UserCommand::RefundOrder { tenant, user_id, .. }
-        | UserCommand::IfRevision { tenant, user_id, .. }) = command
+        let (UserCommand::SetConsent { user_id, .. }
+        | UserCommand::SetBlocks { user_id, .. }
+        | UserCommand::Change { user_id, .. }
+        | UserCommand::DeleteEvents { user_id, .. }
+        | UserCommand::DeleteUser { user_id, .. }
+        | UserCommand::RefundOrder { user_id, .. }
+        | UserCommand::IfRevision { user_id, .. }) = command
         else {
             return Ok(false);
         };
-        let record = self.user_record(view, tenant, user_id)?;
+        let record = self.user_record(view, user_id)?;
         Ok(record.is_some_and(|record| record.redirects_writes()))
     }
 
@@ -111,57 +111,48 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: TenantId,
         link: &MergeLink,
         step: MergeStep,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let users_changed = vec![step.target(link).clone()];
         let mut evicted_event_count = 0;
         let outcome = match step {
-            MergeStep::Freeze => self.freeze_visitor(tx, &tenant, link)?,
-            MergeStep::AcceptVisitor { profile, enrollments } => {
-                self.accept_visitor(tx, &tenant, link, profile, enrollments)?
-            }
+            MergeStep::Freeze => self.freeze_visitor(tx, link)?,
+            MergeStep::AcceptVisitor { profile, enrollments } => self.accept_visitor(tx, link, profile, enrollments)?,
             MergeStep::CopyEvents { after, events, next } => {
-                let outcome = self.copy_events(tx, log_index, &tenant, link, after, &events, next)?;
-                evicted_event_count = self.enforce_browser_quota(tx, &tenant, &link.account)?;
+                let outcome = self.copy_events(tx, log_index, link, after, &events, next)?;
+                evicted_event_count = self.enforce_browser_quota(tx, &link.account)?;
                 outcome
             }
-            MergeStep::Commit => self.commit_merge(tx, &tenant, link)?,
-            MergeStep::Abort => self.abort_merge(tx, &tenant, link)?,
-            MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, &tenant, link, erased_ms, consent)?,
-            MergeStep::ConfirmAliasErased => self.confirm_alias_erased(tx, &tenant, link)?,
+            MergeStep::Commit => self.commit_merge(tx, link)?,
+            MergeStep::Abort => self.abort_merge(tx, link)?,
+            MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, link, erased_ms, consent)?,
+            MergeStep::ConfirmAliasErased => self.confirm_alias_erased(tx, link)?,
         };
-        Ok((outcome, ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::default() }))
     }
 
     /// Records that a merge or erasure step changed this id, and whether the merge or erasure is still unfinished.
-    pub(crate) fn record_merge_activity(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<()> {
-        let target = self.user_record(tx, tenant, user_id)?.and_then(|record| record.merge_target);
+    pub(crate) fn record_merge_activity(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<()> {
+        let target = self.user_record(tx, user_id)?.and_then(|record| record.merge_target);
         let is_frozen = target.is_some_and(|target| !target.is_committed);
-        let has_pending_erasures = tx.contains(&self.key(tenant, RecordKind::PendingErasures, user_id))?;
+        let has_pending_erasures = tx.contains(&self.key(RecordKind::PendingErasures, user_id))?;
 
         let mut activity = read_merge_activity(tx)?;
         activity.version += 1;
-        let entry = (tenant.clone(), user_id.clone());
         if is_frozen || has_pending_erasures {
-            activity.pending.insert(entry);
+            activity.pending.insert(user_id.clone());
         } else {
-            activity.pending.remove(&entry);
+            activity.pending.remove(user_id);
         }
         tx.put(key::merge_activity(), encode(&activity));
         Ok(())
     }
 
-    fn freeze_visitor(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let visitor_key = self.key(tenant, RecordKind::User, &link.visitor);
+    fn freeze_visitor(&self, tx: &mut Transaction<'_>, link: &MergeLink) -> Result<UserOutcome> {
+        let visitor_key = self.key(RecordKind::User, &link.visitor);
         let visitor_was_known = tx.contains(&visitor_key)?;
-        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
+        let mut visitor = self.record_or_initial(tx, &link.visitor)?;
         if visitor.merge_target.is_some() {
             return Ok(UserOutcome::Redirected);
         }
@@ -179,22 +170,21 @@ impl UserShard {
             visitor_was_known,
         });
         tx.put(visitor_key, encode(&visitor));
-        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        self.record_merge_activity(tx, &link.visitor)?;
         Ok(UserOutcome::Done)
     }
 
     fn accept_visitor(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         link: &MergeLink,
         profile: Option<User>,
         enrollments: Vec<Enrollment>,
     ) -> Result<UserOutcome> {
         // The shard remembers a decision only for a limited number of log entries, but an acceptance is also in the
         // account's own records. Without this check a merge that is resumed very late could be decided twice.
-        let mut account = self.record_or_initial(tx, tenant, &link.account)?;
-        let pending_erasures = self.pending_erasures(tx, tenant, &link.account)?;
+        let mut account = self.record_or_initial(tx, &link.account)?;
+        let pending_erasures = self.pending_erasures(tx, &link.account)?;
         if account.has_accepted(link) || pending_erasures.iter().any(|erasure| erasure.link == *link) {
             return Ok(UserOutcome::Done);
         }
@@ -213,7 +203,7 @@ impl UserShard {
         if account.visitors.len() >= MAX_MERGED_VISITORS {
             return Ok(conflict(format!("the user already has {MAX_MERGED_VISITORS} aliases, which is the limit")));
         }
-        let mut blocks = self.blocks(tx, tenant, &link.account)?;
+        let mut blocks = self.blocks(tx, &link.account)?;
         blocks.extend(visitor.blocks);
         blocks.sort();
         blocks.dedup();
@@ -242,12 +232,12 @@ impl UserShard {
         let merged_visitor = MergedVisitor { merge_id: link.merge_id, keeps_events, progress };
         account.visitors.insert(link.visitor.clone(), merged_visitor);
 
-        tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
-        self.put_blocks(tx, tenant, &link.account, blocks);
+        tx.put(self.key(RecordKind::User, &link.account), encode(&account));
+        self.put_blocks(tx, &link.account, blocks);
         for enrollment in enrollments {
-            self.enroll(tx, tenant, &link.account, enrollment)?;
+            self.enroll(tx, &link.account, enrollment)?;
         }
-        self.record_merge_activity(tx, tenant, &link.account)?;
+        self.record_merge_activity(tx, &link.account)?;
         Ok(UserOutcome::Done)
     }
 
@@ -255,13 +245,12 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: &TenantId,
         link: &MergeLink,
         after: Option<EventId>,
         events: &[Event],
         next: Option<EventId>,
     ) -> Result<UserOutcome> {
-        let mut account = self.record_or_initial(tx, tenant, &link.account)?;
+        let mut account = self.record_or_initial(tx, &link.account)?;
         let merged_visitor =
             account.visitors.get_mut(&link.visitor).filter(|merged_visitor| merged_visitor.merge_id == link.merge_id);
         let Some(merged_visitor) = merged_visitor else {
@@ -272,10 +261,10 @@ impl UserShard {
             return Ok(UserOutcome::Copied(merged_visitor.progress.clone()));
         }
 
-        let erasures = self.erasures(tx, tenant, &link.account)?;
-        let event_prefix = self.key(tenant, RecordKind::Event, &link.account);
+        let erasures = self.erasures(tx, &link.account)?;
+        let event_prefix = self.key(RecordKind::Event, &link.account);
         for (offset, event) in (0u32..).zip(events) {
-            if !merged_visitor.keeps_events || erasures.covers(tenant, event.event_id.as_str(), event.timestamp_ms) {
+            if !merged_visitor.keeps_events || erasures.covers(event.event_id.as_str(), event.timestamp_ms) {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
@@ -288,20 +277,20 @@ impl UserShard {
         merged_visitor.progress.after = next;
 
         let progress = merged_visitor.progress.clone();
-        tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
-        self.record_merge_activity(tx, tenant, &link.account)?;
+        tx.put(self.key(RecordKind::User, &link.account), encode(&account));
+        self.record_merge_activity(tx, &link.account)?;
         Ok(UserOutcome::Copied(progress))
     }
 
-    fn commit_merge(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
+    fn commit_merge(&self, tx: &mut Transaction<'_>, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.record_or_initial(tx, &link.visitor)?;
         if !visitor.is_visitor_of(link) || visitor.merged_into().is_some() {
             return Ok(UserOutcome::Done);
         }
-        let removed = self.remove_events(tx, tenant, &link.visitor)?;
-        tx.delete(self.key(tenant, RecordKind::Blocks, &link.visitor));
-        self.stored_recommendations(tenant, &link.visitor).expire(tx, i64::MAX)?;
-        self.clear_enrollments(tx, tenant, &link.visitor)?;
+        let removed = self.remove_events(tx, &link.visitor)?;
+        tx.delete(self.key(RecordKind::Blocks, &link.visitor));
+        self.stored_recommendations(&link.visitor).expire(tx, i64::MAX)?;
+        self.clear_enrollments(tx, &link.visitor)?;
 
         visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();
@@ -311,53 +300,47 @@ impl UserShard {
         if let Some(target) = &mut visitor.merge_target {
             target.is_committed = true;
         }
-        tx.put(self.key(tenant, RecordKind::User, &link.visitor), encode(&visitor));
-        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        tx.put(self.key(RecordKind::User, &link.visitor), encode(&visitor));
+        self.record_merge_activity(tx, &link.visitor)?;
         Ok(UserOutcome::Done)
     }
 
-    fn abort_merge(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
+    fn abort_merge(&self, tx: &mut Transaction<'_>, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.record_or_initial(tx, &link.visitor)?;
         let Some(target) = visitor.merge_target.take_if(|target| target.merge_id == link.merge_id) else {
             return Ok(UserOutcome::Done);
         };
-        let visitor_key = self.key(tenant, RecordKind::User, &link.visitor);
+        let visitor_key = self.key(RecordKind::User, &link.visitor);
         if target.visitor_was_known {
             tx.put(visitor_key, encode(&visitor));
         } else {
             tx.delete(visitor_key);
         }
-        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        self.record_merge_activity(tx, &link.visitor)?;
         Ok(UserOutcome::Done)
     }
 
     fn erase_alias(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         link: &MergeLink,
         erased_ms: i64,
         consent: Consent,
     ) -> Result<UserOutcome> {
-        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
+        let mut visitor = self.record_or_initial(tx, &link.visitor)?;
         if visitor.is_visitor_of(link) {
             visitor.consent = visitor.consent.intersect(consent);
-            self.erase_id(tx, tenant, &link.visitor, Some(visitor), erased_ms)?;
-            self.record_merge_activity(tx, tenant, &link.visitor)?;
+            self.erase_id(tx, &link.visitor, Some(visitor), erased_ms)?;
+            self.record_merge_activity(tx, &link.visitor)?;
         }
         Ok(UserOutcome::Done)
     }
 
-    fn confirm_alias_erased(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        link: &MergeLink,
-    ) -> Result<UserOutcome> {
-        let mut pending = self.pending_erasures(tx, tenant, &link.account)?;
+    fn confirm_alias_erased(&self, tx: &mut Transaction<'_>, link: &MergeLink) -> Result<UserOutcome> {
+        let mut pending = self.pending_erasures(tx, &link.account)?;
         if let Some(position) = pending.iter().position(|erasure| erasure.link == *link) {
             pending.remove(position);
-            self.put_pending_erasures(tx, tenant, &link.account, &pending)?;
+            self.put_pending_erasures(tx, &link.account, &pending)?;
         }
         Ok(UserOutcome::Done)
     }

@@ -8,7 +8,7 @@ use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 
 /// The number of a user's refunds that are kept for orders that have not arrived. All replicas must use the same value.
 const MAX_EARLY_REFUNDS: usize = 100;
@@ -47,44 +47,42 @@ impl UserShard {
     pub(crate) fn refund_order(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         user_id: UserId,
         session_id: &str,
         timestamp_ms: i64,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let user_key = self.key(&tenant, RecordKind::User, &user_id);
-        let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
+        let user_key = self.key(RecordKind::User, &user_id);
+        let mut user = self.record_or_initial(tx, &user_id)?;
         // The refund of an order that was erased with its user must not bring the user back.
         let is_still_erased = user.was_erased && !tx.contains(&user_key)?;
-        let is_erased = is_still_erased || self.erasures(tx, &tenant, &user_id)?.latest_ms() >= Some(timestamp_ms);
-        let order_hash = self.erasure_hasher.event_hash(&tenant, session_id);
+        let is_erased = is_still_erased || self.erasures(tx, &user_id)?.latest_ms() >= Some(timestamp_ms);
+        let order_hash = self.erasure_hasher.event_hash(session_id);
         if is_erased || !user.consent.collect || user.refunded_order_hashes.contains(&order_hash) {
-            return Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)));
+            return Ok((UserOutcome::Done, ApplyEffects::default()));
         }
         if user.refunded_order_hashes.len() >= MAX_EARLY_REFUNDS {
             user.refunded_order_hashes.remove(0);
         }
         user.refunded_order_hashes.push(order_hash);
         tx.put(user_key, encode(&user));
-        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
+        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
     }
 
     /// Adds a refund to a user's `events` for each purchase whose order was refunded before it arrived.
     pub(crate) fn add_early_refunds(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         events: &mut Vec<AttributableEvent>,
     ) -> Result<()> {
         if !events.iter().any(|event| event.role == EventRole::Purchase) {
             return Ok(());
         }
-        let order_hashes = self.user_record(view, tenant, user_id)?.unwrap_or_default().refunded_order_hashes;
+        let order_hashes = self.user_record(view, user_id)?.unwrap_or_default().refunded_order_hashes;
         let mut refunds = Vec::new();
         for purchase in events.iter().filter(|event| event.role == EventRole::Purchase) {
             if let Some(session_id) = &purchase.order.session_id
-                && order_hashes.contains(&self.erasure_hasher.event_hash(tenant, session_id))
+                && order_hashes.contains(&self.erasure_hasher.event_hash(session_id))
             {
                 refunds.push(AttributableEvent { role: EventRole::Refund, ..purchase.clone() });
             }

@@ -18,7 +18,7 @@ use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
 use docent_types::schema::{FeedbackKind, Schema};
-use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
+use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -51,7 +51,7 @@ pub fn period_number(timestamp_ms: i64) -> i32 {
 /// days for the last 64 days, and four weeks before that.
 ///
 /// Each bucket lies within one bucket of every later layout, so counts can be carried over without the events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BucketLayout {
     /// The first period of the hour.
     hour_start: i32,
@@ -321,19 +321,18 @@ impl UserShard {
     pub fn item_signals(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
         exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
         let mut events: Vec<PopularityEvent> = Vec::new();
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             events.push(PopularityEvent::decode(value, schema, item_number)?);
             Ok(ControlFlow::Continue(()))
         })?;
         let may_have_exposure = events.iter().any(|event| event.shows_exposure_since(exposure_since_ms))
-            || view.contains(&self.key(tenant, RecordKind::RecommendationWindow, user_id))?;
+            || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?;
         let mut signals = Vec::new();
         flush_user_signals(&mut events, &mut |item, signal| {
             signals.push((item, signal));
@@ -350,7 +349,6 @@ impl UserShard {
 /// Fails if the store cannot be read, or with the first error from `item_number` or `visit`.
 pub fn scan_user_item_signals(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     schema: &Schema,
     exposure_since_ms: i64,
@@ -365,7 +363,7 @@ pub fn scan_user_item_signals(
     let mut user_events: Vec<PopularityEvent> = Vec::new();
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parsed) = key::parse(key).filter(|parsed| parsed.tenant == tenant.as_str()) else {
+        let Some(parsed) = key::parse(key) else {
             return Ok(ControlFlow::Continue(()));
         };
         if parsed.kind == RecordKind::RecommendationWindow {

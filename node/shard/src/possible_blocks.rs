@@ -6,7 +6,7 @@
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserCommand;
-use docent_types::{ItemId, Result, TenantId, UserId};
+use docent_types::{ItemId, Result, UserId};
 use std::collections::BTreeSet;
 
 /// All items that a user may have blocked, given that it is unknown which pending commands are committed.
@@ -23,12 +23,11 @@ impl UserShard {
     pub fn possible_blocks(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         pending: Vec<(u64, UserCommand)>,
     ) -> Result<PossibleBlocks> {
         let mut possible = PossibleBlocks::default();
-        self.add_current_blocks(view, tenant, user_id, &mut possible)?;
+        self.add_current_blocks(view, user_id, &mut possible)?;
         let mut tx = Transaction::new(view);
         for (log_index, command) in pending {
             // Skip these commands, which make up most of the log and affect neither blocks nor merges.
@@ -39,19 +38,13 @@ impl UserShard {
                 continue;
             }
             self.apply(&mut tx, log_index, command)?;
-            self.add_current_blocks(&tx, tenant, user_id, &mut possible)?;
+            self.add_current_blocks(&tx, user_id, &mut possible)?;
         }
         Ok(possible)
     }
 
-    fn add_current_blocks(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        user_id: &UserId,
-        possible: &mut PossibleBlocks,
-    ) -> Result<()> {
-        if let Some(user) = self.profile(view, tenant, user_id)? {
+    fn add_current_blocks(&self, view: &dyn StateView, user_id: &UserId, possible: &mut PossibleBlocks) -> Result<()> {
+        if let Some(user) = self.profile(view, user_id)? {
             possible.items.extend(user.blocks);
             possible.merged_into.extend(user.merged_into);
         }

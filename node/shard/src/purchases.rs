@@ -8,7 +8,7 @@ use crate::view::StateView;
 use docent_types::error::Result;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{ItemId, TenantId, UserId};
+use docent_types::{ItemId, UserId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -24,20 +24,19 @@ impl UserShard {
     pub fn purchased_items(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         event_types: Option<&[String]>,
         interpretation: EventInterpretation<'_>,
         max_events: usize,
     ) -> Result<Option<Vec<ScoredItem>>> {
-        let record = self.user_record(view, tenant, user_id)?;
+        let record = self.user_record(view, user_id)?;
         if !record.is_some_and(|record| record.consent.recommend && record.merged_into().is_none()) {
             return Ok(Some(Vec::new()));
         }
 
         let mut purchases = PurchaseAggregator { event_types, interpretation, by_item: BTreeMap::new() };
         let mut event_count = 0;
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             event_count += 1;
             if event_count > max_events {
                 return Ok(ControlFlow::Break(()));

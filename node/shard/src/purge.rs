@@ -11,7 +11,7 @@ use crate::view::{StateView, Transaction};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -41,8 +41,8 @@ pub fn read_purge_record(view: &dyn StateView) -> Result<PurgeRecord> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or the record is corrupt.
-pub fn read_receipt(view: &dyn StateView, tenant: &TenantId, id: ReceiptId) -> Result<Option<ReceiptRecord>> {
-    view.get(&key::receipt(tenant, id))?.map(|bytes| decode("receipt of an erasure", &bytes)).transpose()
+pub fn read_receipt(view: &dyn StateView, id: ReceiptId) -> Result<Option<ReceiptRecord>> {
+    view.get(&key::receipt(id))?.map(|bytes| decode("receipt of an erasure", &bytes)).transpose()
 }
 
 pub(crate) fn mark_purge(tx: &mut Transaction<'_>, number: u64) -> Result<()> {
@@ -54,10 +54,10 @@ pub(crate) fn mark_purge(tx: &mut Transaction<'_>, number: u64) -> Result<()> {
 }
 
 /// Stores a receipt, unless an earlier copy of the command has done so.
-pub(crate) fn store_receipt(tx: &mut Transaction<'_>, tenant: &TenantId, id: ReceiptId, erased_ms: i64) -> Result<()> {
-    if read_receipt(tx, tenant, id)?.is_none() {
+pub(crate) fn store_receipt(tx: &mut Transaction<'_>, id: ReceiptId, erased_ms: i64) -> Result<()> {
+    if read_receipt(tx, id)?.is_none() {
         let purge = read_purge_record(tx)?.marked + 1;
-        tx.put(key::receipt(tenant, id), encode(&ReceiptRecord { erased_ms, purge }));
+        tx.put(key::receipt(id), encode(&ReceiptRecord { erased_ms, purge }));
     }
     Ok(())
 }
@@ -148,15 +148,14 @@ impl UserShard {
             return Ok(rejected);
         }
 
-        let tenant = &append.tenant;
         let mut users: BTreeMap<&str, UserRestrictions> = BTreeMap::new();
         for (index, event) in append.events.iter().enumerate() {
             let user = match users.entry(event.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(self.restrictions(view, tenant, &UserId::new(event.user_id)?)?),
+                Entry::Vacant(entry) => entry.insert(self.restrictions(view, &UserId::new(event.user_id)?)?),
             };
-            if user.erasures.covers(tenant, event.event_id, event.timestamp_ms)
-                || self.repeats_deleted_event(tenant, &user.deleted_events, event, append.received_ms)
+            if user.erasures.covers(event.event_id, event.timestamp_ms)
+                || self.repeats_deleted_event(&user.deleted_events, event, append.received_ms)
             {
                 rejected.insert(index, EventOutcome::Erased);
             } else if let Some(prefix) = &user.opted_out_prefix
@@ -169,16 +168,16 @@ impl UserShard {
         Ok(rejected)
     }
 
-    fn restrictions(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<UserRestrictions> {
-        let stored = self.user_record(view, tenant, user_id)?;
+    fn restrictions(&self, view: &dyn StateView, user_id: &UserId) -> Result<UserRestrictions> {
+        let stored = self.user_record(view, user_id)?;
         let erasures = match &stored {
             Some(user) if !user.was_erased => UserErasures::default(),
-            _ => self.erasures(view, tenant, user_id)?,
+            _ => self.erasures(view, user_id)?,
         };
         let user: UserRecord = stored.unwrap_or_else(|| erasures.initial_record());
         // The consent of an alias is that of its account, which another shard knows.
         let has_opted_out = !user.consent.collect && user.merge_target.is_none();
-        let opted_out_prefix = has_opted_out.then(|| self.key(tenant, RecordKind::Event, user_id));
+        let opted_out_prefix = has_opted_out.then(|| self.key(RecordKind::Event, user_id));
         Ok(UserRestrictions { erasures, deleted_events: user.deleted_events, opted_out_prefix })
     }
 }
@@ -221,11 +220,11 @@ mod tests {
     }
 
     fn append(events: Vec<Event>) -> UserCommand {
-        UserCommand::Append { tenant: TenantId::default(), events, received_ms: 0 }
+        UserCommand::Append { events, received_ms: 0 }
     }
 
     fn erase(user: &str) -> UserCommand {
-        UserCommand::DeleteUser { tenant: TenantId::default(), user_id: UserId::new(user).unwrap(), erased_ms: 10 }
+        UserCommand::DeleteUser { user_id: UserId::new(user).unwrap(), erased_ms: 10 }
     }
 
     #[test]
@@ -237,13 +236,13 @@ mod tests {
         apply(&mut tx, UserCommand::MarkPurge { number: 2 });
         assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 3, needed: 0 });
 
-        let store = UserCommand::StoreReceipt { tenant: TenantId::default(), id: ReceiptId(9), erased_ms: 10 };
+        let store = UserCommand::StoreReceipt { id: ReceiptId(9), erased_ms: 10 };
         apply(&mut tx, erase("ann"));
         apply(&mut tx, store.clone());
         apply(&mut tx, UserCommand::MarkPurge { number: 4 });
         apply(&mut tx, store);
         assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 4, needed: 4 });
-        assert_eq!(read_receipt(&tx, &TenantId::default(), ReceiptId(9)).unwrap().unwrap().purge, 4);
+        assert_eq!(read_receipt(&tx, ReceiptId(9)).unwrap().unwrap().purge, 4);
 
         apply(&mut tx, append(vec![event("ann", "1")]));
         assert_eq!(read_purge_record(&tx).unwrap().needed, 5, "a rejected event that reached the log needs a purge");
@@ -257,10 +256,10 @@ mod tests {
         apply(&mut tx, erase("ann"));
         let consent = Consent { collect: false, ..Consent::default() };
         let user_id = UserId::new("ben").unwrap();
-        apply(&mut tx, UserCommand::SetConsent { tenant: TenantId::default(), user_id, consent });
+        apply(&mut tx, UserCommand::SetConsent { user_id, consent });
 
         let events = vec![event("ann", "1"), event("ben", "1"), event("ben", "2"), event("eve", "1")];
-        let rejected = shard().rejected_events(&tx, &AppendView::new(TenantId::default(), &events)).unwrap();
+        let rejected = shard().rejected_events(&tx, &AppendView::new(&events)).unwrap();
         assert_eq!(rejected, [(0, EventOutcome::Erased), (2, EventOutcome::NotCollected)].into());
         let outcomes =
             [EventOutcome::Erased, EventOutcome::Duplicate, EventOutcome::NotCollected, EventOutcome::Accepted];

@@ -8,7 +8,7 @@ use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::recommendation_store::{AttributedEvent, RecommendationWithEvents, StoredRecommendation};
-use docent_types::{EventId, Result, Slot, SlotRange, TenantId, UserId};
+use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -32,24 +32,19 @@ pub struct RecommendationWindow {
 #[derive(Clone, Copy, Debug)]
 pub struct UserRecommendationStore<'a> {
     shard: &'a UserShard,
-    tenant: &'a TenantId,
     user_id: &'a UserId,
 }
 
 impl UserShard {
     /// Returns a handle to the stored recommendations of a user.
-    pub fn stored_recommendations<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        user_id: &'a UserId,
-    ) -> UserRecommendationStore<'a> {
-        UserRecommendationStore { shard: self, tenant, user_id }
+    pub fn stored_recommendations<'a>(&'a self, user_id: &'a UserId) -> UserRecommendationStore<'a> {
+        UserRecommendationStore { shard: self, user_id }
     }
 }
 
 impl UserRecommendationStore<'_> {
     fn key(&self, kind: RecordKind) -> Vec<u8> {
-        self.shard.key(self.tenant, kind, self.user_id)
+        self.shard.key(kind, self.user_id)
     }
 
     fn recommendation_key(&self, number: u64) -> Vec<u8> {
@@ -84,8 +79,8 @@ impl UserRecommendationStore<'_> {
         recommendation: &StoredRecommendation,
         needs_train_consent: bool,
     ) -> Result<bool> {
-        let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? else { return Ok(false) };
-        let erased_ms = self.shard.last_erased_ms(view, self.tenant, self.user_id, &user)?;
+        let Some(user) = self.shard.user_record(view, self.user_id)? else { return Ok(false) };
+        let erased_ms = self.shard.last_erased_ms(view, self.user_id, &user)?;
         let is_erased = erased_ms.is_some_and(|erased_ms| recommendation.timestamp_ms <= erased_ms);
         let has_consent =
             user.consent.collect && user.consent.recommend && (user.consent.train || !needs_train_consent);
@@ -221,7 +216,7 @@ impl UserRecommendationStore<'_> {
     /// Returns all recommendations served at or after `since_ms` with their events, for an export of all users. Such an
     /// export serves analysis and training, so it has nothing of a user who opted out of anything.
     pub fn read_for_export(&self, view: &dyn StateView, since_ms: i64) -> Result<Vec<RecommendationWithEvents>> {
-        if let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? {
+        if let Some(user) = self.shard.user_record(view, self.user_id)? {
             let has_full_consent = user.consent.collect && user.consent.recommend && user.consent.train;
             // The recommendations of a merged visitor are exported with the account.
             if !has_full_consent || user.merged_into().is_some() {
@@ -233,9 +228,9 @@ impl UserRecommendationStore<'_> {
 }
 
 /// Returns the users of `slots` who have stored recommendations.
-pub fn users_with_recommendations(view: &dyn StateView, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
+pub fn users_with_recommendations(view: &dyn StateView, slots: SlotRange) -> Result<Vec<UserId>> {
     let mut user_ids = Vec::new();
-    scan_windows(view, tenant, slots, |user_id, _| {
+    scan_windows(view, slots, |user_id, _| {
         user_ids.push(user_id);
         Ok(())
     })?;
@@ -245,12 +240,11 @@ pub fn users_with_recommendations(view: &dyn StateView, tenant: &TenantId, slots
 /// Visits the users of `slots` who have stored recommendations.
 pub(crate) fn scan_windows(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     mut visit: impl FnMut(UserId, RecommendationWindow) -> Result<()>,
 ) -> Result<()> {
     for slot in slots.first..slots.end {
-        let prefix = key::prefix(Slot(slot), tenant, RecordKind::RecommendationWindow);
+        let prefix = key::prefix(Slot(slot), RecordKind::RecommendationWindow);
         view.scan_prefix(&prefix, &mut |key, value| {
             let (user_id, _) = key::split_id(&key[prefix.len()..])?;
             visit(check_stored_id(UserId::new(user_id))?, decode("recommendation window", value)?)?;
@@ -266,13 +260,12 @@ pub(crate) fn scan_windows(
 /// stale cluster metadata does not apply an outdated retention period.
 pub fn users_due_for_expiry(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     before_ms: i64,
     schema_revision: u64,
 ) -> Result<Vec<UserId>> {
     let mut user_ids = Vec::new();
-    scan_windows(view, tenant, slots, |user_id, window| {
+    scan_windows(view, slots, |user_id, window| {
         if window.oldest_ms < before_ms && window.schema_revision <= schema_revision {
             user_ids.push(user_id);
         }

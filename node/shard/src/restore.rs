@@ -17,7 +17,7 @@ use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::event::validate_name;
 use docent_types::experiment::Enrollment;
-use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
+use docent_types::{EventId, ItemId, Keyspace, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
@@ -290,12 +290,12 @@ fn is_valid_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[
     if parsed.kind == RecordKind::ImportedErasureKeys {
         return key == key::imported_erasure_keys() && is_valid_value(parsed.kind, value);
     }
-    let Ok(tenant) = TenantId::new(parsed.tenant) else { return false };
-    is_valid_tenant_key(hasher, &tenant, &parsed) && is_valid_value(parsed.kind, value)
+    let has_namespace = key.starts_with(&key::prefix(parsed.slot, parsed.kind));
+    has_namespace && has_valid_slot_and_suffix(hasher, &parsed) && is_valid_value(parsed.kind, value)
 }
 
-/// Validates the slot and the suffix of a key that belongs to a tenant.
-fn is_valid_tenant_key(hasher: SlotHasher, tenant: &TenantId, parsed: &key::ParsedKey<'_>) -> bool {
+/// Validates the slot and the suffix of a key that has the namespace.
+fn has_valid_slot_and_suffix(hasher: SlotHasher, parsed: &key::ParsedKey<'_>) -> bool {
     match parsed.kind {
         // The key contains only a hash of the id, so its slot cannot be recomputed.
         RecordKind::Erased => parsed.slot.0 < key::SHARD_WIDE.0 && parsed.suffix.len() == size_of::<u64>(),
@@ -315,7 +315,7 @@ fn is_valid_tenant_key(hasher: SlotHasher, tenant: &TenantId, parsed: &key::Pars
             } else {
                 rest.is_empty()
             };
-            is_valid_id && is_valid_rest && hasher.slot(tenant, &id) == parsed.slot
+            is_valid_id && is_valid_rest && hasher.slot(&id) == parsed.slot
         }
     }
 }

@@ -285,7 +285,7 @@ impl ChildRecordReader {
             Some(RecordKind::MergeActivity) => {
                 // The version is inherited, so a snapshot of the parent can tell whether a merge has touched the child.
                 let mut activity: MergeActivity = decode("list of pending merges", value)?;
-                activity.pending.retain(|(tenant, id)| self.slots.contains(self.hasher.slot(tenant, id.as_str())));
+                activity.pending.retain(|id| self.slots.contains(self.hasher.slot(id.as_str())));
                 Some(encode(&activity).to_vec())
             }
             Some(RecordKind::IngestCount) => {

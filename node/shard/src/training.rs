@@ -15,7 +15,7 @@ use docent_placement::hash::fingerprint;
 use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
-use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
+use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -60,7 +60,6 @@ pub struct ItemNaming<'n> {
 /// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
 pub fn scan_training_users(
     view: &dyn StateView,
-    tenant: &TenantId,
     slots: SlotRange,
     schema: &Schema,
     mut naming: ItemNaming<'_>,
@@ -72,7 +71,7 @@ pub fn scan_training_users(
     let mut is_stopped = false;
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parsed) = key::parse(key).filter(|parsed| parsed.tenant == tenant.as_str()) else {
+        let Some(parsed) = key::parse(key) else {
             return Ok(ControlFlow::Continue(()));
         };
         match parsed.kind {
@@ -117,18 +116,17 @@ impl UserShard {
     pub fn training_user(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
         mut naming: ItemNaming<'_>,
     ) -> Result<Option<TrainingUser>> {
-        let record = view.get(&self.key(tenant, RecordKind::User, user_id))?;
+        let record = view.get(&self.key(RecordKind::User, user_id))?;
         let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
         let Some(record) = record.filter(|user| user.consent.train) else { return Ok(None) };
         let attributes = context_features::attribute_features(&record.attributes, schema);
-        let mut builder = TrainingUserBuilder { attributes, ..TrainingUserBuilder::new(self.slot(tenant, user_id)) };
-        let event_prefix = self.key(tenant, RecordKind::Event, user_id);
-        let slot_prefix = key::prefix(builder.slot, tenant, RecordKind::Event);
+        let mut builder = TrainingUserBuilder { attributes, ..TrainingUserBuilder::new(self.slot(user_id)) };
+        let event_prefix = self.key(RecordKind::Event, user_id);
+        let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
         builder.user_key.extend_from_slice(&event_prefix[slot_prefix.len()..]);
         view.scan_prefix(&event_prefix, &mut |_, value| {
             builder.add(&decode("event", value)?, schema);

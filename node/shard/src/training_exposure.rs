@@ -10,7 +10,7 @@ use docent_types::clicked_lists::{ClickedList, ListedItem, ListedLike, TrainingE
 use docent_types::context::EncodedContext;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -70,16 +70,15 @@ impl UserShard {
     pub fn training_exposure(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
         training_id: &dyn Fn(&str) -> Arc<str>,
     ) -> Result<TrainingExposure> {
-        if !self.user_record(view, tenant, user_id)?.is_some_and(|user| user.consent.train) {
+        if !self.user_record(view, user_id)?.is_some_and(|user| user.consent.train) {
             return Ok(TrainingExposure::default());
         }
         let mut events: Vec<NamedEvent> = Vec::new();
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             let record: EventRecord<'_> = decode("event", value)?;
             if let Some(event) = ExposureEvent::new(&record, 0, schema) {
                 let context = encode_context(record.context.iter().copied());
@@ -91,7 +90,7 @@ impl UserShard {
             Ok(ControlFlow::Continue(()))
         })?;
         keep_newest(&mut events);
-        let stored = self.stored_recommendations(tenant, user_id).read_since(view, i64::MIN)?;
+        let stored = self.stored_recommendations(user_id).read_since(view, i64::MIN)?;
         Ok(join(events, &stored, training_id))
     }
 }

@@ -13,7 +13,7 @@ use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
 use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
-use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
+use docent_types::{ItemId, Keyspace, Slot, UserId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,95 +130,87 @@ impl UserShard {
             return Ok((UserOutcome::Redirected, ApplyEffects::default()));
         }
         match command {
-            UserCommand::Append { tenant, events, received_ms } => {
-                let append = AppendView::new(tenant, &events).received_at(received_ms);
+            UserCommand::Append { events, received_ms } => {
+                let append = AppendView::new(&events).received_at(received_ms);
                 self.append(tx, log_index, append, AppendPolicy::KeepExisting)
             }
-            UserCommand::ReplaceEvents { tenant, events } => {
-                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::ReplaceChanged)
+            UserCommand::ReplaceEvents { events } => {
+                self.append(tx, log_index, AppendView::new(&events), AppendPolicy::ReplaceChanged)
             }
-            UserCommand::ImportEvents { tenant, events } => {
-                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::FromExport)
+            UserCommand::ImportEvents { events } => {
+                self.append(tx, log_index, AppendView::new(&events), AppendPolicy::FromExport)
             }
-            UserCommand::ImportUsers { tenant, users, restore_deleted } => {
-                self.import_users(tx, tenant, users, restore_deleted)
-            }
-            UserCommand::ImportUpdates { tenant, updates, options } => {
-                self.import_updates(tx, log_index, tenant, updates, options)
-            }
-            UserCommand::PutProfiles { tenant, profiles } => self.put_profiles(tx, tenant, profiles),
-            UserCommand::SetConsent { tenant, user_id, consent } => {
-                self.update_record(tx, &tenant, &user_id, |user| user.consent = consent)?;
-                let effects = ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) };
+            UserCommand::ImportUsers { users, restore_deleted } => self.import_users(tx, users, restore_deleted),
+            UserCommand::ImportUpdates { updates, options } => self.import_updates(tx, log_index, updates, options),
+            UserCommand::PutProfiles { profiles } => self.put_profiles(tx, profiles),
+            UserCommand::SetConsent { user_id, consent } => {
+                self.update_record(tx, &user_id, |user| user.consent = consent)?;
+                let effects = ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() };
                 Ok((UserOutcome::Done, effects))
             }
-            UserCommand::SetBlocks { tenant, user_id, blocks } => self.set_blocks(tx, tenant, user_id, blocks),
-            UserCommand::Change { tenant, user_id, change } => self.apply_change(tx, tenant, user_id, change),
-            UserCommand::DeleteEvents { tenant, user_id, events, reason } => {
-                self.delete_events(tx, tenant, user_id, events, reason)
+            UserCommand::SetBlocks { user_id, blocks } => self.set_blocks(tx, user_id, blocks),
+            UserCommand::Change { user_id, change } => self.apply_change(tx, user_id, change),
+            UserCommand::DeleteEvents { user_id, events, reason } => self.delete_events(tx, user_id, events, reason),
+            UserCommand::DeleteUser { user_id, erased_ms } => self.erase_person(tx, user_id, erased_ms),
+            UserCommand::Merge { link, step } => self.apply_merge_step(tx, log_index, &link, step),
+            UserCommand::Forwarded { links, command } => self.apply_forwarded(tx, log_index, &links, *command),
+            UserCommand::ImportErasures { marks } => {
+                let outcome = erasure::import_marks(tx, marks)?;
+                Ok((outcome, ApplyEffects::default()))
             }
-            UserCommand::DeleteUser { tenant, user_id, erased_ms } => self.erase_person(tx, tenant, user_id, erased_ms),
-            UserCommand::Merge { tenant, link, step } => self.apply_merge_step(tx, log_index, tenant, &link, step),
-            UserCommand::Forwarded { tenant, links, command } => {
-                self.apply_forwarded(tx, log_index, tenant, &links, *command)
-            }
-            UserCommand::ImportErasures { tenant, marks } => {
-                let outcome = erasure::import_marks(tx, &tenant, marks)?;
-                Ok((outcome, ApplyEffects::for_tenant(tenant)))
-            }
-            UserCommand::StoreRecommendations { tenant, recommendations, schema_revision, needs_train_consent } => {
+            UserCommand::StoreRecommendations { recommendations, schema_revision, needs_train_consent } => {
                 for (user_id, recommendation) in &recommendations {
-                    let user_store = self.stored_recommendations(&tenant, user_id);
+                    let user_store = self.stored_recommendations(user_id);
                     user_store.store(tx, recommendation, schema_revision, needs_train_consent)?;
                 }
                 let users_with_changed_lists = recommendations.into_iter().map(|(user_id, _)| user_id).collect();
-                Ok((UserOutcome::Done, ApplyEffects { users_with_changed_lists, ..ApplyEffects::for_tenant(tenant) }))
+                Ok((UserOutcome::Done, ApplyEffects { users_with_changed_lists, ..ApplyEffects::default() }))
             }
-            UserCommand::ExpireRecommendations { tenant, user_ids, before_ms } => {
+            UserCommand::ExpireRecommendations { user_ids, before_ms } => {
                 let mut expired_count = 0;
                 for user_id in &user_ids {
-                    expired_count += self.stored_recommendations(&tenant, user_id).expire(tx, before_ms)?;
+                    expired_count += self.stored_recommendations(user_id).expire(tx, before_ms)?;
                 }
-                let effects = ApplyEffects { users_with_changed_lists: user_ids, ..ApplyEffects::for_tenant(tenant) };
+                let effects = ApplyEffects { users_with_changed_lists: user_ids, ..ApplyEffects::default() };
                 Ok((UserOutcome::Deleted(expired_count), effects))
             }
-            UserCommand::Enroll { tenant, user_id, enrollment } => {
-                self.enroll(tx, &tenant, &user_id, enrollment)?;
-                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+            UserCommand::Enroll { user_id, enrollment } => {
+                self.enroll(tx, &user_id, enrollment)?;
+                Ok((UserOutcome::Done, ApplyEffects::default()))
             }
-            UserCommand::RemoveEnrollments { tenant, user_ids, experiments } => {
+            UserCommand::RemoveEnrollments { user_ids, experiments } => {
                 for user_id in &user_ids {
-                    self.remove_enrollments(tx, &tenant, user_id, &experiments)?;
+                    self.remove_enrollments(tx, user_id, &experiments)?;
                 }
-                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+                Ok((UserOutcome::Done, ApplyEffects::default()))
             }
-            UserCommand::ExpireEvents { tenant, events, progress } => self.expire_events(tx, tenant, events, &progress),
-            UserCommand::RefundOrder { tenant, user_id, session_id, timestamp_ms } => {
-                self.refund_order(tx, tenant, user_id, &session_id, timestamp_ms)
+            UserCommand::ExpireEvents { events, progress } => self.expire_events(tx, events, &progress),
+            UserCommand::RefundOrder { user_id, session_id, timestamp_ms } => {
+                self.refund_order(tx, user_id, &session_id, timestamp_ms)
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
             UserCommand::MarkPurge { number } => {
                 purge::mark_purge(tx, number)?;
                 Ok((UserOutcome::Done, ApplyEffects::default()))
             }
-            UserCommand::StoreReceipt { tenant, id, erased_ms } => {
-                purge::store_receipt(tx, &tenant, id, erased_ms)?;
-                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+            UserCommand::StoreReceipt { id, erased_ms } => {
+                purge::store_receipt(tx, id, erased_ms)?;
+                Ok((UserOutcome::Done, ApplyEffects::default()))
             }
             UserCommand::Split(step) => {
                 let applied = split::apply_command(tx, Keyspace::Users, log_index, step)?;
                 Ok((UserOutcome::Split(applied.outcome), ApplyEffects::for_split_step()))
             }
-            UserCommand::RestoreErasureList { restore, tenant, entries } => {
-                let outcome = self.restore_erasure_list(tx, restore, &tenant, entries)?;
+            UserCommand::RestoreErasureList { restore, entries } => {
+                let outcome = self.restore_erasure_list(tx, restore, entries)?;
                 Ok((UserOutcome::Restore(outcome), ApplyEffects::default()))
             }
             UserCommand::Restore(chunk) => {
                 let outcome = restore::apply_chunk(tx, Keyspace::Users, self.hasher, &chunk)?;
                 Ok((UserOutcome::Restore(outcome), ApplyEffects::default()))
             }
-            UserCommand::IfRevision { tenant, user_id, expected_revision, command } => {
-                self.apply_if_revision(tx, log_index, tenant, user_id, expected_revision, *command)
+            UserCommand::IfRevision { user_id, expected_revision, command } => {
+                self.apply_if_revision(tx, log_index, user_id, expected_revision, *command)
             }
             // If idempotent commands are nested, only the outermost key counts.
             UserCommand::Idempotent { command, .. } => self.execute(tx, log_index, *command),
@@ -229,12 +221,12 @@ impl UserShard {
         }
     }
 
-    pub(crate) fn slot(&self, tenant: &TenantId, user_id: &UserId) -> Slot {
-        self.hasher.slot(tenant, user_id.as_str())
+    pub(crate) fn slot(&self, user_id: &UserId) -> Slot {
+        self.hasher.slot(user_id.as_str())
     }
 
-    pub(crate) fn key(&self, tenant: &TenantId, kind: RecordKind, user_id: &UserId) -> Vec<u8> {
-        key::user(self.slot(tenant, user_id), tenant, kind, user_id)
+    pub(crate) fn key(&self, kind: RecordKind, user_id: &UserId) -> Vec<u8> {
+        key::user(self.slot(user_id), kind, user_id)
     }
 
     /// Stores a batch of events and reports an outcome for each.
@@ -242,7 +234,7 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        AppendView { tenant, events, received_ms }: AppendView<'_>,
+        AppendView { events, received_ms }: AppendView<'_>,
         policy: AppendPolicy,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut user_states: BTreeMap<&str, Box<UserAppendState>> = BTreeMap::new();
@@ -251,12 +243,12 @@ impl UserShard {
             let state = match user_states.entry(event.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    let state = self.load_append_state(tx, &tenant, UserId::new(event.user_id)?)?;
+                    let state = self.load_append_state(tx, UserId::new(event.user_id)?)?;
                     entry.insert(Box::new(state))
                 }
             };
-            if state.erasures.covers(&tenant, event.event_id, event.timestamp_ms)
-                || self.repeats_deleted_event(&tenant, &state.user.deleted_events, &event, received_ms)
+            if state.erasures.covers(event.event_id, event.timestamp_ms)
+                || self.repeats_deleted_event(&state.user.deleted_events, &event, received_ms)
             {
                 outcomes.push(EventOutcome::Erased);
                 continue;
@@ -264,7 +256,7 @@ impl UserShard {
             if let Some(target) = &state.user.merge_target {
                 if target.is_committed {
                     outcomes.push(EventOutcome::Alias(target.link(&state.user_id)));
-                    self.record_moved_event(&tenant, &mut state.user, event.event_id);
+                    self.record_moved_event(&mut state.user, event.event_id);
                     state.is_record_changed = true;
                 } else {
                     outcomes.push(EventOutcome::MergePending);
@@ -315,32 +307,27 @@ impl UserShard {
 
         let mut evicted_event_count = 0;
         for state in user_states.values().filter(|state| state.is_record_changed) {
-            tx.put(self.key(&tenant, RecordKind::User, &state.user_id), encode(&state.user));
+            tx.put(self.key(RecordKind::User, &state.user_id), encode(&state.user));
             if state.user.browser_usage.is_over_quota() {
-                evicted_event_count += self.enforce_browser_quota(tx, &tenant, &state.user_id)?;
+                evicted_event_count += self.enforce_browser_quota(tx, &state.user_id)?;
             }
         }
         let changed_states = user_states.into_values().filter(|state| state.is_changed);
         let users_changed = changed_states.map(|state| state.user_id).collect();
-        let effects = ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::for_tenant(tenant) };
+        let effects = ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::default() };
         Ok((UserOutcome::Events(outcomes), effects))
     }
 
-    fn load_append_state(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: UserId,
-    ) -> Result<UserAppendState> {
-        let slot = self.slot(tenant, &user_id);
-        let user_key = key::user(slot, tenant, RecordKind::User, &user_id);
-        let event_prefix = key::user(slot, tenant, RecordKind::Event, &user_id);
+    fn load_append_state(&self, tx: &mut Transaction<'_>, user_id: UserId) -> Result<UserAppendState> {
+        let slot = self.slot(&user_id);
+        let user_key = key::user(slot, RecordKind::User, &user_id);
+        let event_prefix = key::user(slot, RecordKind::Event, &user_id);
         // If the committed state has no user record, it has no events either, and the duplicate check can skip it.
         let (record, is_in_base) = tx.get_with_base_presence(&user_key)?;
         let user = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
         let erasures = match &user {
             Some(user) if !user.was_erased => UserErasures::default(),
-            _ => self.erasures(tx, tenant, &user_id)?,
+            _ => self.erasures(tx, &user_id)?,
         };
         // The record is created with the first accepted event, so that a rejected event does not create a user.
         let missing_record_key = user.is_none().then_some(user_key);
@@ -360,50 +347,48 @@ impl UserShard {
     fn put_profiles(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         profiles: Vec<UserProfile>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut users_changed = Vec::with_capacity(profiles.len());
         let mut redirected = Vec::new();
         for (index, UserProfile { user_id, attributes }) in (0..).zip(profiles) {
-            let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
+            let mut user = self.record_or_initial(tx, &user_id)?;
             if user.redirects_writes() {
                 redirected.push(index);
                 continue;
             }
             user.set_attributes(attributes);
-            tx.put(self.key(&tenant, RecordKind::User, &user_id), encode(&user));
+            tx.put(self.key(RecordKind::User, &user_id), encode(&user));
             users_changed.push(user_id);
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((batch_outcome(Vec::new(), redirected), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((batch_outcome(Vec::new(), redirected), ApplyEffects { users_changed, ..ApplyEffects::default() }))
     }
 
     /// Imports users. Their links to other users are ignored here, because only the merge protocol may create one.
     fn import_users(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         users: Vec<User>,
         restore_deleted: bool,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        if let Some(error) = self.too_many_imported_blocks(tx, &tenant, &users)? {
-            return Ok((UserOutcome::Rejected(error), ApplyEffects::for_tenant(tenant)));
+        if let Some(error) = self.too_many_imported_blocks(tx, &users)? {
+            return Ok((UserOutcome::Rejected(error), ApplyEffects::default()));
         }
         let mut users_changed = Vec::with_capacity(users.len());
         let mut erased = Vec::new();
         let mut redirected = Vec::new();
         for (index, imported) in (0..).zip(users) {
             let user_id = imported.user_id;
-            let user_key = self.key(&tenant, RecordKind::User, &user_id);
+            let user_key = self.key(RecordKind::User, &user_id);
             let is_known = tx.contains(&user_key)?;
-            let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
+            let mut user = self.record_or_initial(tx, &user_id)?;
 
             // A user who opted out or sent an event after an erasure has a record again, but data from before the
             // erasure must still be rejected. A line counts as newer than the erasure only if it records that erasure
             // or a later one.
-            let last_erased_ms = self.last_erased_ms(tx, &tenant, &user_id, &user)?;
+            let last_erased_ms = self.last_erased_ms(tx, &user_id, &user)?;
             let predates_erasure = imported.last_erased_ms < last_erased_ms && !user.was_restored;
             if predates_erasure && !restore_deleted {
                 erased.push(index);
@@ -430,29 +415,24 @@ impl UserShard {
             tx.put(user_key, encode(&user));
             if !imported.blocks.is_empty() {
                 let mut blocks = imported.blocks;
-                blocks.extend(self.blocks(tx, &tenant, &user_id)?);
-                self.put_blocks(tx, &tenant, &user_id, blocks);
+                blocks.extend(self.blocks(tx, &user_id)?);
+                self.put_blocks(tx, &user_id, blocks);
             }
             users_changed.push(user_id);
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((batch_outcome(erased, redirected), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((batch_outcome(erased, redirected), ApplyEffects { users_changed, ..ApplyEffects::default() }))
     }
 
     /// Returns an error, with the field `users[index].blocks`, if an import would take a user beyond the limit of
     /// blocks. Such a list could be neither backed up nor imported again.
-    fn too_many_imported_blocks(
-        &self,
-        view: &dyn StateView,
-        tenant: &TenantId,
-        users: &[User],
-    ) -> Result<Option<Error>> {
+    fn too_many_imported_blocks(&self, view: &dyn StateView, users: &[User]) -> Result<Option<Error>> {
         let mut unions: BTreeMap<&UserId, BTreeSet<ItemId>> = BTreeMap::new();
         for (index, user) in users.iter().enumerate().filter(|(_, user)| !user.blocks.is_empty()) {
             let union = match unions.entry(&user.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(self.blocks(view, tenant, &user.user_id)?.into_iter().collect()),
+                Entry::Vacant(entry) => entry.insert(self.blocks(view, &user.user_id)?.into_iter().collect()),
             };
             union.extend(user.blocks.iter().cloned());
             if union.len() > MAX_BLOCKS {
@@ -467,25 +447,23 @@ impl UserShard {
     fn set_blocks(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         user_id: UserId,
         blocks: Vec<ItemId>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         // A user with blocks must have a record, so create one if necessary.
-        self.update_record(tx, &tenant, &user_id, |_| ())?;
-        self.put_blocks(tx, &tenant, &user_id, blocks);
-        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
+        self.update_record(tx, &user_id, |_| ())?;
+        self.put_blocks(tx, &user_id, blocks);
+        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
     }
 
     fn apply_change(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: TenantId,
         user_id: UserId,
         change: UserChange,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
-        let mut blocks = self.blocks(tx, &tenant, &user_id)?;
+        let mut user = self.record_or_initial(tx, &user_id)?;
+        let mut blocks = self.blocks(tx, &user_id)?;
         let mut attributes = user.attributes.clone();
         change.apply_to(&mut attributes, &mut user.consent);
         user.set_attributes(attributes);
@@ -500,26 +478,20 @@ impl UserShard {
 
         let validation = validate_user_attributes(&user.attributes).and_then(|()| validate_blocks(&blocks));
         if let Err(error) = validation {
-            return Ok((UserOutcome::Rejected(error), ApplyEffects::for_tenant(tenant)));
+            return Ok((UserOutcome::Rejected(error), ApplyEffects::default()));
         }
-        tx.put(self.key(&tenant, RecordKind::User, &user_id), encode(&user));
+        tx.put(self.key(RecordKind::User, &user_id), encode(&user));
         if have_blocks_changed {
-            self.put_blocks(tx, &tenant, &user_id, blocks);
+            self.put_blocks(tx, &user_id, blocks);
         }
-        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
+        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
     }
 
     /// Replaces a user's block list. It is stored sorted and without duplicates, or deleted if it is empty.
-    pub(crate) fn put_blocks(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-        mut blocks: Vec<ItemId>,
-    ) {
+    pub(crate) fn put_blocks(&self, tx: &mut Transaction<'_>, user_id: &UserId, mut blocks: Vec<ItemId>) {
         blocks.sort();
         blocks.dedup();
-        let key = self.key(tenant, RecordKind::Blocks, user_id);
+        let key = self.key(RecordKind::Blocks, user_id);
         if blocks.is_empty() {
             tx.delete(key);
         } else {
@@ -529,8 +501,8 @@ impl UserShard {
     }
 
     /// Records the id of an event that is forwarded to the account, so that a later erasure of the alias covers it.
-    fn record_moved_event(&self, tenant: &TenantId, user: &mut UserRecord, event_id: &str) {
-        let event_hash = self.erasure_hasher.event_hash(tenant, event_id);
+    fn record_moved_event(&self, user: &mut UserRecord, event_id: &str) {
+        let event_hash = self.erasure_hasher.event_hash(event_id);
         if !user.moved_event_hashes.contains(&event_hash) {
             if user.moved_event_hashes.len() == MAX_ERASED_EVENT_IDS {
                 user.moved_event_hashes.remove(0);
@@ -543,26 +515,20 @@ impl UserShard {
     pub(crate) fn update_record(
         &self,
         tx: &mut Transaction<'_>,
-        tenant: &TenantId,
         user_id: &UserId,
         change: impl FnOnce(&mut UserRecord),
     ) -> Result<()> {
-        let mut user = self.record_or_initial(tx, tenant, user_id)?;
+        let mut user = self.record_or_initial(tx, user_id)?;
         change(&mut user);
-        tx.put(self.key(tenant, RecordKind::User, user_id), encode(&user));
+        tx.put(self.key(RecordKind::User, user_id), encode(&user));
         Ok(())
     }
 
     /// Returns the user's record, or the initial record for an unknown user.
-    pub(crate) fn record_or_initial(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: &TenantId,
-        user_id: &UserId,
-    ) -> Result<UserRecord> {
-        match tx.get(&self.key(tenant, RecordKind::User, user_id))? {
+    pub(crate) fn record_or_initial(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<UserRecord> {
+        match tx.get(&self.key(RecordKind::User, user_id))? {
             Some(bytes) => decode("user", &bytes),
-            None => Ok(self.erasures(tx, tenant, user_id)?.initial_record()),
+            None => Ok(self.erasures(tx, user_id)?.initial_record()),
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::record::encode;
 use crate::user::UserShard;
 use crate::view::StateView;
 use docent_types::user_export::{StoredUserPage, UserRecords};
-use docent_types::{EventId, Result, TenantId, UserId};
+use docent_types::{EventId, Result, UserId};
 
 /// The most events on one page.
 const MAX_PAGE_EVENTS: usize = 10_000;
@@ -20,12 +20,11 @@ impl UserShard {
     pub fn export_user(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         after: Option<&EventId>,
     ) -> Result<StoredUserPage> {
-        let record = self.user_record(view, tenant, user_id)?.unwrap_or_default();
-        let erasures = self.erasures(view, tenant, user_id)?;
+        let record = self.user_record(view, user_id)?.unwrap_or_default();
+        let erasures = self.erasures(view, user_id)?;
         let merge_ids: Vec<u64> = record.visitors.values().map(|visitor| visitor.merge_id).collect();
         let identity = blake3::hash(&encode(&(user_id, &record.merge_target, merge_ids, erasures.latest_ms())));
         let mut identity_hash = [0; 8];
@@ -33,16 +32,16 @@ impl UserShard {
 
         let mut records = UserRecords::default();
         if after.is_none() {
-            let store = self.stored_recommendations(tenant, user_id);
+            let store = self.stored_recommendations(user_id);
             records = UserRecords {
-                user: self.user(view, tenant, user_id)?,
+                user: self.user(view, user_id)?,
                 merges: record.visitors.into_iter().map(|(alias, visitor)| (alias, visitor.progress.counts)).collect(),
                 erasures: erasures.for_export(user_id),
                 recommendations: store.read_with_events(view, i64::MIN, usize::MAX)?,
-                enrollments: self.enrollments(view, tenant, user_id)?,
+                enrollments: self.enrollments(view, user_id)?,
             };
         }
-        let (events, next) = self.events_after(view, tenant, user_id, after, (MAX_PAGE_EVENTS, MAX_PAGE_BYTES))?;
+        let (events, next) = self.events_after(view, user_id, after, (MAX_PAGE_EVENTS, MAX_PAGE_BYTES))?;
         Ok(StoredUserPage {
             identity_hash: u64::from_be_bytes(identity_hash),
             is_being_merged: record.merge_target.is_some_and(|target| !target.is_committed),
@@ -103,25 +102,21 @@ mod tests {
     }
 
     fn export(view: &dyn StateView) -> StoredUserPage {
-        shard().export_user(view, &TenantId::default(), &person(), None).unwrap()
+        shard().export_user(view, &person(), None).unwrap()
     }
 
     fn erase() -> UserCommand {
-        UserCommand::DeleteUser { tenant: TenantId::default(), user_id: person(), erased_ms: 10 }
+        UserCommand::DeleteUser { user_id: person(), erased_ms: 10 }
     }
 
     /// Returns a shard with a person who was erased here and elsewhere, came back, and has data of every kind.
     fn populated_shard() -> InMemoryView {
-        let tenant = TenantId::default();
         let lamp = ItemId::new("lamp").unwrap();
         let mut view = InMemoryView::default();
         apply(&mut view, UserCommand::Idempotent { idempotency_key: 7, command: Box::new(erase()), timing: None });
-        let marks = shard().own_erasure_marks(&view, &tenant, shard().slot(&tenant, &person())).unwrap();
-        apply(&mut view, UserCommand::ImportErasures { tenant: tenant.clone(), marks });
-        apply(
-            &mut view,
-            UserCommand::SetBlocks { tenant: tenant.clone(), user_id: person(), blocks: vec![lamp.clone()] },
-        );
+        let marks = shard().own_erasure_marks(&view, shard().slot(&person())).unwrap();
+        apply(&mut view, UserCommand::ImportErasures { marks });
+        apply(&mut view, UserCommand::SetBlocks { user_id: person(), blocks: vec![lamp.clone()] });
         let event = Event {
             event_id: EventId::new("1").unwrap(),
             user_id: person(),
@@ -135,7 +130,7 @@ mod tests {
             context: Default::default(),
             import: None,
         };
-        apply(&mut view, UserCommand::Append { tenant: tenant.clone(), events: vec![event], received_ms: 20 });
+        apply(&mut view, UserCommand::Append { events: vec![event], received_ms: 20 });
         let recommendation = StoredRecommendation {
             recommendation_id: "r".into(),
             timestamp_ms: 20,
@@ -147,16 +142,11 @@ mod tests {
             context: Default::default(),
         };
         let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
-        apply(&mut view, UserCommand::Enroll { tenant: tenant.clone(), user_id: person(), enrollment });
+        apply(&mut view, UserCommand::Enroll { user_id: person(), enrollment });
         let recommendations = vec![(person(), recommendation)];
         apply(
             &mut view,
-            UserCommand::StoreRecommendations {
-                tenant,
-                recommendations,
-                schema_revision: 1,
-                needs_train_consent: false,
-            },
+            UserCommand::StoreRecommendations { recommendations, schema_revision: 1, needs_train_consent: false },
         );
         view
     }
@@ -184,17 +174,16 @@ mod tests {
 
     #[test]
     fn a_merge_or_an_erasure_changes_the_identity_but_another_write_does_not() {
-        let tenant = TenantId::default();
         let before = export(&populated_shard());
         let other = UserId::new("other").unwrap();
         let as_visitor = MergeLink { visitor: person(), account: other.clone(), merge_id: 1 };
         let as_account = MergeLink { visitor: other, account: person(), merge_id: 1 };
         let accept = MergeStep::AcceptVisitor { profile: before.records.user.clone(), enrollments: Vec::new() };
         for (command, is_same) in [
-            (UserCommand::Merge { tenant: tenant.clone(), link: as_visitor, step: MergeStep::Freeze }, false),
-            (UserCommand::Merge { tenant: tenant.clone(), link: as_account, step: accept }, false),
+            (UserCommand::Merge { link: as_visitor, step: MergeStep::Freeze }, false),
+            (UserCommand::Merge { link: as_account, step: accept }, false),
             (erase(), false),
-            (UserCommand::SetBlocks { tenant, user_id: person(), blocks: Vec::new() }, true),
+            (UserCommand::SetBlocks { user_id: person(), blocks: Vec::new() }, true),
         ] {
             let mut view = populated_shard();
             apply(&mut view, command.clone());

@@ -8,7 +8,6 @@ use crate::item_import::{MAX_COMMAND_READ_BYTES, overload_rejection};
 use crate::record::UserRecord;
 use crate::user::UserShard;
 use crate::view::Transaction;
-use docent_types::TenantId;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::import::{RejectedUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
@@ -23,7 +22,6 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: TenantId,
         updates: Vec<UserUpdate>,
         options: UpdateOptions,
     ) -> Result<(UserOutcome, ApplyEffects)> {
@@ -35,7 +33,7 @@ impl UserShard {
                 outcome.rejected.push(overload_rejection(index));
                 break;
             }
-            let stored = self.record_or_initial(tx, &tenant, &update.user.user_id)?;
+            let stored = self.record_or_initial(tx, &update.user.user_id)?;
             drop_outdated_changes(&mut update, &stored.attribute_times_ms);
             let UserUpdate { mut user, removed_attributes, attribute_times_ms } = update;
             let mut removes_value = false;
@@ -57,11 +55,11 @@ impl UserShard {
 
             let user_id = user.user_id.clone();
             let restore_deleted = options.restore_deleted;
-            let command = UserCommand::ImportUsers { tenant: tenant.clone(), users: vec![user], restore_deleted };
+            let command = UserCommand::ImportUsers { users: vec![user], restore_deleted };
             let (applied, effects) = self.execute(tx, log_index, command)?;
             users_changed.extend(effects.users_changed);
             if applied == UserOutcome::Done && !attribute_times_ms.is_empty() {
-                self.update_record(tx, &tenant, &user_id, |record| record.add_attribute_times(attribute_times_ms))?;
+                self.update_record(tx, &user_id, |record| record.add_attribute_times(attribute_times_ms))?;
             }
             match applied {
                 UserOutcome::Done => outcome.removals += u32::from(removes_value),
@@ -81,7 +79,7 @@ impl UserShard {
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((UserOutcome::Updated(outcome), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((UserOutcome::Updated(outcome), ApplyEffects { users_changed, ..ApplyEffects::default() }))
     }
 }
 

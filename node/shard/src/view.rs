@@ -78,6 +78,11 @@ impl WriteBatch {
         self.writes.keys().map(Vec::as_slice)
     }
 
+    /// Returns the writes in key order. A value of `None` is a deletion.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.writes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()))
+    }
+
     /// Returns the total size of the keys and values.
     pub fn size_bytes(&self) -> usize {
         self.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()

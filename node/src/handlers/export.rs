@@ -1,6 +1,6 @@
 //! Exports one shard as a stream of pages. The shard's leader serves the export.
 
-use crate::queries::user_query::UserQueryService;
+use crate::queries::user_query::{UserQueryService, UserQueryServices};
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplicas, UserReplicaState};
 use crate::replicas::user_snapshots;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::recommendation_store::RecommendationWithEvents;
-use docent_types::{Keyspace, Result, Slot, SlotRange, TenantId, UserId, codec};
+use docent_types::{Keyspace, Result, Slot, SlotRange, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::ops::ControlFlow;
@@ -42,12 +42,12 @@ const MAX_SLOTS_WITHOUT_PAGE: u16 = 16;
 #[derive(Clone)]
 pub struct ExportService {
     replicas: Arc<LocalReplicas>,
-    user_queries: UserQueryService,
+    user_queries: Arc<UserQueryServices>,
 }
 
 impl ExportService {
     /// Creates the service. `user_queries` computes the vectors of users.
-    pub fn new(replicas: Arc<LocalReplicas>, user_queries: UserQueryService) -> ExportService {
+    pub fn new(replicas: Arc<LocalReplicas>, user_queries: Arc<UserQueryServices>) -> ExportService {
         ExportService { replicas, user_queries }
     }
 
@@ -61,7 +61,6 @@ impl ExportService {
             None => user_snapshots::current_view(&replica, deadline).await?,
         };
 
-        let tenant = request.tenant;
         match request.kind {
             ExportKind::State => {
                 let users = match request.shard.keyspace {
@@ -74,31 +73,32 @@ impl ExportService {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
                 let max_sequence = crate::replicas::backup::max_sequence(&view, request.shard)?;
                 let end = codec::encode(&ExportPage::ErasureListEnd { slots: replica.slots, max_sequence });
-                let pages = erasure_list_pages(view, tenant, replica.slots, users);
+                let pages = erasure_list_pages(view, replica.slots, users);
                 Ok(pages.chain(futures::stream::iter([Ok(end)])).boxed())
             }
             ExportKind::Erasures => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
-                Ok(erasure_pages(view, tenant, replica.slots, users))
+                Ok(erasure_pages(view, replica.slots, users))
             }
-            ExportKind::Events { import } => Ok(event_pages(view, tenant, replica.slots, import)),
+            ExportKind::Events { import } => Ok(event_pages(view, replica.slots, import)),
             ExportKind::Items => {
                 let (_, items) = self.replicas.item_replica(request.shard)?;
-                Ok(item_pages(view, tenant, replica.slots, items))
+                Ok(item_pages(view, replica.slots, items))
             }
             ExportKind::StoredRecommendations { since_ms } => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
-                Ok(stored_recommendation_pages(view, tenant, replica.slots, users, since_ms))
+                Ok(stored_recommendation_pages(view, replica.slots, users, since_ms))
             }
-            ExportKind::StoreRows => Ok(store_row_pages(view, tenant, replica.slots)),
-            ExportKind::UserIds => Ok(user_id_pages(view, tenant, replica.slots)),
+            ExportKind::StoreRows => Ok(store_row_pages(view, replica.slots)),
+            ExportKind::UserIds => Ok(user_id_pages(view, replica.slots)),
             ExportKind::Users => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
-                Ok(user_pages(view, tenant, replica.slots, users))
+                Ok(user_pages(view, replica.slots, users))
             }
             ExportKind::Vectors { version } => match self.replicas.user_replica(request.shard) {
                 Ok((replica, users)) => {
-                    let export = UserVectorExport { view, tenant, users, user_queries: self.user_queries, version };
+                    let user_queries = self.user_queries.in_collection(request.shard.collection)?;
+                    let export = UserVectorExport { view, users, user_queries, version };
                     Ok(export.into_pages(replica.slots))
                 }
                 Err(_) => item_vector_pages(&self.replicas, request.shard, version),
@@ -111,7 +111,6 @@ impl ExportService {
 /// skipped.
 struct UserVectorExport {
     view: Arc<dyn StateView>,
-    tenant: TenantId,
     users: Arc<UserReplicaState>,
     user_queries: UserQueryService,
     version: u64,
@@ -128,21 +127,21 @@ impl UserVectorExport {
     }
 
     async fn pages_for_slot(&self, slot: u16) -> Result<Vec<ExportPage>> {
-        let user_ids = list_user_ids(&*self.view, &self.tenant, SlotRange { first: slot, end: slot + 1 })?;
+        let user_ids = list_user_ids(&*self.view, SlotRange { first: slot, end: slot + 1 })?;
         let schema = self.user_queries.schema();
         let mut pages = Vec::new();
         for page_user_ids in user_ids.chunks(USERS_PER_PAGE) {
             let mut histories = Vec::new();
             for user_id in page_user_ids {
                 let interpretation = self.user_queries.event_interpretation(&schema);
-                if let Some(history) = self.users.machine.history(&*self.view, &self.tenant, user_id, interpretation)?
+                if let Some(history) = self.users.machine.history(&*self.view, user_id, interpretation)?
                     && history.consent.recommend
                 {
                     histories.push((user_id.clone(), history));
                 }
             }
             let deadline = Deadline::after(PAGE_TIMEOUT);
-            let vectors = self.user_queries.user_vectors(histories, &self.tenant, self.version, deadline).await?;
+            let vectors = self.user_queries.user_vectors(histories, self.version, deadline).await?;
             pages.push(ExportPage::Vectors(vectors));
         }
         Ok(pages)
@@ -161,9 +160,9 @@ fn flatten_pages(batches: futures::stream::BoxStream<'static, Result<Vec<ExportP
     chunks.boxed()
 }
 
-fn list_user_ids(view: &dyn StateView, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
+fn list_user_ids(view: &dyn StateView, slots: SlotRange) -> Result<Vec<UserId>> {
     let mut ids = Vec::new();
-    scan_users(view, tenant, slots, &mut |id, _| {
+    scan_users(view, slots, &mut |id, _| {
         ids.push(id);
         Ok(ControlFlow::Continue(()))
     })?;
@@ -178,17 +177,16 @@ enum EventExportCursor {
 }
 
 /// Streams the events of `slots`; with `import`, only those that this import created.
-fn event_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange, import: Option<u32>) -> ChunkStream {
+fn event_pages(view: Arc<dyn StateView>, slots: SlotRange, import: Option<u32>) -> ChunkStream {
     let pages = futures::stream::try_unfold(EventExportCursor::Start, move |position| {
         let view = view.clone();
-        let tenant = tenant.clone();
         async move {
             let after = match &position {
                 EventExportCursor::Start => None,
                 EventExportCursor::After(cursor) => Some(cursor),
                 EventExportCursor::End => return Ok(None),
             };
-            let page = export_events(&*view, &tenant, slots, after, PAGE_BYTES)?;
+            let page = export_events(&*view, slots, after, PAGE_BYTES)?;
             let next = page.next.map_or(EventExportCursor::End, EventExportCursor::After);
             let events = page.events.into_iter().map(|sequenced| sequenced.event);
             let events = events.filter(|event| import.is_none() || event.import == import).collect();
@@ -210,15 +208,10 @@ fn slot_pages(
 }
 
 /// Streams items with their event counts, which are not stored in the shard but derived from the user shards.
-fn item_pages(
-    view: Arc<dyn StateView>,
-    tenant: TenantId,
-    slots: SlotRange,
-    replica_state: Arc<ItemReplicaState>,
-) -> ChunkStream {
+fn item_pages(view: Arc<dyn StateView>, slots: SlotRange, replica_state: Arc<ItemReplicaState>) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let mut items: Vec<ItemState> = Vec::new();
-        scan_items(&*view, &tenant, slot, &mut |state| {
+        scan_items(&*view, slot, &mut |state| {
             let events = replica_state.serving.event_count(&state.item.item_id);
             items.push(ItemState { events, ..state });
             Ok(ControlFlow::Continue(()))
@@ -227,34 +220,29 @@ fn item_pages(
     })
 }
 
-fn store_row_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
+fn store_row_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let mut rows = Vec::new();
-        scan_store_rows(&*view, &tenant, slot, &mut |row| rows.push(row))?;
+        scan_store_rows(&*view, slot, &mut |row| rows.push(row))?;
         Ok(rows.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::StoreRows(page.to_vec())).collect())
     })
 }
 
-fn user_id_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
+fn user_id_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {
     slot_pages(slots, move |slot| {
-        let ids = list_user_ids(&*view, &tenant, slot)?;
+        let ids = list_user_ids(&*view, slot)?;
         Ok(ids.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::UserIds(page.to_vec())).collect())
     })
 }
 
 /// Streams users in pages limited by size rather than by count, because a user may block thousands of items.
-fn user_pages(
-    view: Arc<dyn StateView>,
-    tenant: TenantId,
-    slots: SlotRange,
-    users: Arc<UserReplicaState>,
-) -> ChunkStream {
+fn user_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<UserReplicaState>) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let mut pages = Vec::new();
         let mut page = Vec::new();
         let mut page_bytes = 0;
-        for user_id in list_user_ids(&*view, &tenant, slot)? {
-            let Some(user) = users.machine.user(&*view, &tenant, &user_id)? else { continue };
+        for user_id in list_user_ids(&*view, slot)? {
+            let Some(user) = users.machine.user(&*view, &user_id)? else { continue };
             page_bytes += codec::encode(&user).len();
             page.push(user);
             if page_bytes >= PAGE_BYTES {
@@ -272,22 +260,20 @@ fn user_pages(
 /// Streams stored recommendations user by user, because those of a whole slot may be too large to hold in memory.
 fn stored_recommendation_pages(
     view: Arc<dyn StateView>,
-    tenant: TenantId,
     slots: SlotRange,
     users: Arc<UserReplicaState>,
     since_ms: i64,
 ) -> ChunkStream {
     let user_ids = {
         let view = view.clone();
-        let tenant = tenant.clone();
         futures::stream::iter(slots.first..slots.end)
-            .map(move |slot| users_with_recommendations(&*view, &tenant, SlotRange { first: slot, end: slot + 1 }))
+            .map(move |slot| users_with_recommendations(&*view, SlotRange { first: slot, end: slot + 1 }))
             .map_ok(|user_ids| futures::stream::iter(user_ids).map(Ok))
             .try_flatten()
     };
     let pages = user_ids.map(move |user_id: Result<UserId>| {
         let user_id = user_id?;
-        let stored = users.machine.stored_recommendations(&tenant, &user_id).read_for_export(&*view, since_ms)?;
+        let stored = users.machine.stored_recommendations(&user_id).read_for_export(&*view, since_ms)?;
         Ok(paginate_recommendations(user_id, stored))
     });
     flatten_pages(pages.boxed())
@@ -312,15 +298,10 @@ fn paginate_recommendations(user_id: UserId, recommendations: Vec<Recommendation
     pages
 }
 
-fn erasure_pages(
-    view: Arc<dyn StateView>,
-    tenant: TenantId,
-    slots: SlotRange,
-    users: Arc<UserReplicaState>,
-) -> ChunkStream {
-    let imported = imported_mark_pages(view.clone(), tenant.clone(), ExportPage::Erasures);
+fn erasure_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<UserReplicaState>) -> ChunkStream {
+    let imported = imported_mark_pages(view.clone(), ExportPage::Erasures);
     let own = slot_pages(slots, move |slot| {
-        let marks = users.machine.own_erasure_marks(&*view, &tenant, Slot(slot.first))?;
+        let marks = users.machine.own_erasure_marks(&*view, Slot(slot.first))?;
         Ok(marks.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::Erasures(page.to_vec())).collect())
     });
     // Every user shard has all imported erasure marks, so only one of them sends them.
@@ -328,17 +309,12 @@ fn erasure_pages(
 }
 
 /// Streams a shard's entries of the erasure list.
-fn erasure_list_pages(
-    view: Arc<dyn StateView>,
-    tenant: TenantId,
-    slots: SlotRange,
-    users: Arc<UserReplicaState>,
-) -> ChunkStream {
-    let imported = imported_mark_pages(view.clone(), tenant.clone(), |marks| {
+fn erasure_list_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<UserReplicaState>) -> ChunkStream {
+    let imported = imported_mark_pages(view.clone(), |marks| {
         ExportPage::ErasureList(marks.into_iter().map(ErasureListEntry::ImportedErasure).collect())
     });
     let own = slot_pages(slots, move |slot| {
-        let entries = users.machine.erasure_list(&*view, &tenant, Slot(slot.first))?;
+        let entries = users.machine.erasure_list(&*view, Slot(slot.first))?;
         if entries.is_empty() && slot.first.is_multiple_of(MAX_SLOTS_WITHOUT_PAGE) {
             return Ok(vec![ExportPage::ErasureList(entries)]);
         }
@@ -347,13 +323,9 @@ fn erasure_list_pages(
     if slots.first == 0 { own.chain(imported).boxed() } else { own }
 }
 
-fn imported_mark_pages(
-    view: Arc<dyn StateView>,
-    tenant: TenantId,
-    to_page: fn(Vec<ErasureMark>) -> ExportPage,
-) -> ChunkStream {
+fn imported_mark_pages(view: Arc<dyn StateView>, to_page: fn(Vec<ErasureMark>) -> ExportPage) -> ChunkStream {
     let pages = futures::stream::try_unfold(None, move |last_sent: Option<ErasureMark>| {
-        let page = imported_marks(&*view, &tenant, last_sent.as_ref(), ERASURE_MARKS_PER_PAGE).map(|marks| {
+        let page = imported_marks(&*view, last_sent.as_ref(), ERASURE_MARKS_PER_PAGE).map(|marks| {
             let last = marks.last().cloned()?;
             Some((codec::encode(&to_page(marks)), Some(last)))
         });

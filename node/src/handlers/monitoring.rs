@@ -9,8 +9,10 @@ use crate::replicas::local_replica::LocalReplicas;
 use docent_gateway::CoordinatorClient;
 use docent_runtime::telemetry::{GaugePage, outcome_labels, register_counter};
 use docent_types::health::HealthProblemKind;
+use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, NodeId};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Creates every counter of a node at zero. Those of a Raft group, a journal and a port are created with their owner.
 pub(crate) fn register_counters() {
@@ -42,6 +44,7 @@ pub(crate) struct NodeGauges {
     pub(crate) node: NodeId,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) exposure: ExposureGauges,
     /// A replica counts as leaderless after this long without contact to a leader.
     pub(crate) refuse_after_ms: u64,
@@ -63,7 +66,8 @@ impl NodeGauges {
         for (kind, is_present) in local_problems {
             page.set_flag("docent_health_problems", &[("kind", kind.name())], is_present);
         }
-        self.exposure.add_to(&mut page);
+        let metadata = self.cluster_metadata.borrow().clone();
+        self.exposure.add_to(&mut page, &metadata);
         page.render()
     }
 

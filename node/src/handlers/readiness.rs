@@ -7,22 +7,31 @@
 //!
 //! A node that has replaced itself has no replicas at first. For the same reason, it also waits until those of its
 //! predecessor have been rebuilt.
+//!
+//! One collection must not take all nodes out of the load balancer. While another one can be served, the node therefore
+//! stays ready, and at startup it does not wait for long for a collection that is broken, dropped or being restored.
 
 use crate::housekeeping::purge::PurgeReadiness;
 use crate::membership::coordinators::StagedModelsReceiver;
+use crate::replicas::local_collection::LocalCollections;
 use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_rpc::HttpEndpoints;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::NodeState;
-use docent_types::{NodeId, Result, ShardId};
+use docent_types::{CollectionId, NodeId, Result, ShardId};
 use futures::FutureExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The interval between checks until the node is ready for the first time.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a starting node waits for blocked collections once all others are ready. It outlasts several elections.
+const BLOCKED_COLLECTION_WAIT: Duration = Duration::from_secs(15);
 /// The interval between later checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,6 +52,7 @@ pub(crate) struct ReadinessMonitor {
     pub(crate) name: Option<String>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) collections: Arc<LocalCollections>,
     pub(crate) staged: StagedModelsReceiver,
     pub(crate) gateway: Gateway,
     /// A node that missed a purge is not ready until it has purged.
@@ -56,12 +66,16 @@ pub(crate) struct ReadinessMonitor {
 impl ReadinessMonitor {
     /// Tells the gateway why the node is not ready, or that it is, for the life of the node.
     pub(crate) async fn run(self) -> Result<()> {
+        let mut last_progress_at = Instant::now();
         let mut has_been_ready = false;
         let mut is_ready = false;
         loop {
             let cluster_metadata = self.cluster_metadata.borrow().clone();
-            let reason =
-                if has_been_ready { self.leaderless_reason() } else { self.not_ready_reason(&cluster_metadata) };
+            let reason = if has_been_ready {
+                self.all_leaderless_reason(&cluster_metadata)
+            } else {
+                self.not_ready_reason(&cluster_metadata, &mut last_progress_at)
+            };
             match &reason {
                 None if !is_ready => tracing::info!("this node is ready: all of its replicas have caught up"),
                 Some(reason) if is_ready => tracing::info!(reason, "this node is no longer ready"),
@@ -74,9 +88,21 @@ impl ReadinessMonitor {
         }
     }
 
+    /// Names a shard without a leader, if every collection on this node has one.
+    fn all_leaderless_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+        let mut first_reason = None;
+        for collection in cluster_metadata.collections.active() {
+            if !self.replicas.owning_slots_in(collection.id).is_empty() {
+                let reason = self.leaderless_reason(collection.id)?;
+                first_reason.get_or_insert(reason);
+            }
+        }
+        first_reason
+    }
+
     /// Names a shard that has no leader, or whose local replica is partitioned from the leader.
-    fn leaderless_reason(&self) -> Option<String> {
-        for replica in self.replicas.owning_slots() {
+    fn leaderless_reason(&self, collection: CollectionId) -> Option<String> {
+        for replica in self.replicas.owning_slots_in(collection) {
             if let Some(elapsed_ms) = replica.group.millis_since_leader_contact()
                 && elapsed_ms > self.refuse_after_ms
             {
@@ -88,35 +114,70 @@ impl ReadinessMonitor {
         None
     }
 
-    /// Returns the first reason why the node has not finished starting.
-    fn not_ready_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+    /// Returns the first reason why the node has not finished starting. `last_progress_at` is the last time at
+    /// which it waited for something that is likely to end.
+    fn not_ready_reason(&self, cluster_metadata: &ClusterMetadata, last_progress_at: &mut Instant) -> Option<String> {
         // In metadata from before this node's join, it has neither replicas nor a predecessor.
         if !cluster_metadata.nodes.contains_key(&self.node) {
             return Some("the cluster metadata does not list this node yet".to_owned());
         }
-        let local_shards: Vec<ShardId> = cluster_metadata
-            .collection
-            .shards
-            .values()
-            .filter(|shard| shard.is_on_node(self.node))
-            .map(|shard| shard.id)
-            .collect();
+        let mut is_any_ready = false;
+        let mut blocked_reason = None;
+        for collection in cluster_metadata.collections.iter() {
+            match self.collection_not_ready_reason(cluster_metadata, collection) {
+                None => is_any_ready |= collection.dropped.is_none(),
+                Some(reason) if self.is_blocked(cluster_metadata, collection) => blocked_reason = Some(reason),
+                Some(reason) => {
+                    *last_progress_at = Instant::now();
+                    return Some(reason);
+                }
+            }
+        }
+        let may_skip_blocked = is_any_ready && last_progress_at.elapsed() > BLOCKED_COLLECTION_WAIT;
+        blocked_reason.filter(|_| !may_skip_blocked).or_else(|| self.purge.not_ready_reason(cluster_metadata))
+    }
+
+    fn collection_not_ready_reason(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        collection: &CollectionState,
+    ) -> Option<String> {
+        let local_shards: Vec<ShardId> =
+            collection.shards.values().filter(|shard| shard.is_on_node(self.node)).map(|shard| shard.id).collect();
         local_shards
             .iter()
             .find_map(|shard| self.replica_not_ready_reason(*shard))
-            .or_else(|| self.predecessor_not_ready_reason(cluster_metadata))
-            .or_else(|| self.model_not_ready_reason(cluster_metadata, &local_shards))
-            .or_else(|| self.purge.not_ready_reason(cluster_metadata))
+            .or_else(|| self.predecessor_not_ready_reason(cluster_metadata, collection))
+            .or_else(|| self.model_not_ready_reason(collection, &local_shards))
+    }
+
+    /// Returns true if a collection may not become ready without an operator, or is not meant to serve.
+    fn is_blocked(&self, cluster_metadata: &ClusterMetadata, collection: &CollectionState) -> bool {
+        let lacks_majority = collection.shards.values().any(|shard| {
+            let alive = shard.replicas.iter().filter(|replica| cluster_metadata.is_node_alive(replica.node));
+            2 * alive.count() <= shard.replicas.len()
+        });
+        let replicas = self.replicas.owning_slots_in(collection.id);
+        let lacks_leader = replicas.iter().any(|replica| replica.group.status().leader.is_none());
+        let local = self.collections.get(collection.id);
+        let cannot_stage = local.is_ok_and(|local| local.is_staging_blocked.load(Ordering::Relaxed));
+        collection.dropped.is_some()
+            || collection.is_restore_pending()
+            || lacks_majority
+            || lacks_leader
+            || cannot_stage
     }
 
     /// Names a shard that still has a replica on a removed node with this node's name.
-    fn predecessor_not_ready_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+    fn predecessor_not_ready_reason(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        collection: &CollectionState,
+    ) -> Option<String> {
         let name = self.name.as_ref()?;
         for member in cluster_metadata.nodes.values() {
             let is_predecessor = member.state == NodeState::Removed && member.name.as_ref() == Some(name);
-            if is_predecessor
-                && let Some(shard) =
-                    cluster_metadata.collection.shards.values().find(|shard| shard.is_on_node(member.id))
+            if is_predecessor && let Some(shard) = collection.shards.values().find(|shard| shard.is_on_node(member.id))
             {
                 return Some(format!(
                     "this node replaces node {}, whose replica of shard {} has not been rebuilt yet",
@@ -147,9 +208,9 @@ impl ReadinessMonitor {
 
     /// Names a shard that has not staged a served version. Versions that failed to load here are skipped: they would
     /// never become ready, and the coordinator has been told.
-    fn model_not_ready_reason(&self, cluster_metadata: &ClusterMetadata, local_shards: &[ShardId]) -> Option<String> {
-        let staged = self.staged.borrow();
-        for version in cluster_metadata.serving_versions() {
+    fn model_not_ready_reason(&self, collection: &CollectionState, local_shards: &[ShardId]) -> Option<String> {
+        let staged = self.staged.borrow().get(&collection.id).cloned().unwrap_or_default();
+        for version in collection.serving_versions() {
             if staged.failed_versions.contains_key(&version) {
                 continue;
             }

@@ -47,12 +47,12 @@ impl RejectedEvents {
         if self.0.is_empty() {
             return Ok(command);
         }
-        let UserCommand::Append { tenant, events, received_ms } = codec::decode("an append", &command)? else {
+        let UserCommand::Append { events, received_ms } = codec::decode("an append", &command)? else {
             return Err(internal_error("events were rejected in a command that is not an append"));
         };
         let kept = events.into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
         let events = kept.map(|(_, event)| event).collect();
-        Ok(codec::encode(&UserCommand::Append { tenant, events, received_ms }))
+        Ok(codec::encode(&UserCommand::Append { events, received_ms }))
     }
 
     /// Turns the outcome of the shortened append into that of the original one.

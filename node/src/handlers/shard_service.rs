@@ -18,15 +18,17 @@ use crate::queries::audience::AudienceReader;
 use crate::queries::listing;
 use crate::queries::purchases;
 use crate::queries::replica_blocks;
-use crate::queries::user_query::UserQueryService;
+use crate::queries::user_query::UserQueryServices;
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
-use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
+use crate::replicas::local_collection::LocalCollections;
+use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState, UserReplicaState};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
+use docent_gateway::admission::flood_throttle::FloodThrottle;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::{
@@ -35,13 +37,12 @@ use docent_proto::internal::shard::{
 };
 use docent_rpc::RpcHandler;
 use docent_runtime::threads::block_in_place_if;
-use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_runtime::{BlockingExecutor, Clock, Deadline, Platform};
 use docent_serving::algorithm::{self, ItemPayloadKind};
 use docent_serving::cache::CacheVersion;
 use docent_serving::filter_evaluator::{EvaluatedFilter, is_quick_to_evaluate};
 use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
-use docent_serving::products::ProductDirectories;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::erasure_list::FilteredChunk;
@@ -54,7 +55,7 @@ use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
 use docent_types::query::ScoredItem;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
+use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -88,14 +89,15 @@ const MAX_INLINE_DIGESTED_ITEMS: usize = 256;
 #[derive(Clone)]
 pub struct ShardService {
     replicas: Arc<LocalReplicas>,
-    user_queries: UserQueryService,
+    user_queries: Arc<UserQueryServices>,
     staleness: StalenessLimits,
     training_snapshots: Arc<TrainingSnapshots>,
-    product_directories: Arc<ProductDirectories>,
+    collections: Arc<LocalCollections>,
     digester: Digester,
     threads: BlockingExecutor,
     search_batcher: Arc<SearchBatcher<PendingSearch, PerShard<ShardHits>>>,
     scan_pool: Arc<ScanPool>,
+    flood_throttle: Arc<FloodThrottle>,
     popularity_counter: PopularityCounter,
     clock: Arc<dyn Clock>,
 }
@@ -110,29 +112,31 @@ pub struct StalenessLimits {
 }
 
 impl ShardService {
-    /// Creates the service. Long reads and searches run on `threads`.
+    /// Creates the service. Long reads and searches run on the platform's blocking threads.
     pub fn new(
         replicas: Arc<LocalReplicas>,
-        user_queries: UserQueryService,
+        user_queries: Arc<UserQueryServices>,
         staleness: StalenessLimits,
         training_snapshots: Arc<TrainingSnapshots>,
-        product_directories: Arc<ProductDirectories>,
+        collections: Arc<LocalCollections>,
         popularity_counter: PopularityCounter,
-        threads: BlockingExecutor,
-        clock: Arc<dyn Clock>,
+        flood_throttle: Arc<FloodThrottle>,
+        platform: &Platform,
     ) -> ShardService {
+        let threads = platform.threads;
         ShardService {
             replicas,
             user_queries,
             staleness,
             training_snapshots,
-            product_directories,
+            collections,
             digester: Digester::new(threads),
             threads,
             search_batcher: Arc::default(),
             scan_pool: Arc::new(ScanPool::new(threads)),
+            flood_throttle,
             popularity_counter,
-            clock,
+            clock: platform.clock.clone(),
         }
     }
 
@@ -145,16 +149,16 @@ impl ShardService {
             }
             ShardRequest::AppendBatch(bodies) => self.append_batch(&bodies, deadline).await,
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
-            ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
-            ShardRequest::GetReceipt { shard, tenant, id } => {
+            ShardRequest::GetUser { shard, user_id } => self.get_user(shard, user_id, deadline).await,
+            ShardRequest::GetReceipt { shard, id } => {
                 let (replica, _) = self.readable_user_replica(shard)?;
-                let (receipt, _) = replica.read_at_leader(deadline, |view| read_receipt(view, &tenant, id)).await?;
+                let (receipt, _) = replica.read_at_leader(deadline, |view| read_receipt(view, id)).await?;
                 Ok(ShardResponse::Receipt(receipt))
             }
-            ShardRequest::MergeState { shard, tenant, user_id } => {
+            ShardRequest::MergeState { shard, user_id } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let (state, _) =
-                    replica.read_at_leader(deadline, |view| users.machine.merge_state(view, &tenant, &user_id)).await?;
+                    replica.read_at_leader(deadline, |view| users.machine.merge_state(view, &user_id)).await?;
                 Ok(ShardResponse::MergeState(state))
             }
             ShardRequest::Snapshot { shard, snapshot_id, step } => {
@@ -162,18 +166,17 @@ impl ShardService {
                 let activity = user_snapshots::apply_step(&replica, &users, snapshot_id, step, deadline).await?;
                 Ok(ShardResponse::MergeActivity(activity))
             }
-            ShardRequest::UserEvents { shard, tenant, user_id, after, n } => {
+            ShardRequest::UserEvents { shard, user_id, after, n } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let limits = (n as usize, EVENTS_PAGE_BYTES);
                 let read = replica.read_at_leader(deadline, |view| {
-                    users.machine.events_after(view, &tenant, &user_id, after.as_ref(), limits)
+                    users.machine.events_after(view, &user_id, after.as_ref(), limits)
                 });
                 let ((events, next), _) = read.await?;
                 Ok(ShardResponse::UserEvents(events, next))
             }
             ShardRequest::UserState {
                 shard,
-                tenant,
                 user_id,
                 max_history_sample,
                 attribute_names,
@@ -184,13 +187,13 @@ impl ShardService {
                 experiment,
             } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
+                self.flood_throttle.record_shard_query(shard.collection);
                 let requested = CacheVersion { schema_revision, model_version: version };
-                let mut state = self
-                    .user_queries
+                let user_queries = self.user_queries.in_collection(shard.collection)?;
+                let mut state = user_queries
                     .user_state(
                         &replica,
                         &users,
-                        &tenant,
                         &user_id,
                         max_history_sample,
                         &attribute_names,
@@ -202,59 +205,72 @@ impl ShardService {
                 if let Some(experiment) = experiment {
                     let now_ms = self.clock.now_ms();
                     state.enrollment =
-                        users.machine.enrollment_status(&*replica.view()?, &tenant, &user_id, experiment, now_ms)?;
+                        users.machine.enrollment_status(&*replica.view()?, &user_id, experiment, now_ms)?;
                 }
-                state.earlier_purchases = state.earlier_purchases.map(|items| self.with_other_variants(items));
-                Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
+                state.earlier_purchases =
+                    state.earlier_purchases.map(|items| Self::with_other_variants(&user_queries.collection, items));
+                Ok(ShardResponse::UserState(user_queries.with_context(state, version, &context, at_ms)))
             }
-            ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
+            ShardRequest::ReplicaBlocks { shard, user_id } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
-                let read = move || replica_blocks::read(&replica, &users, &tenant, &user_id);
-                Ok(ShardResponse::ReplicaBlocks(self.scan_pool.run(ScanPriority::Normal, read).await??))
+                let read = move || replica_blocks::read(&replica, &users, &user_id);
+                Ok(ShardResponse::ReplicaBlocks(
+                    self.scan_pool.run(shard.collection, ScanPriority::Normal, read).await??,
+                ))
             }
             ShardRequest::GetPopularityCounts { shard, known_digests } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
-                let led_shard_count = self.replicas.led_user_shard_count();
+                let led_shard_count = self.replicas.led_user_shard_count(shard.collection);
+                let collection = self.collections.get(shard.collection)?;
+
                 let chunks = self
                     .popularity_counter
-                    .changed_counts(&replica, &users, led_shard_count, &known_digests, deadline)
+                    .changed_counts(&collection, &replica, &users, led_shard_count, &known_digests, deadline)
                     .await?;
                 Ok(ShardResponse::PopularityCounts(chunks))
             }
-            ShardRequest::Explain { shard, tenant, user_id, version, candidates, reasons } => {
+            ShardRequest::Explain { shard, user_id, version, candidates, reasons } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
-                let contributions = self
-                    .user_queries
-                    .explain(&replica, &users, &tenant, &user_id, version, &candidates, reasons, deadline)
-                    .await?;
+                let user_queries = self.user_queries.in_collection(shard.collection)?;
+                let contributions =
+                    user_queries.explain(&replica, &users, &user_id, version, &candidates, reasons, deadline).await?;
                 Ok(ShardResponse::Contributions(contributions))
             }
             ShardRequest::MeasureReasons(request) => Box::pin(self.measure_reasons(&request, deadline)).await,
-            ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
+            ShardRequest::ListStoredRecommendations { shard, user_id, since_ms, n } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
-                    users.machine.stored_recommendations(&tenant, &user_id).read_with_events(view, since_ms, n as usize)
+                    users.machine.stored_recommendations(&user_id).read_with_events(view, since_ms, n as usize)
                 });
                 Ok(ShardResponse::StoredRecommendations(read.await?))
             }
-            ShardRequest::ExportUser { shard, tenant, user_id, after } => {
+            ShardRequest::ExportUser { shard, user_id, after } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
-                    users.machine.export_user(view, &tenant, &user_id, after.as_ref())
+                    users.machine.export_user(view, &user_id, after.as_ref())
                 });
                 Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
             }
+            ShardRequest::ListShardRevisions => {
+                let replicas = self.replicas.owning_slots();
+                let revisions = replicas.iter().filter_map(|replica| self.shard_revision(replica));
+                Ok(ShardResponse::ShardRevisions(revisions.collect()))
+            }
+            ShardRequest::GetStoredBytes { shard } => {
+                self.stored_bytes(shard, deadline).await.map(ShardResponse::StoredBytes)
+            }
             ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
-            ShardRequest::CountExperiment { shard, tenant, request } => {
+            ShardRequest::CountExperiment { shard, request } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
+                let collection = self.collections.get(shard.collection)?;
                 let counter = ExperimentCounter {
-                    schema: self.user_queries.schema(),
-                    product_directories: &self.product_directories,
+                    schema: collection.state().schema.clone(),
+                    product_directories: &collection.product_directories,
                     clock: self.clock.clone(),
                     threads: self.threads,
                 };
                 let wants_details = request.wants_details;
-                let counts = counter.count(&replica, users, tenant, request, deadline).await?;
+                let counts = counter.count(&replica, users, request, deadline).await?;
                 Ok(ShardResponse::ExperimentCounts(if wants_details { counts } else { counts.without_details() }))
             }
 
@@ -271,11 +287,12 @@ impl ShardService {
 
             // Audiences.
             ShardRequest::ScanAudience(scan) => {
-                Ok(ShardResponse::AudiencePage(self.audience_reader().scan(scan, deadline).await?))
+                let reader = self.audience_reader(scan.page.shard)?;
+                Ok(ShardResponse::AudiencePage(reader.scan(scan, deadline).await?))
             }
-            ShardRequest::CheckAudience { shard, tenant, item_id, user_ids } => {
+            ShardRequest::CheckAudience { shard, item_id, user_ids } => {
                 let eligible_ids =
-                    self.audience_reader().eligible_users(shard, tenant, item_id, user_ids, deadline).await?;
+                    self.audience_reader(shard)?.eligible_users(shard, item_id, user_ids, deadline).await?;
                 Ok(ShardResponse::EligibleUsers(eligible_ids))
             }
 
@@ -312,11 +329,13 @@ impl ShardService {
             }
             ShardRequest::ListPurchases(request) => {
                 let (replica, users) = self.readable_user_replica(request.shard)?;
-                let read = purchases::read(&replica, users, &self.user_queries, &self.scan_pool, request, deadline);
+                let user_queries = self.user_queries.in_collection(request.shard.collection)?;
+                let read = purchases::read(&replica, users, &user_queries, &self.scan_pool, request, deadline);
                 read.await.map(ShardResponse::Purchases)
             }
             ShardRequest::FoldIn { shard, basket } => {
-                let result = self.user_queries.fold_in(basket, deadline).await;
+                let user_queries = self.user_queries.in_collection(shard.collection)?;
+                let result = user_queries.fold_in(basket, deadline).await;
                 Ok(ShardResponse::FoldIn(vec![(shard, result)]))
             }
             ShardRequest::GetAppliedIndexes { shards } => {
@@ -347,16 +366,19 @@ impl ShardService {
             }
 
             // Training snapshots.
-            ShardRequest::CreateTrainingSnapshot { job, epoch, schema } => {
-                for replica in self.replicas.owning_slots() {
+            ShardRequest::CreateTrainingSnapshot { collection, job, epoch, schema } => {
+                for replica in self.replicas.owning_slots_in(collection) {
                     ensure_not_restoring(&replica)?;
                 }
-                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema };
                 let positions = self.training_snapshots.create(&self.replicas, attempt, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(positions))
             }
             ShardRequest::PinTrainingSnapshot { job, epoch, positions, schema } => {
-                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let Some(collection) = positions.first().map(|position| position.shard.collection) else {
+                    return Ok(ShardResponse::SnapshotPositions(Vec::new()));
+                };
+                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema };
                 let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(pinned))
             }
@@ -377,29 +399,41 @@ impl ShardService {
     }
 
     async fn measure_reasons(&self, request: &MeasureReasonsRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let user_queries = self.user_queries.in_collection(request.shard.collection)?;
         let result = match &request.history {
             ExplainedHistory::User(user_id) => {
                 // An error fails the whole request, so that the gateway looks for the leader.
                 let (replica, users) = self.readable_user_replica(request.shard)?;
-                let measured =
-                    self.user_queries.measure_user_reasons(&replica, &users, user_id, request, deadline).await?;
+                let measured = user_queries.measure_user_reasons(&replica, &users, user_id, request, deadline).await?;
                 Ok(measured)
             }
             ExplainedHistory::Basket(signals) | ExplainedHistory::Cart(signals) => {
                 let basket = docent_shard::UserHistoryView::from_signals(signals)?;
-                self.user_queries.measure_basket_reasons(basket, request, deadline).await
+                user_queries.measure_basket_reasons(basket, request, deadline).await
             }
         };
         Ok(ShardResponse::MeasuredReasons(vec![(request.shard, result)]))
     }
 
-    fn audience_reader(&self) -> AudienceReader<'_> {
-        AudienceReader {
-            replicas: &self.replicas,
-            user_queries: &self.user_queries,
-            product_directories: &self.product_directories,
-            threads: self.threads,
+    fn audience_reader(&self, shard: ShardId) -> Result<AudienceReader<'_>> {
+        let user_queries = self.user_queries.in_collection(shard.collection)?;
+        Ok(AudienceReader { replicas: &self.replicas, user_queries, threads: self.threads })
+    }
+
+    /// Returns a number that changes whenever a shard's log or counts do, if this node leads it and the counts are
+    /// current. It uses no read barrier, which would wake the shard's Raft group.
+    fn shard_revision(&self, replica: &LocalReplica) -> Option<(ShardId, u64)> {
+        if !replica.group.is_leader() || self.staleness.check(replica).ok()? {
+            return None;
         }
+        let revision = match &replica.state {
+            ReplicaState::Items(_) => replica.group.applied_index(),
+            ReplicaState::Users(users) => {
+                let collection = self.collections.get(replica.shard_id.collection).ok()?;
+                self.popularity_counter.revision(&collection, replica, users)?
+            }
+        };
+        Some((replica.shard_id, revision))
     }
 
     /// Waits briefly if the shard is the child of a split and a gateway has learned of its parent's retirement first.
@@ -505,19 +539,24 @@ impl ShardService {
         }
     }
 
+    /// Returns the size of a shard: the count if one is kept, and otherwise an estimate.
+    async fn stored_bytes(&self, shard: ShardId, deadline: Deadline) -> Result<u64> {
+        let replica = self.replicas.get(shard)?;
+        let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
+        if let Some(bytes) = replica.store.counted_bytes() {
+            return Ok(bytes);
+        }
+        let estimate = move || docent_store::size::estimate_bytes(&*view, shard.keyspace, replica.slots);
+        self.scan_pool.run(shard.collection, ScanPriority::Low, estimate).await?
+    }
+
     /// Reads a user as the API shows it. This counts the user's events, which may be many, so it runs on a blocking
     /// thread.
-    async fn get_user(
-        &self,
-        shard: ShardId,
-        tenant: TenantId,
-        user_id: UserId,
-        deadline: Deadline,
-    ) -> Result<ShardResponse> {
+    async fn get_user(&self, shard: ShardId, user_id: UserId, deadline: Deadline) -> Result<ShardResponse> {
         let (replica, users) = self.readable_user_replica(shard)?;
         let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         let machine = users.machine;
-        let read = self.threads.run_blocking(move || machine.user(&*view, &tenant, &user_id)).await;
+        let read = self.threads.run_blocking(move || machine.user(&*view, &user_id)).await;
         let user = read.map_err(internal_error)??;
         Ok(ShardResponse::User(user))
     }
@@ -525,6 +564,8 @@ impl ShardService {
     /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
     async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
         let service = self.clone();
+        let Some(collection) = search.shards.first().map(|first| first.shard.collection) else { return Ok(Vec::new()) };
+        self.flood_throttle.record_shard_query(collection);
         let priority = match self.search_priority(&search) {
             ScanPriority::Normal if self.is_search_cached(&search) => ScanPriority::Inline,
             priority => priority,
@@ -532,27 +573,31 @@ impl ShardService {
         match search.source.clone() {
             RetrievalSource::Clicks(clicks) => {
                 let base = SearchRequest { source: clicks.base_source(), ..search };
-                self.search_by_clicks(base, clicks, deadline).await
+                self.search_by_clicks(collection, base, clicks, deadline).await
             }
             RetrievalSource::Popular(scope) => {
-                self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
+                self.scan_pool
+                    .run(collection, priority, move || service.search_popular(&scope, &search, deadline))
+                    .await
             }
             RetrievalSource::Scored(scored) => {
-                self.scan_pool.run(priority, move || service.search_scored(&scored, &search, deadline)).await
+                self.scan_pool
+                    .run(collection, priority, move || service.search_scored(&scored, &search, deadline))
+                    .await
             }
             RetrievalSource::Unliked { seed } => {
-                self.scan_pool.run(priority, move || service.sample_unliked(seed, &search, deadline)).await
+                self.scan_pool.run(collection, priority, move || service.sample_unliked(seed, &search, deadline)).await
             }
             // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
             // sooner than a batch would form.
             RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
                 let search = PendingSearch { search, deadline };
-                self.scan_pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await
+                self.scan_pool.run(collection, priority, move || service.scan(&[search], priority).swap_remove(0)).await
             }
             RetrievalSource::Model { .. } => {
                 let search = PendingSearch { search, deadline };
                 self.search_batcher
-                    .submit(search, &self.scan_pool, move |searches| service.scan(searches, priority))
+                    .submit(collection, search, &self.scan_pool, move |searches| service.scan(searches, priority))
                     .await
             }
         }
@@ -727,14 +772,14 @@ impl ShardService {
     }
 
     /// Reads one kind of data for the given items of each shard. Each shard succeeds or fails separately.
-    fn read_items(&self, ItemReadRequest { tenant, kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
+    fn read_items(&self, ItemReadRequest { kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
         Ok(match kind {
             ReadKind::Metadata => {
-                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(&tenant, shard, ids)))
+                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(shard, ids)))
             }
-            ReadKind::StoreMetadata { store_code } => ShardResponse::Items(map_shards(shards, |shard, ids| {
-                self.read_items_in_store(&tenant, shard, ids, &store_code)
-            })),
+            ReadKind::StoreMetadata { store_code } => {
+                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_items_in_store(shard, ids, &store_code)))
+            }
             ReadKind::Payload { version, payload_kind } => {
                 let payload_kind: ItemPayloadKind = payload_kind.decode()?;
                 ShardResponse::Payloads(map_shards(shards, |shard, ids| {
@@ -885,43 +930,32 @@ impl ShardService {
         Ok((result, template))
     }
 
-    fn read_items_in_store(
-        &self,
-        tenant: &TenantId,
-        shard: ShardId,
-        ids: &[ItemId],
-        store_code: &str,
-    ) -> Result<Vec<Option<ItemState>>> {
-        let mut states = self.read_item_states(tenant, shard, ids)?;
+    fn read_items_in_store(&self, shard: ShardId, ids: &[ItemId], store_code: &str) -> Result<Vec<Option<ItemState>>> {
+        let mut states = self.read_item_states(shard, ids)?;
         let (replica, items) = self.readable_item_replica(shard)?;
         let view = replica.view()?;
         for ItemState { item, .. } in states.iter_mut().flatten() {
             let id = StoreRowId { item_id: item.item_id.clone(), store_code: store_code.to_owned() };
-            item.attributes.extend(items.machine.store_row(&*view, tenant, id)?.attributes);
+            item.attributes.extend(items.machine.store_row(&*view, id)?.attributes);
         }
         Ok(states)
     }
 
-    fn read_item_states(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
+    fn read_item_states(&self, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
         self.staleness.check(&replica)?;
-        ids.iter().map(|id| read_item_state(&replica, &items, tenant, id)).collect()
+        ids.iter().map(|id| read_item_state(&replica, &items, id)).collect()
     }
 }
 
 /// Reads an item through the record cache, and adds its current event count.
-fn read_item_state(
-    replica: &LocalReplica,
-    items: &ItemReplicaState,
-    tenant: &TenantId,
-    id: &ItemId,
-) -> Result<Option<ItemState>> {
+fn read_item_state(replica: &LocalReplica, items: &ItemReplicaState, id: &ItemId) -> Result<Option<ItemState>> {
     let state = match items.record_cache.get(id.as_arc(), CacheVersion::default()) {
         Some(cached) => cached,
         None => {
             let read_start = items.record_cache.start_read();
-            let stored = items.machine.item(&*replica.view()?, tenant, id)?.map(Arc::new);
+            let stored = items.machine.item(&*replica.view()?, id)?.map(Arc::new);
             items.record_cache.put(read_start, id.as_arc().clone(), CacheVersion::default(), stored.clone());
             stored
         }

@@ -8,7 +8,7 @@ use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_rpc::RpcHandler;
 use docent_runtime::{Clock, Deadline};
 use docent_serving::shard_popularity::ShardPopularity;
-use docent_types::{Result, codec};
+use docent_types::{CollectionId, Result, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -21,16 +21,17 @@ pub(crate) struct StatisticsService {
 }
 
 impl StatisticsService {
-    fn collect(&self) -> Result<NodeStatistics> {
+    fn collect(&self, body: &[u8]) -> Result<NodeStatistics> {
+        let gateway = requested_collection(&self.gateway, body)?;
         let mut shards = Vec::new();
-        for replica in self.replicas.owning_slots() {
-            if replica.group.status().is_leader()
+        for replica in self.replicas.owning_slots_in(gateway.collection_id()) {
+            if replica.group.is_leader()
                 && let Some(counts) = self.shard_statistics(&replica)?
             {
                 shards.push((replica.shard_id, counts));
             }
         }
-        Ok(NodeStatistics { traffic: self.gateway.traffic_history(), shards })
+        Ok(NodeStatistics { traffic: gateway.traffic_history(), shards })
     }
 
     fn shard_statistics(&self, replica: &LocalReplica) -> Result<Option<ShardStatistics>> {
@@ -46,8 +47,8 @@ impl StatisticsService {
 }
 
 impl RpcHandler for StatisticsService {
-    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        let response = self.collect().map(|statistics| codec::encode(&statistics));
+    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let response = self.collect(&body).map(|statistics| codec::encode(&statistics));
         std::future::ready(response).boxed()
     }
 }
@@ -56,7 +57,14 @@ impl RpcHandler for StatisticsService {
 pub(crate) struct CollectorService(pub(crate) Gateway);
 
 impl RpcHandler for CollectorService {
-    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        std::future::ready(Ok(codec::encode(&self.0.unused_collector_input()))).boxed()
+    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let gateway = requested_collection(&self.0, &body);
+        std::future::ready(gateway.map(|gateway| codec::encode(&gateway.unused_collector_input()))).boxed()
     }
+}
+
+/// Returns the gateway of the collection that a request names. An empty request means the default collection.
+fn requested_collection(gateway: &Gateway, body: &[u8]) -> Result<Gateway> {
+    let id = if body.is_empty() { CollectionId::DEFAULT } else { codec::decode("a collection's id", body)? };
+    gateway.in_collection(id)
 }

@@ -1,7 +1,7 @@
-//! Writes the erasure list to `backup_dir` after each purge has started (decision 0068).
+//! Writes the erasure list of each collection to `backup_dir` after each purge has started (decision 0068).
 //!
 //! Every node with that setting registers in the cluster metadata. The live one with the lowest id writes the list. If
-//! it fails, it keeps trying, and the next one tries too.
+//! it fails, it keeps trying, and the next one tries too. All of them mark the backups of deleted collections.
 
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
@@ -12,11 +12,14 @@ use docent_runtime::disk::Disk;
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_security::erasure_list::ErasureListPart;
 use docent_storage::Location;
+use docent_storage::collection_folders::{collection_folder, create_collection_folder, mark_deleted};
 use docent_storage::erasure_list::{ErasureListPublisher, PublishedList};
 use docent_types::backup::BackupReport;
+use docent_types::collection::{CollectionId, CollectionState};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::TryStreamExt;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +31,9 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// A file operation that takes longer is reported as a failure, so that other nodes try.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The purge for which this node has last written each collection's list. A retry skips those that are current.
+type WrittenLists = BTreeMap<CollectionId, u64>;
 
 /// The task that writes the erasure list.
 pub(crate) struct ErasureListTask {
@@ -45,8 +51,12 @@ impl ErasureListTask {
     pub(crate) async fn run(self) -> Result<()> {
         let mut metadata_watch = self.cluster_metadata.clone();
         let mut retry_pause = MIN_RETRY_PAUSE;
+        let mut written = WrittenLists::new();
+        let mut previous = metadata_watch.borrow().clone();
         loop {
             let metadata = metadata_watch.borrow_and_update().clone();
+            self.mark_deleted_collections(&previous, &metadata).await;
+            previous = metadata.clone();
             let has_backup_dir = self.backup_dir.is_some();
             let is_registered = metadata.backups.list_writers.contains_key(&self.node);
             let result = if is_registered != has_backup_dir {
@@ -54,7 +64,7 @@ impl ErasureListTask {
             } else if let Some(dir) = &self.backup_dir
                 && should_write(&metadata, self.node)
             {
-                self.write_and_report(dir, &metadata).await
+                self.write_and_report(dir, &metadata, &mut written).await
             } else if metadata_watch.changed().await.is_ok() {
                 continue;
             } else {
@@ -71,18 +81,36 @@ impl ErasureListTask {
         }
     }
 
-    async fn write_and_report(&self, dir: &Location, metadata: &ClusterMetadata) -> Result<()> {
-        let purge = metadata.purges.latest;
-        match self.write_list(dir).await {
-            Ok(published) => {
-                tracing::info!(purge, path = %published.location, "wrote the erasure list");
-                for warning in &published.warnings {
-                    tracing::warn!("{warning}");
-                }
-                self.report(BackupReport::ListWritten { purge }).await
+    /// Lets the backups of the collections that were deleted since `previous` expire.
+    async fn mark_deleted_collections(&self, previous: &ClusterMetadata, metadata: &ClusterMetadata) {
+        let (Some(dir), Some(cluster)) = (&self.backup_dir, &metadata.cluster) else { return };
+        // A collection can also vanish in a recovery from older metadata, and then its backups are needed.
+        if metadata.purges.after_deleted_collection <= previous.purges.after_deleted_collection {
+            return;
+        }
+        for collection in previous.collections.iter() {
+            if metadata.collections.get(collection.id).is_some() {
+                continue;
             }
+            let folder = collection_folder(dir, &collection.name);
+            let lineage = collection.lineage(cluster.id);
+            if let Err(error) = self.on_disk(move || mark_deleted(&folder, &lineage)).await {
+                tracing::warn!(collection = %collection.name, %error, "a deleted collection's backups may not expire");
+            }
+        }
+    }
+
+    async fn write_and_report(
+        &self,
+        dir: &Location,
+        metadata: &ClusterMetadata,
+        written: &mut WrittenLists,
+    ) -> Result<()> {
+        let purge = metadata.purges.latest;
+        match self.write_lists(dir, metadata, written).await {
+            Ok(()) => self.report(BackupReport::ListWritten { purge }).await,
             Err(error) => {
-                let message = format!("{dir}: {}", error.message);
+                let message = error.message.clone();
                 if metadata.backups.list_writers.get(&self.node).and_then(Option::as_ref) != Some(&message) {
                     self.report(BackupReport::ListFailed { node: self.node, purge, message }).await?;
                 }
@@ -91,11 +119,43 @@ impl ErasureListTask {
         }
     }
 
-    async fn write_list(&self, dir: &Location) -> Result<PublishedList> {
+    /// Writes the lists that the latest purge lacks. One collection's failure does not keep the others from theirs.
+    async fn write_lists(&self, dir: &Location, metadata: &ClusterMetadata, written: &mut WrittenLists) -> Result<()> {
+        let purge = metadata.purges.latest;
+        written.retain(|_, written_for| *written_for == purge);
+        let mut result = Ok(());
+        // A dropped collection's last erasures must outlast it, because its backups do.
+        for collection in metadata.collections.iter() {
+            if written.contains_key(&collection.id) {
+                continue;
+            }
+            match self.write_list(dir, collection).await {
+                Ok(published) => {
+                    tracing::info!(purge, path = %published.location, "wrote the erasure list");
+                    for warning in &published.warnings {
+                        tracing::warn!("{warning}");
+                    }
+                    written.insert(collection.id, purge);
+                }
+                // Somebody has given up a restore, whose shards are still closed.
+                Err(_) if collection.dropped.is_some() && collection.is_restore_pending() => {}
+                Err(error) => {
+                    let folder = collection_folder(dir, &collection.name);
+                    result = Err(Error::new(error.kind, format!("{folder}: {}", error.message)));
+                }
+            }
+        }
+        result
+    }
+
+    async fn write_list(&self, dir: &Location, collection: &CollectionState) -> Result<PublishedList> {
+        let gateway = self.gateway.in_collection(collection.id)?;
         let disk = self.disk.clone();
         let dir = dir.clone();
-        let mut writer = self.on_disk(move || ErasureListPublisher::create(disk, &dir)).await?;
-        let mut parts = ErasureListExporter::new(&self.gateway).export_erasure_list().await?;
+        let name = collection.name.clone();
+        let create = move || ErasureListPublisher::create(disk, &create_collection_folder(&dir, &name)?);
+        let mut writer = self.on_disk(create).await?;
+        let mut parts = ErasureListExporter::new(&gateway).export_erasure_list().await?;
         loop {
             match parts.try_next().await? {
                 Some(ErasureListPart::Page(page)) => {

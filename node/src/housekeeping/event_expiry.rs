@@ -1,7 +1,7 @@
 //! The task that deletes expired events from the user shards that this node leads.
 //!
 //! A pass over a shard consists of bounded steps, each of which is one log entry. The shards take turns, and the task
-//! pauses after each step for as long as the step took. While the schema has no retention period, it only waits for the
+//! pauses after each step for as long as the step took. While no schema has a retention period, it only waits for a
 //! schema to change.
 
 use crate::internal_error;
@@ -15,7 +15,7 @@ use docent_shard::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
-use docent_types::{Keyspace, ReplicaId, Result, TenantId, codec};
+use docent_types::{CollectionId, Keyspace, ReplicaId, Result, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,12 +51,15 @@ impl EventExpiry {
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut states: BTreeMap<ReplicaId, ShardExpiryState> = BTreeMap::new();
         loop {
-            if self.cluster_metadata.wait_for(|metadata| has_retention(metadata)).await.is_err() {
+            if self.cluster_metadata.wait_for(|metadata| has_any_retention(metadata)).await.is_err() {
                 return Ok(());
             }
             let mut previous_states = std::mem::take(&mut states);
             for replica in self.replicas.owning_slots() {
-                if replica.shard_id.keyspace != Keyspace::Users || !replica.group.status().is_leader() {
+                if replica.shard_id.keyspace != Keyspace::Users
+                    || !replica.group.is_leader()
+                    || !has_retention(&self.cluster_metadata.borrow(), replica.shard_id.collection)
+                {
                     continue;
                 }
                 let state = previous_states.remove(&replica.replica_id).unwrap_or(ShardExpiryState::Idle);
@@ -89,13 +92,14 @@ impl EventExpiry {
     /// Begins or resumes a pass if one is due. This node's own clock only decides when to ask for the agreed time.
     async fn begin_if_due(&self, replica: &LocalReplica) -> Result<ShardExpiryState> {
         let stored = read_expiry_progress(&*replica.view()?)?;
-        let by_own_clock = self.current_pass(self.clock.now_ms());
+        let by_own_clock = self.current_pass(replica, self.clock.now_ms())?;
         let is_due = ExpiryProgress::due(stored.clone(), by_own_clock.clone()).is_some();
         if !is_due || ensure_not_restoring(replica).is_err() {
             return Ok(ShardExpiryState::Idle);
         }
 
-        let started_ms = RetentionCheck::new(&self.gateway).agreed_time_ms(replica.shard_id).await?;
+        let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
+        let started_ms = RetentionCheck::new(&gateway).agreed_time_ms(replica.shard_id).await?;
         Ok(match ExpiryProgress::due(stored, ExpiryPass { started_ms, ..by_own_clock }) {
             Some(progress) => {
                 let cursor = ExpiryCursor::at_slot(progress.next_slot);
@@ -112,27 +116,27 @@ impl EventExpiry {
         mut progress: ExpiryProgress,
         cursor: ExpiryCursor,
     ) -> Result<ShardExpiryState> {
-        let current = self.current_pass(progress.pass.started_ms);
+        let current = self.current_pass(replica, progress.pass.started_ms)?;
         if !progress.pass.may_continue(&current) {
             return Ok(ShardExpiryState::Idle);
         }
         let slots = replica.slots;
         let pass = progress.pass.clone();
         let found = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
-            find_expired_events(view, &TenantId::default(), slots, &pass, cursor)
+            find_expired_events(view, slots, &pass, cursor)
         })
         .await?;
         if !found.events.is_empty() {
+            let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
             // A node that is cut off from the coordinators must not go on with a period that has been corrected.
-            RetentionCheck::new(&self.gateway).ensure_newest_schema(current.schema_revision).await?;
+            RetentionCheck::new(&gateway).ensure_newest_schema(current.schema_revision).await?;
         }
 
         match &found.next {
             Some(next) => progress.next_slot = next.slot,
             None => progress.finish(),
         }
-        let command =
-            UserCommand::ExpireEvents { tenant: TenantId::default(), events: found.events, progress: progress.clone() };
+        let command = UserCommand::ExpireEvents { events: found.events, progress: progress.clone() };
         let (_, outcome) = replica.propose(codec::encode(&command), Deadline::after(STEP_TIMEOUT)).await?;
         match codec::decode("a write's outcome", &outcome)? {
             UserOutcome::Deleted(count) => metrics::counter!("docent_events_expired_total").increment(count),
@@ -144,24 +148,29 @@ impl EventExpiry {
     }
 
     /// Returns the pass that this node's cluster metadata asks for.
-    fn current_pass(&self, started_ms: i64) -> ExpiryPass {
+    fn current_pass(&self, replica: &LocalReplica, started_ms: i64) -> Result<ExpiryPass> {
         let metadata = self.cluster_metadata.borrow();
-        ExpiryPass {
-            retention: EventRetention::from_schema(&metadata.collection.schema),
+        let schema = &metadata.collections.require(replica.shard_id.collection)?.schema;
+        Ok(ExpiryPass {
+            retention: EventRetention::from_schema(schema),
             started_ms,
-            schema_revision: metadata.collection.schema.revision,
+            schema_revision: schema.revision,
             purge: metadata.purges.latest,
-        }
+        })
     }
 }
 
-fn has_retention(metadata: &ClusterMetadata) -> bool {
-    EventRetention::from_schema(&metadata.collection.schema).is_enabled()
+fn has_any_retention(metadata: &ClusterMetadata) -> bool {
+    metadata.collections.iter().any(|collection| has_retention(metadata, collection.id))
+}
+
+fn has_retention(metadata: &ClusterMetadata, id: CollectionId) -> bool {
+    metadata.collections.get(id).is_some_and(|collection| EventRetention::from_schema(&collection.schema).is_enabled())
 }
 
 /// Returns true if the replica has applied the deletion of all events that had expired when purge `number` began.
 pub(crate) fn has_expired_for_purge(replica: &LocalReplica, metadata: &ClusterMetadata, number: u64) -> Result<bool> {
-    if !has_retention(metadata) {
+    if !has_retention(metadata, replica.shard_id.collection) {
         return Ok(true);
     }
     Ok(read_expiry_progress(&*replica.view()?)?.is_some_and(|progress| progress.finished_purge >= number))

@@ -1,11 +1,11 @@
 //! The task with which a shard's leader finishes merges and erasures that a gateway left half done (decision 0054).
 
-use crate::replicas::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
+use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use crate::replicas::user_snapshots::ReplicaSnapshots;
 use docent_gateway::Gateway;
 use docent_gateway::data::users::UserAccess;
-use docent_shard::merge;
-use docent_types::{Result, UserId};
+use docent_shard::{StateView, merge};
+use docent_types::{CollectionId, Result, UserId};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,30 +26,35 @@ pub(crate) async fn run(replicas: Arc<LocalReplicas>, gateway: Gateway) -> Resul
         for replica in replicas.owning_slots() {
             let ReplicaState::Users(users) = &replica.state else { continue };
             users.services.get::<ReplicaSnapshots>().expire();
-            if !replica.group.status().is_leader() {
+            if !replica.group.is_leader() {
                 continue;
             }
-            match pending_ids(&replica) {
-                Ok(user_ids) => pending.extend(user_ids),
+            let collection = replica.shard_id.collection;
+            match users.pending_merges.get(&replica, pending_ids) {
+                Ok(user_ids) => pending.extend(user_ids.into_iter().map(|user_id| (collection, user_id))),
                 Err(error) => tracing::debug!(shard = %replica.shard_id, %error, "could not read the pending merges"),
             }
         }
 
-        let abandoned: Vec<UserId> = pending.intersection(&pending_before).cloned().collect();
+        let abandoned: Vec<(CollectionId, UserId)> = pending.intersection(&pending_before).cloned().collect();
         metrics::gauge!("docent_merges_pending").set(abandoned.len() as f64);
         let recoveries = futures::stream::iter(abandoned);
-        recoveries.for_each_concurrent(CONCURRENT_RECOVERIES, |user_id| recover(&gateway, user_id)).await;
+        recoveries
+            .for_each_concurrent(CONCURRENT_RECOVERIES, |(collection, user_id)| recover(&gateway, collection, user_id))
+            .await;
         pending_before = pending;
     }
 }
 
-fn pending_ids(replica: &LocalReplica) -> Result<Vec<UserId>> {
-    let activity = merge::read_merge_activity(&*replica.view()?)?;
-    Ok(activity.pending.into_iter().map(|(_tenant, user_id)| user_id).collect())
+fn pending_ids(view: &dyn StateView) -> Result<Vec<UserId>> {
+    let activity = merge::read_merge_activity(view)?;
+    Ok(activity.pending.into_iter().collect())
 }
 
-async fn recover(gateway: &Gateway, user_id: UserId) {
-    if let Err(error) = UserAccess::new(gateway).finish_pending_merge(&user_id).await {
+async fn recover(gateway: &Gateway, collection: CollectionId, user_id: UserId) {
+    if let Ok(gateway) = gateway.in_collection(collection)
+        && let Err(error) = UserAccess::new(&gateway).finish_pending_merge(&user_id).await
+    {
         tracing::debug!(%error, "a pending merge or erasure could not be finished and will be tried again");
     }
 }

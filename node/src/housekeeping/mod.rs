@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `collection_monitor` | starts and ends the tasks of each collection, and finds the idle ones |
 //! | `purge` | removes erased and deleted personal data from this node's files |
 //! | `erasure_list` | writes the list of erasures and opt-outs to the backup location |
 //! | `recommendation_expiry` | removes expired stored recommendations |
@@ -12,6 +13,7 @@
 //! | `split` | splits the shards that this node leads |
 //! | `data_dir_search` | searches all files of a stopped member for a text |
 
+pub(crate) mod collection_monitor;
 pub mod data_dir_search;
 pub mod disk_monitor;
 pub(crate) mod erasure_list;

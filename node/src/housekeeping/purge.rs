@@ -5,16 +5,20 @@
 //!    since its last purge, it replaces its Raft snapshot and truncates its log.
 //! 3. The journal is compacted and the store is rewritten.
 //! 4. The old store is deleted once the jobs, backups and exports that read it have ended, or after `purge_wait_s`.
-//! 5. The node reports to the coordinators.
+//! 5. If a collection was deleted, the model parts that no other one has are removed.
+//! 6. The node reports to the coordinators.
 //!
 //! Every step can be repeated, and nothing is recorded before the last, so after a crash the purge simply starts again.
 
 use crate::housekeeping::event_expiry::has_expired_for_purge;
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
+use crate::models::part_cleanup::remove_unused_parts;
+use crate::models::part_store::PartStore;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::membership_reconciler::replica_key;
 use crate::replicas::replica_manager::PURGED_THROUGH_KEY;
+use crate::training::snapshot::TrainingSnapshots;
 use docent_gateway::Gateway;
 use docent_gateway::data::purges::PurgeAccess;
 use docent_journal::Journal;
@@ -27,7 +31,8 @@ use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::purge::{PurgeProgress, PurgeReport};
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -82,6 +87,8 @@ pub(crate) struct Purger {
     pub(crate) journal: Journal,
     pub(crate) store: StateStore,
     pub(crate) reserve: DiskReserve,
+    pub(crate) part_store: Arc<PartStore>,
+    pub(crate) training_snapshots: Arc<TrainingSnapshots>,
     pub(crate) worker: Arc<TrainingWorker>,
     pub(crate) threads: BlockingExecutor,
     pub(crate) supervisor: Supervisor,
@@ -101,6 +108,8 @@ struct PurgePlan {
     deleted: Vec<ReplicaId>,
     /// False if no file can hold anything that the purge would remove.
     must_rewrite: bool,
+    /// Whether a collection was deleted since this node's last purge.
+    has_deleted_collection: bool,
 }
 
 impl Purger {
@@ -167,15 +176,19 @@ impl Purger {
                 deleted.push(*id);
             }
         }
+        let hosted_shards: BTreeSet<ShardId> = hosted.iter().map(|(replica, _)| replica.shard_id).collect();
         // An old copy of the data directory can bring back replicas that the cluster metadata has forgotten.
         for shard in self.journal.group_ids().into_iter().filter_map(ShardId::from_group) {
-            if shard.keyspace == Keyspace::Users && !hosted.iter().any(|(replica, _)| replica.shard_id == shard) {
+            let must_be_purged =
+                shard.keyspace == Keyspace::Users || metadata.collections.get(shard.collection).is_none();
+            if must_be_purged && !hosted_shards.contains(&shard) {
                 return Err(waiting_error(format!("the former replica of shard {shard} is deleted")));
             }
         }
 
-        if !hosted.is_empty() {
-            PurgeAccess::new(&self.gateway).prepare_purge(number).await?;
+        let collections: BTreeSet<CollectionId> = hosted_shards.iter().map(|shard| shard.collection).collect();
+        for collection in collections {
+            PurgeAccess::new(&self.gateway.in_collection(collection)?).prepare_purge(number).await?;
         }
         let mut to_truncate = Vec::new();
         for (replica, reported_through) in &hosted {
@@ -187,20 +200,23 @@ impl Purger {
         }
 
         let has_missed_purges = purged_through < metadata.purges.completed;
-        let must_rewrite = !to_truncate.is_empty() || !deleted.is_empty() || has_missed_purges;
+        let has_deleted_collection = purged_through < metadata.purges.after_deleted_collection;
+        let must_rewrite =
+            !to_truncate.is_empty() || !deleted.is_empty() || has_missed_purges || has_deleted_collection;
         if must_rewrite {
             self.ensure_free_space().await?;
         }
         let hosted = hosted.iter().map(|(replica, _)| replica.replica_id).collect();
-        Ok(PurgePlan { number, hosted, to_truncate, deleted, must_rewrite })
+        Ok(PurgePlan { number, hosted, to_truncate, deleted, must_rewrite, has_deleted_collection })
     }
 
     /// Waits until a replica has applied the purge's mark, and the deletion of all events that had expired before it.
     async fn catch_up(&self, replica: &LocalReplica, number: u64) -> Result<()> {
+        let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
         let started_at = Instant::now();
         loop {
             // Repeating the mark ends the wait with an error if the shard loses its leader or this replica its contact.
-            let index = PurgeAccess::new(&self.gateway).mark_purge(replica.shard_id, number).await?;
+            let index = PurgeAccess::new(&gateway).mark_purge(replica.shard_id, number).await?;
             let catching_up = format!("catching up with the leader of shard {}", replica.shard_id);
             Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
             let metadata = self.cluster_metadata.borrow().clone();
@@ -257,9 +273,16 @@ impl Purger {
     }
 
     async fn rewrite_files(&self, plan: &PurgePlan) -> Result<()> {
+        let started_at = Instant::now();
+        if plan.has_deleted_collection {
+            // The metadata must show every job and restore that has written a part by now.
+            let progress = PurgeProgress { message: "removing a deleted collection".to_owned(), is_failing: false };
+            let index = self.send_report(PurgeReport::Progress(progress)).await?;
+            self.cluster_metadata.clone().wait_for(|metadata| metadata.index >= index).await.map_err(internal_error)?;
+        }
         // A job that has started may hold the state from before the mark, in its snapshot and in its checkpoints.
         let metadata = self.cluster_metadata.borrow().clone();
-        let started_jobs = metadata.jobs.values().filter(|job| !job.state.is_finished() && job.epoch > 0);
+        let started_jobs = metadata.jobs().map(|(_, job)| job).filter(|job| !job.state.is_finished() && job.epoch > 0);
         let earlier_jobs: Vec<u64> = started_jobs.map(|job| job.id).collect();
 
         self.report_step("step 1 of 3: replacing Raft snapshots and compacting the journal").await;
@@ -281,7 +304,17 @@ impl Purger {
         let deadline = Deadline::after(self.reader_timeout);
         self.wait_for_jobs(&earlier_jobs, deadline).await?;
         self.remove_old_store(deadline).await?;
+        if plan.has_deleted_collection {
+            self.remove_unused_parts(started_at).await?;
+        }
         self.clear_caches()
+    }
+
+    async fn remove_unused_parts(&self, arrived_before: Instant) -> Result<()> {
+        let metadata = self.cluster_metadata.borrow().clone();
+        let part_store = self.part_store.clone();
+        let remove = move || remove_unused_parts(&part_store, &metadata, |arrived_at| arrived_at >= arrived_before);
+        self.threads.run_blocking(remove).await.map_err(internal_error)?.map(drop)
     }
 
     async fn compact_journal(&self) -> Result<()> {
@@ -306,8 +339,12 @@ impl Purger {
             if tokio::time::timeout(deadline.remaining(), finished).await.is_ok() {
                 continue;
             }
+            let Some(collection) = metadata_watch.borrow().job(job).map(|(collection, _)| collection.id) else {
+                continue;
+            };
             tracing::warn!(job, "cancelling a training job that has held up a purge for purge_wait_s; train again");
-            self.coordinators.call(&CoordinatorRequest::CancelJob(job), Deadline::after(COORDINATOR_TIMEOUT)).await?;
+            let request = CoordinatorRequest::CancelJob(job).in_collection(collection);
+            self.coordinators.call(&request, Deadline::after(COORDINATOR_TIMEOUT)).await?;
             metadata_watch.wait_for(|metadata| !is_job_unfinished(metadata, job)).await.map_err(internal_error)?;
         }
         Ok(())
@@ -341,8 +378,7 @@ impl Purger {
     /// Drops the histories that training has cached, and deletes the checkpoints of finished jobs.
     fn clear_caches(&self) -> Result<()> {
         let metadata = self.cluster_metadata.borrow().clone();
-        let has_finished = |job| metadata.jobs.get(&job).is_some_and(|job| job.state.is_finished());
-        self.worker.purge(|job| !has_finished(job)).map_err(internal_error)
+        self.worker.purge(|job| self.training_snapshots.may_be_running(&metadata, job)).map_err(internal_error)
     }
 
     async fn report_step(&self, message: &str) {
@@ -394,7 +430,7 @@ impl Purger {
 }
 
 fn is_job_unfinished(metadata: &ClusterMetadata, job: u64) -> bool {
-    metadata.jobs.get(&job).is_some_and(|job| !job.state.is_finished())
+    metadata.job(job).is_some_and(|(_, job)| !job.state.is_finished())
 }
 
 fn waiting_error(condition: String) -> Error {

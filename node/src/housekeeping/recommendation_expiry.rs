@@ -6,7 +6,8 @@ use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_shard::recommendation_store;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Keyspace, Result, TenantId, codec};
+use docent_types::{CollectionId, Keyspace, Result, codec};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -34,25 +35,40 @@ impl RecommendationExpiry {
     /// Removes expired recommendations at intervals, and as soon as the retention period changes.
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut known = retention_settings(&self.cluster_metadata.borrow());
-        let mut section_removed_ms = None;
+        let mut sections_removed_ms: BTreeMap<CollectionId, i64> = BTreeMap::new();
+        let mut full_sweep = Deadline::after(EXPIRY_INTERVAL);
         loop {
             let retention_changed = self.cluster_metadata.wait_for(|metadata| retention_settings(metadata) != known);
-            let is_node_stopping = matches!(tokio::time::timeout(EXPIRY_INTERVAL, retention_changed).await, Ok(Err(_)));
+            let is_node_stopping =
+                matches!(tokio::time::timeout(full_sweep.remaining(), retention_changed).await, Ok(Err(_)));
             if is_node_stopping {
                 return Ok(());
             }
-            let was_declared = known.is_declared;
-            known = retention_settings(&self.cluster_metadata.borrow());
-            if was_declared && !known.is_declared {
-                section_removed_ms = Some(self.clock.now_ms());
+            let previous = std::mem::replace(&mut known, retention_settings(&self.cluster_metadata.borrow()));
+            let is_full_sweep = full_sweep.has_passed();
+            if is_full_sweep {
+                full_sweep = Deadline::after(EXPIRY_INTERVAL);
             }
-            for replica in self.replicas.owning_slots() {
-                if replica.shard_id.keyspace == Keyspace::Users
-                    && replica.group.status().is_leader()
-                    && let Err(error) = self.expire_shard(&replica, section_removed_ms).await
-                {
-                    tracing::debug!(shard = %replica.shard_id, %error, "could not remove expired recommendations");
+            sections_removed_ms.retain(|id, _| known.contains_key(id));
+            for (id, settings) in &known {
+                let earlier = previous.get(id).unwrap_or(settings);
+                if earlier.is_declared && !settings.is_declared {
+                    sections_removed_ms.insert(*id, self.clock.now_ms());
                 }
+                if is_full_sweep || earlier != settings {
+                    self.expire_collection(*id, sections_removed_ms.get(id).copied()).await;
+                }
+            }
+        }
+    }
+
+    async fn expire_collection(&self, id: CollectionId, section_removed_ms: Option<i64>) {
+        for replica in self.replicas.owning_slots_in(id) {
+            if replica.shard_id.keyspace == Keyspace::Users
+                && replica.group.is_leader()
+                && let Err(error) = self.expire_shard(&replica, section_removed_ms).await
+            {
+                tracing::debug!(shard = %replica.shard_id, %error, "could not remove expired recommendations");
             }
         }
     }
@@ -61,8 +77,9 @@ impl RecommendationExpiry {
         let now_ms = self.clock.now_ms();
         let slots = replica.slots;
         let metadata = self.cluster_metadata.borrow().clone();
-        let schema = metadata.collection.schema.clone();
-        let mut before_ms = metadata.recommendation_retention_start_ms(now_ms).unwrap_or(now_ms);
+        let collection = metadata.collections.require(replica.shard_id.collection)?;
+        let schema = collection.schema.clone();
+        let mut before_ms = collection.recommendation_retention_start_ms(&metadata, now_ms).unwrap_or(now_ms);
         if let Some(removed_ms) = section_removed_ms
             && schema.recommendations.is_none()
             && (0..REMOVAL_RETRY_MS).contains(&(now_ms - removed_ms))
@@ -70,16 +87,12 @@ impl RecommendationExpiry {
             before_ms = before_ms.max(removed_ms);
         }
         let due_users = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
-            recommendation_store::users_due_for_expiry(view, &TenantId::default(), slots, before_ms, schema.revision)
+            recommendation_store::users_due_for_expiry(view, slots, before_ms, schema.revision)
         })
         .await?;
 
         for user_ids in due_users.chunks(MAX_USERS_PER_PROPOSAL) {
-            let command = UserCommand::ExpireRecommendations {
-                tenant: TenantId::default(),
-                user_ids: user_ids.to_vec(),
-                before_ms,
-            };
+            let command = UserCommand::ExpireRecommendations { user_ids: user_ids.to_vec(), before_ms };
             let (_, outcome) = replica.propose(codec::encode(&command), Deadline::after(STEP_TIMEOUT)).await?;
             if let UserOutcome::Deleted(expired_count) = codec::decode("a write's outcome", &outcome)? {
                 metrics::counter!("docent_recommendations_expired_total").increment(expired_count);
@@ -97,9 +110,10 @@ struct RetentionSettings {
     is_declared: bool,
 }
 
-fn retention_settings(cluster_metadata: &ClusterMetadata) -> RetentionSettings {
-    RetentionSettings {
-        keep_days: cluster_metadata.recommendation_keep_days(),
-        is_declared: cluster_metadata.collection.schema.recommendations.is_some(),
-    }
+fn retention_settings(cluster_metadata: &ClusterMetadata) -> BTreeMap<CollectionId, RetentionSettings> {
+    let settings = cluster_metadata.collections.iter().map(|collection| {
+        let keep_days = collection.recommendation_keep_days(cluster_metadata);
+        (collection.id, RetentionSettings { keep_days, is_declared: collection.schema.recommendations.is_some() })
+    });
+    settings.collect()
 }

@@ -7,6 +7,7 @@ use crate::internal_error;
 use docent_gateway::{Gateway, QueryServer};
 use docent_runtime::{BlockingExecutor, Supervisor};
 use docent_storage::Location;
+use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, NodeId, Result};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 /// The pause before a report is sent again.
 const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Writes one backup and removes the expired ones. It is called on a thread that may block.
+/// Backs up every collection and removes the expired backups. It is called on a thread that may block.
 pub type BackupWriter = fn(ScheduledBackup) -> Result<()>;
 
 /// What a [`BackupWriter`] needs for one backup.
@@ -27,8 +28,7 @@ pub struct ScheduledBackup {
     pub number: u64,
     /// The node's `backup_dir`.
     pub dir: Location,
-    /// The age at which earlier scheduled backups expire.
-    pub retention_s: u64,
+    pub schedule: BackupSchedule,
     /// A gRPC connection to this node, with all roles.
     pub connection: DuplexStream,
     /// Is closed when the node stops or the attempt is no longer wanted. The writer must then return.
@@ -56,7 +56,7 @@ impl ScheduledBackupTask {
             let own_attempt = activity.running_attempt().filter(|attempt| attempt.node == self.node);
             if let (Some(attempt), Some(schedule)) = (own_attempt, activity.schedule) {
                 tokio::select! {
-                    () = self.take_backup(attempt.number, schedule.retention_s) => {}
+                    () = self.take_backup(attempt.number, schedule) => {}
                     () = self.wait_until_ended(attempt.number) => {}
                 }
                 // The same attempt must not begin again while this node's metadata lacks the report.
@@ -77,8 +77,8 @@ impl ScheduledBackupTask {
         let _ = metadata_watch.wait_for(has_ended).await;
     }
 
-    async fn take_backup(&self, number: u64, retention_s: u64) {
-        let error: Option<Error> = self.write_backup(number, retention_s).await.err();
+    async fn take_backup(&self, number: u64, schedule: BackupSchedule) {
+        let error: Option<Error> = self.write_backup(number, schedule).await.err();
         if let Some(error) = &error {
             tracing::warn!(attempt = number, dir = %self.backup_dir, %error, "the scheduled backup failed");
         }
@@ -89,10 +89,10 @@ impl ScheduledBackupTask {
         }
     }
 
-    async fn write_backup(&self, number: u64, retention_s: u64) -> Result<()> {
+    async fn write_backup(&self, number: u64, schedule: BackupSchedule) -> Result<()> {
         let (_cancel_on_drop, cancellation) = oneshot::channel();
         let connection = self.query_server.connect_in_process(&self.gateway, &self.supervisor);
-        let backup = ScheduledBackup { number, dir: self.backup_dir.clone(), retention_s, connection, cancellation };
+        let backup = ScheduledBackup { number, dir: self.backup_dir.clone(), schedule, connection, cancellation };
         let writer = self.writer;
         BlockingExecutor::Os.run_blocking(move || writer(backup)).await.map_err(internal_error)?
     }

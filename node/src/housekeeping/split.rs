@@ -10,6 +10,7 @@ use docent_gateway::Gateway;
 use docent_placement::SlotHasher;
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_shard::split::{SplitPhase, SplitRecord};
+use docent_types::collection::CollectionState;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::split::{ShardSplit, SplitCommand, SplitCommandOutcome, SplitId, SplitState};
@@ -45,7 +46,7 @@ pub enum SplitAction {
 /// Returns the next action of the leader of `shard`. `retired_split` tells for which split, if any, a replica on this
 /// node has applied the retirement of a given parent.
 pub fn next_action(
-    metadata: &ClusterMetadata,
+    collection: &CollectionState,
     shard: ShardId,
     record: &SplitRecord,
     retired_split: impl Fn(ShardId) -> Option<SplitId>,
@@ -53,17 +54,17 @@ pub fn next_action(
     if matches!(record.phase, SplitPhase::Receiving | SplitPhase::Received) {
         // The parent's leader normally activates the children, but it may have failed just after the retirement. The
         // ids are compared, because this may be the child of a cancelled split that has not been deleted yet.
-        let has_local_parent_retired = metadata.collection.shard_splits.iter().any(|(parent, split)| {
+        let has_local_parent_retired = collection.shard_splits.iter().any(|(parent, split)| {
             split.children.iter().any(|child| child.id == shard) && retired_split(*parent) == Some(split.id())
         });
-        let owns_slots = has_local_parent_retired || metadata.collection.shards.contains_key(&shard);
+        let owns_slots = has_local_parent_retired || collection.shards.contains_key(&shard);
         return owns_slots.then_some(SplitAction::Propose(SplitCommand::Activate));
     }
     if !record.phase.owns_slots() {
         return None;
     }
 
-    match metadata.collection.shard_splits.get(&shard).filter(|split| record.cancelled < Some(split.id())) {
+    match collection.shard_splits.get(&shard).filter(|split| record.cancelled < Some(split.id())) {
         Some(split) if split.state == SplitState::Running => Some(SplitAction::Attempt(Box::new(split.clone()))),
         Some(split) if split.state == SplitState::Cancelling => {
             Some(SplitAction::Propose(SplitCommand::Stop { cancelled: Some(split.id()) }))
@@ -93,12 +94,15 @@ impl SplitDriver {
         let mut busy_shards = BTreeSet::new();
         loop {
             let metadata = metadata_watch.borrow_and_update().clone();
-            let mut is_idle = metadata.collection.shard_splits.is_empty();
+            let mut is_idle = metadata.collections.iter().all(|collection| collection.shard_splits.is_empty());
             for replica in self.replicas.all() {
                 let record = replica.split.record();
                 is_idle &= record.phase == SplitPhase::Serving;
-                if let Some(action) = next_action(&metadata, replica.shard_id, &record, |id| self.retired_split(id))
-                    && replica.group.status().is_leader()
+                if !is_idle
+                    && let Some(collection) = metadata.collections.get(replica.shard_id.collection)
+                    && let Some(action) =
+                        next_action(collection, replica.shard_id, &record, |id| self.retired_split(id))
+                    && replica.group.is_leader()
                     && busy_shards.insert(replica.shard_id)
                 {
                     actions.push(self.execute(replica, action));

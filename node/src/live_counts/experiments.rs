@@ -9,12 +9,13 @@ use crate::replicas::service_state::ServiceState;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
 use docent_shard::enrollments::{CountContext, scan_enrollments};
+use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::{CountRequest, ExperimentId};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
-use docent_types::{ItemId, Keyspace, Result, TenantId, codec};
+use docent_types::{CollectionId, ItemId, Keyspace, Result, codec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,6 @@ impl ExperimentCounter<'_> {
         self,
         replica: &LocalReplica,
         users: Arc<UserReplicaState>,
-        tenant: TenantId,
         request: CountRequest,
         deadline: Deadline,
     ) -> Result<ExperimentCounts> {
@@ -105,7 +105,7 @@ impl ExperimentCounter<'_> {
                 None => item_id,
             };
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            let counts = users.machine.count_experiment(&*view, &tenant, slots, context)?;
+            let counts = users.machine.count_experiment(&*view, slots, context)?;
 
             let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
             let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;
@@ -132,23 +132,32 @@ pub(crate) struct EnrollmentSweeper {
 impl EnrollmentSweeper {
     /// Sweeps at intervals, and soon after an experiment has become final or was removed.
     pub(crate) async fn run(mut self) -> Result<()> {
+        let mut full_sweep = Deadline::after(SWEEP_INTERVAL);
         let mut known = unsettled_experiments(&self.cluster_metadata.borrow());
         loop {
             let changed = self.cluster_metadata.wait_for(|metadata| unsettled_experiments(metadata) != known);
-            let is_node_stopping = matches!(tokio::time::timeout(SWEEP_INTERVAL, changed).await, Ok(Err(_)));
+            let is_node_stopping = matches!(tokio::time::timeout(full_sweep.remaining(), changed).await, Ok(Err(_)));
             if is_node_stopping {
                 return Ok(());
             }
             let metadata = self.cluster_metadata.borrow().clone();
-            known = unsettled_experiments(&metadata);
-            if metadata.last_experiment_id == ExperimentId::default() {
+            let previous = std::mem::replace(&mut known, unsettled_experiments(&metadata));
+            let is_full_sweep = full_sweep.has_passed();
+            if is_full_sweep {
+                full_sweep = Deadline::after(SWEEP_INTERVAL);
+            }
+            let due: BTreeSet<CollectionId> =
+                known.keys().copied().filter(|id| is_full_sweep || previous.get(id) != known.get(id)).collect();
+            if due.is_empty() {
                 continue;
             }
 
             tokio::time::sleep(SWEEP_DELAY).await; // Lets every node learn of the final counts.
             for replica in self.replicas.owning_slots() {
                 if replica.shard_id.keyspace == Keyspace::Users
-                    && let Err(error) = self.sweep_shard(&replica, metadata.clone()).await
+                    && due.contains(&replica.shard_id.collection)
+                    && let Some(collection) = metadata.collections.get(replica.shard_id.collection)
+                    && let Err(error) = self.sweep_shard(&replica, collection.clone()).await
                 {
                     tracing::debug!(shard = %replica.shard_id, %error, "could not remove enrollments");
                 }
@@ -156,10 +165,10 @@ impl EnrollmentSweeper {
         }
     }
 
-    async fn sweep_shard(&self, replica: &LocalReplica, metadata: Arc<ClusterMetadata>) -> Result<()> {
+    async fn sweep_shard(&self, replica: &LocalReplica, collection: Arc<CollectionState>) -> Result<()> {
         let (_, users) = self.replicas.user_replica(replica.shard_id)?;
-        users.services.get::<ExperimentCountCache>().0.lock().retain(|id, _| !metadata.is_experiment_settled(*id));
-        if !replica.group.status().is_leader() {
+        users.services.get::<ExperimentCountCache>().0.lock().retain(|id, _| !collection.is_experiment_settled(*id));
+        if !replica.group.is_leader() {
             return Ok(());
         }
 
@@ -167,8 +176,8 @@ impl EnrollmentSweeper {
         let scan = read_blocking_at_leader(replica, self.threads, Deadline::after(SWEEP_STEP_TIMEOUT), move |view| {
             let mut user_ids = Vec::new();
             let mut experiments = BTreeSet::new();
-            scan_enrollments(view, &TenantId::default(), slots, |user_id, mut enrollments| {
-                enrollments.retain(|enrollment| metadata.is_experiment_settled(enrollment.experiment));
+            scan_enrollments(view, slots, |user_id, mut enrollments| {
+                enrollments.retain(|enrollment| collection.is_experiment_settled(enrollment.experiment));
                 if !enrollments.is_empty() {
                     user_ids.push(user_id);
                     experiments.extend(enrollments.iter().map(|enrollment| enrollment.experiment));
@@ -181,7 +190,6 @@ impl EnrollmentSweeper {
 
         for user_ids in user_ids.chunks(MAX_USERS_PER_PROPOSAL) {
             let command = UserCommand::RemoveEnrollments {
-                tenant: TenantId::default(),
                 user_ids: user_ids.to_vec(),
                 experiments: experiments.iter().copied().collect(),
             };
@@ -191,12 +199,14 @@ impl EnrollmentSweeper {
     }
 }
 
-fn unsettled_experiments(metadata: &ClusterMetadata) -> Vec<ExperimentId> {
-    metadata
-        .collection
-        .experiments
-        .values()
-        .filter(|experiment| !experiment.is_final)
-        .map(|experiment| experiment.id)
-        .collect()
+/// Returns the experiments that are not final, for each collection that has ever had one.
+fn unsettled_experiments(metadata: &ClusterMetadata) -> BTreeMap<CollectionId, Vec<ExperimentId>> {
+    let mut by_collection = BTreeMap::new();
+    for collection in metadata.collections.iter() {
+        if collection.last_experiment_id != ExperimentId::default() {
+            let unsettled = collection.experiments.values().filter(|experiment| !experiment.is_final);
+            by_collection.insert(collection.id, unsettled.map(|experiment| experiment.id).collect());
+        }
+    }
+    by_collection
 }

@@ -2,6 +2,7 @@
 //!
 //! The counting itself is in [`docent_serving::shard_popularity`]. This module runs it within a budget of CPU time.
 
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use crate::replicas::state_machine::applied_index;
@@ -9,7 +10,6 @@ use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
-use docent_serving::products::ProductDirectories;
 use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
@@ -17,9 +17,10 @@ use docent_shard::popularity_counts::BucketLayout;
 use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, UserId};
-use parking_lot::Mutex;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
 /// While events keep arriving, counting at every request may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
@@ -41,18 +42,18 @@ impl ServiceState for ShardPopularity {
     }
 }
 
-/// Counts the shards of this node, one at a time.
+/// The number of collections that may count at the same time.
+const CONCURRENT_COUNTS: usize = 2;
+
+/// Counts the shards of this node, one at a time in each collection.
 #[derive(Clone)]
 pub struct PopularityCounter {
     hasher: SlotHasher,
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
-    product_directories: Arc<ProductDirectories>,
-    /// The products by which all shards of this node are counted.
-    products: Arc<Mutex<Arc<CountedProducts>>>,
+
     threads: BlockingExecutor,
     clock: Arc<dyn Clock>,
-    /// The monotonic time up to which past counts have used the CPU budget. The lock also serializes counts.
-    budget_used_until: Arc<tokio::sync::Mutex<Duration>>,
+    permits: Arc<Semaphore>,
 }
 
 impl PopularityCounter {
@@ -60,18 +61,17 @@ impl PopularityCounter {
     pub fn new(
         hasher: SlotHasher,
         cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
-        product_directories: Arc<ProductDirectories>,
+
         threads: BlockingExecutor,
         clock: Arc<dyn Clock>,
     ) -> PopularityCounter {
         PopularityCounter {
             hasher,
             cluster_metadata,
-            product_directories,
-            products: Arc::default(),
+
             threads,
             clock,
-            budget_used_until: Arc::default(),
+            permits: Arc::new(Semaphore::new(CONCURRENT_COUNTS)),
         }
     }
 
@@ -91,6 +91,7 @@ impl PopularityCounter {
     /// fails if the store cannot be read.
     pub async fn changed_counts(
         &self,
+        collection: &LocalCollection,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         led_shard_count: usize,
@@ -99,13 +100,13 @@ impl PopularityCounter {
     ) -> Result<Vec<PopularityCountsChunk>> {
         let (change_index, _) = replica.read_at_leader(deadline, |_| Ok(users.changes.last_change_index())).await?;
         let polled_at = self.clock.monotonic();
-        let lock = async { Ok(self.budget_used_until.clone().lock_owned().await) };
+        let lock = async { Ok(collection.count_budget_used_until.clone().lock_owned().await) };
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
-        let schema = self.cluster_metadata.borrow().collection.schema.clone();
+        let schema = collection.state().schema.clone();
         let has_exposure_format = self.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT;
         let layout = BucketLayout::at(self.clock.now_ms());
-        let products = self.current_products(&mut budget_used_until);
+        let products = self.current_products(collection, &mut budget_used_until);
         let input = CountInput {
             change_index,
             schema_revision: schema.revision,
@@ -116,6 +117,8 @@ impl PopularityCounter {
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
         let popularity = users.services.get::<ShardPopularity>();
         if let Some(reason) = popularity.reason_to_count(input, polled_at, has_budget) {
+            let acquire = async { self.permits.clone().acquire_owned().await.map_err(|_| node_stopping_error()) };
+            let permit = deadline.run_with_timeout("waiting for earlier popularity counts", acquire).await?;
             let current = self.pin_current_state(replica, popularity, deadline).await?;
             let counter = self.clone();
             let users = users.clone();
@@ -125,6 +128,7 @@ impl PopularityCounter {
                 let result = self
                     .threads
                     .run_blocking(move || {
+                        let _permit = permit;
                         let started_at = counter.clock.monotonic();
                         let rules = CountRules {
                             hasher: counter.hasher,
@@ -151,15 +155,50 @@ impl PopularityCounter {
         Ok(popularity.changed_chunks(known_digests))
     }
 
+    /// Returns a number that changes whenever a shard's log or its counts do, or `None` if it has to be counted again.
+    pub(crate) fn revision(
+        &self,
+        collection: &LocalCollection,
+        replica: &LocalReplica,
+        users: &UserReplicaState,
+    ) -> Option<u64> {
+        let recorded_index = replica.group.applied_index();
+        let state = collection.state();
+        let products = collection.counted_products.lock().clone();
+        let attribute = state.served_product_attribute(None);
+        if products.attribute.as_deref() != attribute {
+            return None;
+        }
+        if let Some(attribute) = attribute
+            && collection.product_directories.get(attribute).ok()?.digest() != products.directory_digest
+        {
+            return None;
+        }
+        let input = CountInput {
+            change_index: users.changes.last_change_index(),
+            schema_revision: state.schema.revision,
+            products_generation: products.generation,
+            layout: BucketLayout::at(self.clock.now_ms()),
+            has_exposure_format: self.cluster_format() >= EXPOSURE_FORMAT,
+        };
+        let pin_state = || self.pin_state(replica).ok().filter(|pinned| pinned.applied_index == recorded_index);
+        if !users.services.get::<ShardPopularity>().confirm_current(input, self.clock.monotonic(), pin_state) {
+            return None;
+        }
+        let mut hasher = DefaultHasher::new();
+        (recorded_index, input).hash(&mut hasher);
+        Some(hasher.finish())
+    }
+
     /// Returns the products to count by. New ones cost a full scan of every shard, so changes to single items are taken
     /// up only while half of the burst allowance is unused, which leaves the rest for counting new events.
-    fn current_products(&self, budget_used_until: &mut Duration) -> Arc<CountedProducts> {
-        let metadata = self.cluster_metadata.borrow().clone();
-        let attribute = metadata.served_product_attribute(None);
-        let directory = attribute.and_then(|attribute| self.product_directories.get(attribute).ok());
+    fn current_products(&self, collection: &LocalCollection, budget_used_until: &mut Duration) -> Arc<CountedProducts> {
+        let state = collection.state();
+        let attribute = state.served_product_attribute(None);
+        let directory = attribute.and_then(|attribute| collection.product_directories.get(attribute).ok());
         let source = attribute.zip(directory.as_deref());
 
-        let current = self.products.lock().clone();
+        let current = collection.counted_products.lock().clone();
         let started_at = self.clock.monotonic();
         let has_budget = *budget_used_until < started_at + CPU_BURST_ALLOWANCE / 2;
         let has_other_attribute = current.attribute.as_deref() != source.map(|(attribute, _)| attribute);
@@ -172,8 +211,14 @@ impl PopularityCounter {
         let next = Arc::new(block_in_place_if(true, || current.next(source)));
         let elapsed = self.clock.monotonic().saturating_sub(started_at);
         *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
-        *self.products.lock() = next.clone();
+        *collection.counted_products.lock() = next.clone();
         next
+    }
+
+    fn pin_state(&self, replica: &LocalReplica) -> Result<CountBaseline> {
+        let view = replica.store.view()?;
+        let applied_index = applied_index(view.applied()?)?;
+        Ok(CountBaseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() })
     }
 
     /// Pins the replica's state, and waits until the changes that led to it have been recorded.
@@ -184,12 +229,9 @@ impl PopularityCounter {
         deadline: Deadline,
     ) -> Result<CountBaseline> {
         popularity.start_tracking_changes();
-        let view = replica.store.view()?;
-        let applied_index = applied_index(view.applied()?)?;
-        let current = CountBaseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() };
-        drop(view);
+        let current = self.pin_state(replica)?;
         deadline
-            .run_with_timeout("waiting for the log to be applied", replica.wait_until_applied(applied_index))
+            .run_with_timeout("waiting for the log to be applied", replica.wait_until_applied(current.applied_index))
             .await?;
         Ok(current)
     }

@@ -1,21 +1,23 @@
 //! Keeps the popularity counts of this node's item shards current, by polling the leader of each user shard for the
 //! chunks that have changed.
 
+use crate::replicas::local_collection::{LocalCollection, RoundTimer};
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_gateway::data::items::ItemAccess;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
-use docent_runtime::{Clock, Deadline, Supervisor};
+use docent_runtime::{Clock, Deadline};
 use docent_serving::shard_popularity::ShardPopularity;
+use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
-use docent_types::metadata::ClusterMetadata;
-use docent_types::{Keyspace, Result, ShardId, TenantId, codec};
+use docent_types::{Keyspace, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// Interval at which item shards refresh their popularity counts from the user shards.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,6 +25,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between rounds while a local replica has no counts yet, and so cannot serve popular items.
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of collections that may fetch their first counts or retry at the same time. After a restart or a failure,
+/// the requests of hundreds would slow down the elections that they are waiting for.
+pub(crate) const CONCURRENT_RETRIES: usize = 8;
 /// The complete rounds after which the counts include a restore. A shard that has no CPU budget for counting does so
 /// only at the second request that finds it unchanged.
 const ROUNDS_AFTER_RESTORE: u32 = 2;
@@ -43,16 +48,16 @@ struct RetiredCountSources {
 }
 
 impl RetiredCountSources {
-    fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
+    fn new(collection: &CollectionState, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
         let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
         let retired: BTreeSet<ShardId> =
-            counted.filter(|shard| metadata.collection.retired_shards.contains_key(shard)).collect();
-        let successors = retired.iter().flat_map(|shard| metadata.successors(*shard)).collect();
+            counted.filter(|shard| collection.retired_shards.contains_key(shard)).collect();
+        let successors = retired.iter().flat_map(|shard| collection.successors(*shard)).collect();
         RetiredCountSources { retired, successors }
     }
 }
 
-/// The task that refreshes popularity.
+/// The task that refreshes one collection's popularity.
 pub(crate) struct PopularityRefresher {
     pub(crate) replicas: Arc<LocalReplicas>,
     /// The gateway, which knows the user shards and finds their leaders.
@@ -60,35 +65,39 @@ pub(crate) struct PopularityRefresher {
 
     /// The clock for the decay of old likes and for the availability windows of items.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Set while a restored version is loading, once the counts include the restored events.
-    pub(crate) has_restored_counts: Arc<AtomicBool>,
+    pub(crate) collection: Arc<LocalCollection>,
+    /// Shared by all collections.
+    pub(crate) retry_permits: Arc<Semaphore>,
 }
 
 impl PopularityRefresher {
-    /// Refreshes the counts in rounds until the node stops.
-    pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
+    /// Refreshes the counts in rounds until it is cancelled.
+    pub(crate) async fn run(self) -> Result<()> {
         let mut rounds_after_restore = 0;
-        while !supervisor.is_cancelled() {
+        let mut is_complete = true;
+        let mut timer = self.collection.round_timer();
+        loop {
             self.release_unused_baselines();
             let is_after_restore = self.is_restored_version_waiting();
-            if self.refresh().await && is_after_restore {
+            let needs_permit = !is_complete || self.lacks_counts();
+            let permit = if needs_permit { self.retry_permits.acquire().await.ok() } else { None };
+            is_complete = Box::pin(self.refresh()).await;
+            drop(permit);
+            if is_complete && is_after_restore {
                 rounds_after_restore += 1;
-                self.has_restored_counts.store(rounds_after_restore >= ROUNDS_AFTER_RESTORE, Ordering::Relaxed);
+                self.collection
+                    .has_restored_counts
+                    .store(rounds_after_restore >= ROUNDS_AFTER_RESTORE, Ordering::Relaxed);
             }
-            tokio::select! {
-                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
-                () = self.wait_for_replica_without_counts() => {}
-                () = supervisor.cancelled() => {}
-            }
+            self.wait_for_next_round(&mut timer, is_complete && !self.has_pending_stubs()).await;
         }
-        Ok(())
     }
 
     /// Lets the user shards of this node drop the states of the store that they no longer need for counting.
     fn release_unused_baselines(&self) {
-        for replica in self.replicas.all() {
+        for replica in self.replicas.in_collection(self.collection.id) {
             if let ReplicaState::Users(users) = &replica.state {
-                let is_counting = replica.group.status().is_leader() && replica.split.owns_slots();
+                let is_counting = replica.group.is_leader() && replica.split.owns_slots();
                 users.services.get::<ShardPopularity>().release_unused_baseline(is_counting, self.clock.monotonic());
             }
         }
@@ -96,8 +105,8 @@ impl PopularityRefresher {
 
     /// Returns true if the staging of a restored version is waiting for counts. All shards are restored by then.
     fn is_restored_version_waiting(&self) -> bool {
-        !self.has_restored_counts.load(Ordering::Relaxed)
-            && self.gateway.routing_metadata().loading_restored_model().is_some()
+        !self.collection.has_restored_counts.load(Ordering::Relaxed)
+            && self.gateway.routing_collection().loading_restored_model().is_some()
     }
 
     /// Runs one round, and returns true if every user shard has responded.
@@ -107,14 +116,14 @@ impl PopularityRefresher {
             return true;
         }
         let now_ms = self.clock.now_ms();
-        let metadata = self.gateway.routing_metadata();
+        let collection = self.gateway.routing_collection();
         for local in &item_replicas {
             local.items.serving.advance_to(now_ms);
-            local.items.serving.set_anonymity_threshold(metadata.collection.schema.anonymity_threshold);
+            local.items.serving.set_anonymity_threshold(collection.schema.anonymity_threshold);
         }
 
-        let handover = RetiredCountSources::new(&metadata, &item_replicas);
-        let user_shards = metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
+        let handover = RetiredCountSources::new(&collection, &item_replicas);
+        let user_shards = collection.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards
             .filter(|shard| !handover.successors.contains(shard))
             .map(|shard| self.fetch_counts(shard, &item_replicas));
@@ -139,7 +148,7 @@ impl PopularityRefresher {
 
     fn item_replicas(&self) -> Vec<LocalItemReplica> {
         let mut item_replicas = Vec::new();
-        for replica in self.replicas.all() {
+        for replica in self.replicas.in_collection(self.collection.id) {
             if let ReplicaState::Items(items) = &replica.state {
                 let items = items.clone();
                 item_replicas.push(LocalItemReplica { replica, items });
@@ -148,13 +157,27 @@ impl PopularityRefresher {
         item_replicas
     }
 
-    /// Returns once a local replica has no counts, or lacks those of a restore. A newly opened replica must not wait a
-    /// full interval, because in a new cluster no other replica can serve in its place.
-    async fn wait_for_replica_without_counts(&self) {
+    fn lacks_counts(&self) -> bool {
+        self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts())
+    }
+
+    /// Returns true if stubs may have to be created or removed although nothing else changes.
+    fn has_pending_stubs(&self) -> bool {
+        self.item_replicas().iter().any(|LocalItemReplica { items, .. }| {
+            items.released_stubs.count() > 0 || !items.serving.orphan_items(1).is_empty()
+        })
+    }
+
+    /// The wait ends early once a local replica has no counts, or lacks those of a restore. A newly opened replica must
+    /// not wait a full interval, because in a new collection no other replica can serve in its place.
+    async fn wait_for_next_round(&self, timer: &mut RoundTimer, is_complete: bool) {
+        let next_round = Deadline::after(REFRESH_INTERVAL);
         loop {
-            tokio::time::sleep(INITIAL_POLL_INTERVAL).await;
-            let lacks_counts = self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts());
-            if lacks_counts || self.is_restored_version_waiting() {
+            if self.lacks_counts() || self.is_restored_version_waiting() {
+                return tokio::time::sleep(INITIAL_POLL_INTERVAL).await;
+            }
+            timer.wait(next_round.remaining(), is_complete).await;
+            if next_round.has_passed() || timer.is_last_round() {
                 return;
             }
         }
@@ -249,10 +272,10 @@ fn merge_chunks(
 /// does this, but it may have crashed first.
 async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
     let item_ids = items.serving.orphan_items(MAX_STUBS_PER_ROUND);
-    if item_ids.is_empty() || !replica.split.owns_slots() || !replica.group.status().is_leader() {
+    if item_ids.is_empty() || !replica.split.owns_slots() || !replica.group.is_leader() {
         return;
     }
-    let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
+    let command = ItemCommand::CreateStubs { item_ids };
     if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
         tracing::debug!(shard = %replica.shard_id, %error, "could not create stubs for orphan items; retrying");
     }
@@ -263,10 +286,10 @@ async fn remove_released_stubs(LocalItemReplica { replica, items }: &LocalItemRe
     let released = &items.released_stubs;
     let is_long = released.count() > MAX_STUBS_PER_ROUND;
     let mut item_ids = block_in_place_if(is_long, || released.find_unused(&items.serving, MAX_STUBS_PER_ROUND));
-    if item_ids.is_empty() || !replica.split.record().phase.accepts_writes() || !replica.group.status().is_leader() {
+    if item_ids.is_empty() || !replica.split.record().phase.accepts_writes() || !replica.group.is_leader() {
         return;
     }
-    let command = ItemCommand::RemoveStubs { tenant: TenantId::default(), item_ids: item_ids.clone() };
+    let command = ItemCommand::RemoveStubs { item_ids: item_ids.clone() };
     if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
         tracing::debug!(shard = %replica.shard_id, %error, "could not remove the stubs of an undone import; retrying");
         return;

@@ -1,34 +1,37 @@
 //! The node's communication with the coordinators: calling their leader, watching the cluster metadata, and sending
 //! heartbeats.
 
-use crate::internal_error;
+use crate::membership::stored_metadata::store_metadata;
 use crate::replicas::local_replica::LocalReplicas;
 use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
-    CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, UNKNOWN_MEMBER_FIELD, WatchRequest,
+    CollectionReport, CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, UNKNOWN_MEMBER_FIELD,
+    WatchRequest,
 };
-use docent_proto::internal::encoding::{decode_metadata, encode_metadata};
+use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes};
 use docent_rpc::GrpcPeerClient;
-use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
 use docent_types::upgrade::BuildInfo;
-use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
+use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval between heartbeats to the coordinators.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// Heartbeats are a millisecond apart for every so many replicas, because each change of one resends all of them.
+const REPLICAS_PER_PAUSE_MS: u64 = 10;
 /// Pause between rounds over the coordinators.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for one attempt at one coordinator.
@@ -38,9 +41,6 @@ const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
 /// The wait for a committed change to reach this node. It lets a lagging watch switch to another coordinator.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The meta store's key for the last cluster metadata. The value is part of the on-disk format.
-pub const CLUSTER_METADATA_KEY: &str = "catalog";
-
 /// A client for the coordinators. It tries them in turn and follows their hints to the leader.
 #[derive(Clone, Debug)]
 pub struct RemoteCoordinators {
@@ -49,6 +49,8 @@ pub struct RemoteCoordinators {
     last_good_address: Arc<Mutex<Option<String>>>,
     /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
     newest_metadata_index: Arc<watch::Sender<u64>>,
+    /// The number of chunks that the metadata watch has received.
+    watched_chunk_count: Arc<AtomicU64>,
     last_heartbeat_error: Arc<Mutex<Option<Error>>>,
     authentication: Authentication,
     /// This node's copy of the cluster metadata.
@@ -78,6 +80,7 @@ impl RemoteCoordinators {
             addresses: Arc::new(addresses),
             last_good_address: Arc::default(),
             newest_metadata_index: Arc::new(watch::channel(0).0),
+            watched_chunk_count: Arc::default(),
             last_heartbeat_error: Arc::default(),
             authentication: Authentication::Mutual,
             local_metadata,
@@ -160,9 +163,10 @@ impl RemoteCoordinators {
 
     /// Waits until this node has stored the change that `response` confirms, so that a change which a client sees
     /// acknowledged survives the loss of all coordinators.
-    async fn wait_until_stored(&self, response: &CoordinatorResponse) -> Result<()> {
+    async fn wait_until_stored(&self, collection: CollectionId, response: &CoordinatorResponse) -> Result<()> {
         let mut local_metadata = self.local_metadata.clone();
-        let stored = async { local_metadata.wait_for(|metadata| reflects(metadata, response)).await.is_ok() };
+        let stored =
+            async { local_metadata.wait_for(|metadata| reflects(metadata, collection, response)).await.is_ok() };
         if tokio::time::timeout(STORE_TIMEOUT, stored).await.unwrap_or(false) {
             return Ok(());
         }
@@ -174,12 +178,15 @@ impl RemoteCoordinators {
     async fn offer_metadata_if_wanted(&self, nonce: u128) {
         let address = self.recovery_address.lock().take();
         let Some(address) = address else { return };
-        let metadata = encode_metadata(&self.local_metadata.borrow()).to_vec();
-        let body = CoordinatorRequest::OfferMetadata { nonce, metadata }.encode();
-        match self.call_address(&address, body, Deadline::after(ATTEMPT_TIMEOUT)).await {
-            Ok(_) => tracing::info!(%address, "sent the cluster metadata to a recovery of the coordinators"),
-            Err(error) => tracing::info!(%address, %error, "a recovery did not take the cluster metadata"),
+        let chunks = encode_changes(None, &self.local_metadata.borrow());
+        for chunk in chunks {
+            let body = CoordinatorRequest::OfferMetadata { nonce, metadata: chunk.to_vec() }.encode();
+            if let Err(error) = self.call_address(&address, body, Deadline::after(ATTEMPT_TIMEOUT)).await {
+                tracing::info!(%address, %error, "a recovery did not take the cluster metadata");
+                return;
+            }
         }
+        tracing::info!(%address, "sent the cluster metadata to a recovery of the coordinators");
     }
 
     /// Calls one coordinator, and then the leader if the response names one.
@@ -251,14 +258,15 @@ impl RemoteCoordinators {
 }
 
 /// Returns true if `metadata` has the change that `response` confirms, or if it confirms none.
-fn reflects(metadata: &ClusterMetadata, response: &CoordinatorResponse) -> bool {
-    let collection = &metadata.collection;
+fn reflects(metadata: &ClusterMetadata, collection: CollectionId, response: &CoordinatorResponse) -> bool {
+    // This node knew the collection when it sent the request, so it has since stored its deletion.
+    let Some(collection) = metadata.collections.get(collection) else { return true };
     match response {
         CoordinatorResponse::MetadataIndex(index) => metadata.index >= *index,
         CoordinatorResponse::Placement(plan) => metadata.index >= plan.metadata_index,
         CoordinatorResponse::SchemaRevision(revision) => collection.schema.revision >= *revision,
         CoordinatorResponse::ImportNumber(number) => collection.imports.range(*number..).next().is_some(),
-        CoordinatorResponse::Job(job) => metadata.jobs.range(job.id..).next().is_some(),
+        CoordinatorResponse::Job(job) => collection.jobs.range(job.id..).next().is_some(),
         CoordinatorResponse::Activated(activation) => {
             collection.live.is_some_and(|live| live.epoch >= activation.epoch)
         }
@@ -306,6 +314,9 @@ fn is_idempotent(request: &CoordinatorRequest) -> bool {
         | CoordinatorRequest::RemoveStudy(_) => false,
         // An import without a number would be assigned a new one on each attempt.
         CoordinatorRequest::RecordImport(import) => import.number != 0,
+        CoordinatorRequest::InCollection { request, .. } => {
+            CoordinatorRequest::decode(request).is_ok_and(|request| is_idempotent(&request))
+        }
         _ => true,
     }
 }
@@ -315,7 +326,11 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
         let coordinators = self.clone();
         Box::pin(async move {
             let response = RemoteCoordinators::call(&coordinators, &request, deadline).await?;
-            coordinators.wait_until_stored(&response).await?;
+            let collection = match request {
+                CoordinatorRequest::InCollection { collection, .. } => collection,
+                _ => CollectionId::DEFAULT,
+            };
+            coordinators.wait_until_stored(collection, &response).await?;
             Ok(response)
         })
     }
@@ -323,7 +338,13 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
     fn foreign_coordinators_problem(&self) -> Option<HealthProblem> {
         let error = self.last_heartbeat_error.lock().clone().filter(is_from_foreign_coordinators)?;
         let message = format!("this node cannot follow the coordinators, so repairs and changes are paused: {error}");
-        Some(HealthProblem { kind: HealthProblemKind::CoordinatorsForeign, shard: None, member: None, message })
+        Some(HealthProblem {
+            kind: HealthProblemKind::CoordinatorsForeign,
+            shard: None,
+            member: None,
+            message,
+            collection: None,
+        })
     }
 
     fn certificate_problem(&self) -> Option<HealthProblem> {
@@ -389,8 +410,13 @@ async fn follow_metadata_stream(
 ) -> Result<()> {
     let after_index = publisher.borrow().index;
     let mut chunks = coordinators.open_metadata_stream(after_index, attempt).await?;
+    let mut assembler = MetadataAssembler::default();
     while let Some(chunk) = chunks.next().await {
-        apply_metadata_update(coordinators, meta_store, publisher, &chunk?)?;
+        coordinators.watched_chunk_count.fetch_add(1, Ordering::Relaxed);
+        let current = publisher.borrow().clone();
+        if let Some(received) = assembler.push(&chunk?, &current)? {
+            apply_metadata_update(coordinators, meta_store, publisher, received)?;
+        }
     }
     Ok(())
 }
@@ -406,7 +432,12 @@ async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, publisher: &wa
             // This cannot fail, because the sender is borrowed for the whole call.
             let _caught_up = local_metadata.wait_for(|metadata| metadata.index >= newest_index).await;
         };
+        let chunk_count = coordinators.watched_chunk_count.load(Ordering::Relaxed);
         if tokio::time::timeout(MAX_WATCH_LAG, catch_up).await.is_err() {
+            // The first state of many collections may take longer, and another coordinator would start it over.
+            if coordinators.watched_chunk_count.load(Ordering::Relaxed) > chunk_count {
+                continue;
+            }
             return;
         }
         if reported_index.changed().await.is_err() {
@@ -420,9 +451,8 @@ pub(super) fn apply_metadata_update(
     coordinators: &RemoteCoordinators,
     meta_store: &LocalMetaStore,
     publisher: &watch::Sender<Arc<ClusterMetadata>>,
-    bytes: &[u8],
+    received: ClusterMetadata,
 ) -> Result<()> {
-    let received = decode_metadata(bytes)?;
     let current = publisher.borrow().clone();
     if received.index <= current.index {
         return Ok(());
@@ -438,10 +468,7 @@ pub(super) fn apply_metadata_update(
     received.check_format_is_supported()?;
 
     coordinators.peers.identity().apply_metadata(&received);
-    if without_job_progress(&received) != without_job_progress(&current) {
-        // Nothing is awaited here: if the watch were cancelled, its write could overtake a later one.
-        block_in_place_if(true, || meta_store.put(CLUSTER_METADATA_KEY, &received)).map_err(internal_error)?;
-    }
+    store_metadata(meta_store, &current, &received)?;
     publisher.send_replace(Arc::new(received));
     Ok(())
 }
@@ -452,21 +479,10 @@ fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata
     received.cluster.as_ref().is_none_or(|cluster| cluster.placement_key != current_cluster.placement_key)
 }
 
-/// Returns the part of the metadata whose change causes a write to disk. A job's progress changes often, and is only
-/// displayed. Of the index, only the generation counts.
-fn without_job_progress(metadata: &ClusterMetadata) -> ClusterMetadata {
-    let mut stored =
-        ClusterMetadata { index: metadata.generation(), progress_history: BTreeMap::new(), ..metadata.clone() };
-    for job in stored.jobs.values_mut() {
-        job.progress = None;
-    }
-    stored
-}
-
 /// The models staged on this node, as reported in heartbeats.
-pub type StagedModelsReceiver = watch::Receiver<StagedModels>;
+pub type StagedModelsReceiver = watch::Receiver<BTreeMap<CollectionId, StagedModels>>;
 
-/// The model versions that this node has staged, and those that it has failed to stage.
+/// The versions of one collection that this node has staged, and those that it has failed to stage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StagedModels {
     /// For each version, the local shards that can serve it.
@@ -497,17 +513,19 @@ impl HeartbeatSender {
     ) -> Result<()> {
         let mut trigger = self.replicas.subscribe_to_heartbeat_trigger();
         loop {
-            let staged_models = staged.borrow_and_update().clone();
             trigger.mark_unchanged();
-            let heartbeat = self.build_heartbeat(staged_models, &deleted_replicas);
+            let heartbeat = self.build_heartbeat(&staged.borrow_and_update(), &deleted_replicas);
+            let min_pause =
+                Duration::from_millis(heartbeat.replicas.len() as u64 / REPLICAS_PER_PAUSE_MS).min(HEARTBEAT_INTERVAL);
             self.send_heartbeat(heartbeat).await;
             self.coordinators.offer_metadata_if_wanted(self.nonce).await;
             let needs_event_counts = has_schedule_triggered_by_events(&cluster_metadata.borrow());
             if needs_event_counts {
                 self.report_event_counts().await;
             }
+            tokio::time::sleep(min_pause).await;
             tokio::select! {
-                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+                () = tokio::time::sleep(HEARTBEAT_INTERVAL - min_pause) => {}
                 changed = staged.changed() => if changed.is_err() { return Ok(()) },
                 changed = trigger.changed() => if changed.is_err() { return Ok(()) },
             }
@@ -516,24 +534,41 @@ impl HeartbeatSender {
 
     fn build_heartbeat(
         &self,
-        staged_models: StagedModels,
+        staged_models: &BTreeMap<CollectionId, StagedModels>,
         deleted_replicas: &watch::Receiver<BTreeSet<ReplicaId>>,
     ) -> Heartbeat {
-        let ready_shards = staged_models.ready_shards.into_iter();
-        Heartbeat {
+        let mut staged_versions = Vec::new();
+        let mut reports: BTreeMap<CollectionId, CollectionReport> = BTreeMap::new();
+        for (id, staged) in staged_models {
+            for (version, shards) in &staged.ready_shards {
+                staged_versions.push((*version, shards.iter().copied().collect()));
+            }
+            for (version, reason) in &staged.failed_versions {
+                reports.entry(*id).or_default().failed_versions.push((*version, reason.clone()));
+            }
+        }
+        for (id, types) in self.gateway.undeclared_types() {
+            reports.entry(id).or_default().undeclared_types = types;
+        }
+        let mut heartbeat = Heartbeat {
             node: self.node,
             build: Some(self.build.clone()),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
-            staged_versions: ready_shards.map(|(version, shards)| (version, shards.into_iter().collect())).collect(),
-            failed_versions: staged_models.failed_versions.into_iter().collect(),
+            staged_versions,
             replicas: self.replicas.replica_reports(),
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
-            undeclared_types: self.recent_alerts.undeclared_types(),
+
             key_uses: self.gateway.unrecorded_key_uses(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
+            stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
+            ..Heartbeat::default()
+        };
+        for (id, report) in reports {
+            heartbeat.set_collection_report(id, report);
         }
+        heartbeat
     }
 
     /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.
@@ -568,5 +603,6 @@ impl HeartbeatSender {
 }
 
 fn has_schedule_triggered_by_events(cluster_metadata: &ClusterMetadata) -> bool {
-    cluster_metadata.collection.schedules.values().any(|state| state.schedule.after_events.is_some())
+    let mut schedules = cluster_metadata.collections.active().flat_map(|collection| collection.schedules.values());
+    schedules.any(|state| state.schedule.after_events.is_some())
 }

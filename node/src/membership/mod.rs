@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `coordinators` | calls the coordinators, watches the cluster metadata, and sends heartbeats |
 //! | `peer_metadata` | gets newer cluster metadata from other nodes while the coordinators are down |
+//! | `stored_metadata` | keeps the node's copy of the cluster metadata on disk |
 //! | `identity` | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | `certificates` | stores and renews the node's certificates |
@@ -21,3 +22,4 @@ pub(crate) mod peer_metadata;
 pub(crate) mod query_tls;
 pub(crate) mod registration;
 pub(crate) mod stale_data_dir;
+pub mod stored_metadata;

@@ -1,5 +1,6 @@
 //! Fetches a model version's item data: from local indexes where possible, otherwise with one call per node.
 
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::LocalReplicas;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
@@ -11,11 +12,11 @@ use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
 use docent_serving::item_table::ItemTable;
-use docent_types::metadata::{ClusterMetadata, ShardPlacement};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::ShardPlacement;
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// The number of replicas of a shard that are tried before a fetch fails.
 const MAX_FETCH_ATTEMPTS: usize = 3;
@@ -23,12 +24,12 @@ const MAX_FETCH_ATTEMPTS: usize = 3;
 /// Reads the payloads of some items from a local replica, or returns `None` if another replica must be asked.
 type LocalRead<'a> = dyn Fn(&ItemTable, &[ItemId]) -> Option<Result<Vec<Option<Vec<f32>>>>> + Sync + 'a;
 
-/// Finds item rows anywhere in the cluster.
+/// Finds one collection's item rows anywhere in the cluster.
 #[derive(Clone)]
 pub struct ItemRowFetcher {
     replicas: Arc<LocalReplicas>,
     peer_client: Arc<dyn PeerClient>,
-    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    collection: Arc<LocalCollection>,
     hasher: SlotHasher,
 }
 
@@ -37,10 +38,10 @@ impl ItemRowFetcher {
     pub fn new(
         replicas: Arc<LocalReplicas>,
         peer_client: Arc<dyn PeerClient>,
-        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        collection: Arc<LocalCollection>,
         hasher: SlotHasher,
     ) -> ItemRowFetcher {
-        ItemRowFetcher { replicas, peer_client, cluster_metadata, hasher }
+        ItemRowFetcher { replicas, peer_client, collection, hasher }
     }
 
     /// Fetches the data that model `version` stores for `ids`. Items that the model does not know are omitted.
@@ -50,7 +51,6 @@ impl ItemRowFetcher {
     /// different user.
     pub async fn fetch(
         &self,
-        tenant: &TenantId,
         version: u64,
         ids: &[ItemId],
         payload_kind: &ItemPayloadKind,
@@ -59,26 +59,20 @@ impl ItemRowFetcher {
         let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
         let read_locally =
             |table: &ItemTable, ids: &[ItemId]| Some(table.index(version).ok()?.item_payloads(ids, payload_kind));
-        self.fetch_payloads(tenant, ids, kind, &read_locally, deadline).await
+        self.fetch_payloads(ids, kind, &read_locally, deadline).await
     }
 
     /// Fetches the click rates and categories of `ids`. Unknown items are omitted.
     ///
     /// # Errors
     /// Returns `Unavailable` unless every shard responds.
-    pub async fn fetch_click_payloads(
-        &self,
-        tenant: &TenantId,
-        ids: &[ItemId],
-        deadline: Deadline,
-    ) -> Result<RowsByItem> {
+    pub async fn fetch_click_payloads(&self, ids: &[ItemId], deadline: Deadline) -> Result<RowsByItem> {
         let read_locally = |table: &ItemTable, ids: &[ItemId]| Some(Ok(table.click_payloads(ids)));
-        self.fetch_payloads(tenant, ids, ReadKind::ClickPayload, &read_locally, deadline).await
+        self.fetch_payloads(ids, ReadKind::ClickPayload, &read_locally, deadline).await
     }
 
     async fn fetch_payloads(
         &self,
-        tenant: &TenantId,
         ids: &[ItemId],
         kind: ReadKind,
         read_locally: &LocalRead<'_>,
@@ -87,7 +81,7 @@ impl ItemRowFetcher {
         // The map is built at the end, which is faster than inserting into it, because each shard's ids are sorted.
         let mut rows = Vec::with_capacity(ids.len());
         let mut remote: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
-        for (shard, ids) in self.group_by_shard(tenant, ids)? {
+        for (shard, ids) in self.group_by_shard(ids)? {
             match self.replicas.item_replica(shard).ok().and_then(|(_, items)| read_locally(&items.serving, &ids)) {
                 Some(payloads) => insert_rows(&mut rows, ids, payloads?),
                 None => {
@@ -104,13 +98,13 @@ impl ItemRowFetcher {
             }
             // An item shard may have been split since the ids were grouped.
             let remaining_ids: Vec<ItemId> = remote.into_values().flatten().collect();
-            remote = self.group_by_shard(tenant, &remaining_ids)?;
+            remote = self.group_by_shard(&remaining_ids)?;
             let shards_by_node = self.group_by_node(&remote, attempt);
             // Split the remaining time, so that a replica that hangs leaves time for the others.
             let attempts_left = u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1);
             let attempt_deadline = deadline.at_most(deadline.remaining() / attempts_left);
             let calls = shards_by_node.into_iter().map(|(node, shards)| {
-                let request = ItemReadRequest { tenant: tenant.clone(), kind: kind.clone(), shards };
+                let request = ItemReadRequest { kind: kind.clone(), shards };
                 self.fetch_from_node(node, ShardRequest::ReadItems(request), attempt_deadline)
             });
             for (shard, payloads) in futures::future::join_all(calls).await.into_iter().flatten() {
@@ -124,33 +118,25 @@ impl ItemRowFetcher {
     }
 
     /// Returns the fingerprints of `ids`, grouped by the slots of each item shard.
-    pub fn fingerprints(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<Vec<(SlotRange, Fingerprints)>> {
-        let cluster_metadata = self.cluster_metadata.borrow().clone();
+    pub fn fingerprints(&self, ids: &[ItemId]) -> Result<Vec<(SlotRange, Fingerprints)>> {
+        let collection = self.collection.state();
         let mut by_shard: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
         for id in ids {
-            by_shard
-                .entry(self.shard_for_item(&cluster_metadata, tenant, id)?.slots)
-                .or_default()
-                .push(fingerprint(id.as_str()));
+            by_shard.entry(self.shard_for_item(&collection, id)?.slots).or_default().push(fingerprint(id.as_str()));
         }
         Ok(by_shard.into_iter().map(|(slots, fingerprints)| (slots, Fingerprints::new(fingerprints))).collect())
     }
 
-    fn shard_for_item<'a>(
-        &self,
-        cluster_metadata: &'a ClusterMetadata,
-        tenant: &TenantId,
-        id: &ItemId,
-    ) -> Result<&'a ShardPlacement> {
-        let shard = cluster_metadata.shard_for_slot(Keyspace::Items, self.hasher.slot(tenant, id.as_str()));
+    fn shard_for_item<'a>(&self, collection: &'a CollectionState, id: &ItemId) -> Result<&'a ShardPlacement> {
+        let shard = collection.shard_for_slot(Keyspace::Items, self.hasher.slot(id.as_str()));
         shard.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))
     }
 
-    fn group_by_shard(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<BTreeMap<ShardId, Vec<ItemId>>> {
-        let cluster_metadata = self.cluster_metadata.borrow().clone();
+    fn group_by_shard(&self, ids: &[ItemId]) -> Result<BTreeMap<ShardId, Vec<ItemId>>> {
+        let collection = self.collection.state();
         let mut by_shard: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for id in ids {
-            by_shard.entry(self.shard_for_item(&cluster_metadata, tenant, id)?.id).or_default().push(id.clone());
+            by_shard.entry(self.shard_for_item(&collection, id)?.id).or_default().push(id.clone());
         }
         Ok(by_shard)
     }
@@ -162,14 +148,14 @@ impl ItemRowFetcher {
         remote: &BTreeMap<ShardId, Vec<ItemId>>,
         attempt: usize,
     ) -> BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> {
-        let cluster_metadata = self.cluster_metadata.borrow().clone();
+        let view = self.collection.view();
         let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
         for (shard, ids) in remote {
-            let Some(replicas) = cluster_metadata.collection.shards.get(shard).map(|shard| &shard.replicas) else {
+            let Some(replicas) = view.collection.shards.get(shard).map(|shard| &shard.replicas) else {
                 continue;
             };
             let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-            nodes.sort_by_key(|node| !cluster_metadata.is_node_alive(*node));
+            nodes.sort_by_key(|node| !view.cluster.is_node_alive(*node));
             if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {
                 by_node.entry(*node).or_default().push((*shard, ids.clone()));
             }

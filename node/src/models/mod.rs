@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `part_store` | stores model parts and transfers them between nodes |
+//! | `part_cleanup` | removes the parts that no collection needs |
 //! | `staging` | loads model versions and builds their indexes |
 //! | `scratch_space` | keeps large data of indexes and jobs in temporary files |
 //! | `huge_pages` | turns huge pages on when the catalog is large |
@@ -11,6 +12,7 @@
 
 pub mod huge_pages;
 pub mod item_rows;
+pub mod part_cleanup;
 pub mod part_store;
 pub(crate) mod product_refresher;
 pub mod scratch_space;

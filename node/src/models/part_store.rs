@@ -32,11 +32,19 @@ pub struct PartStore {
     disk: Arc<dyn Disk>,
     threads: BlockingExecutor,
     dir: PathBuf,
-    /// The arrival time of each part. Parts found at startup have no entry.
-    received_at: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// By file name. Parts found at startup have no entry.
+    arrivals: Arc<Mutex<BTreeMap<String, PartArrival>>>,
     opened_at: Instant,
-    /// Held while a piece of a part from a backup is written.
-    upload_lock: Arc<Mutex<()>>,
+    /// Held while a part or a piece of it is written. Two collections may write the same part at the same time.
+    write_lock: Arc<Mutex<()>>,
+}
+
+/// When and how a part last reached this node.
+#[derive(Clone, Copy, Debug)]
+pub struct PartArrival {
+    pub time: Instant,
+    /// True if the part was uploaded by a restore, or found at startup.
+    pub may_be_from_backup: bool,
 }
 
 impl std::fmt::Debug for PartStore {
@@ -80,9 +88,9 @@ impl PartStore {
             disk: platform.disk.clone(),
             threads: platform.threads,
             dir: dir.to_owned(),
-            received_at: Arc::default(),
+            arrivals: Arc::default(),
             opened_at: Instant::now(),
-            upload_lock: Arc::default(),
+            write_lock: Arc::default(),
         };
         for name in store.list()?.iter().filter(|name| is_temporary_file(name)) {
             store.remove_file(name)?;
@@ -96,11 +104,23 @@ impl PartStore {
 
     fn remove_file(&self, name: &str) -> Result<()> {
         let path = self.dir.join(name);
-        self.disk.remove(&path).map_err(|error| io_error("remove", &path, &error))
+        match self.disk.remove(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error("remove", &path, &error)),
+            _ => Ok(()),
+        }
     }
 
     fn path(&self, hash: &[u8; 32]) -> PathBuf {
         self.dir.join(part_file_name(hash))
+    }
+
+    /// Protects a part from removal, even if it is already stored for a version that is no longer needed.
+    fn record_arrival(&self, hash: &[u8; 32], is_from_backup: bool) {
+        let mut arrivals = self.arrivals.lock();
+        let name = part_file_name(hash);
+        let was_from_backup = arrivals.get(&name).is_some_and(|earlier| earlier.may_be_from_backup);
+        arrivals
+            .insert(name, PartArrival { time: Instant::now(), may_be_from_backup: is_from_backup || was_from_backup });
     }
 
     /// Returns true if the part is stored on this node.
@@ -118,11 +138,12 @@ impl PartStore {
     /// Stores several parts durably, syncing the directory once. The given hashes are not verified.
     pub fn put_all<B: AsRef<[u8]>>(&self, parts: impl IntoIterator<Item = ([u8; 32], B)>) -> Result<()> {
         for (hash, bytes) in parts {
+            let _guard = self.write_lock.lock();
+            self.record_arrival(&hash, false);
             if !self.contains(&hash) {
                 let path = self.path(&hash);
                 atomic_file::write_without_dir_sync(self.disk.as_ref(), &path, bytes.as_ref())
                     .map_err(|error| io_error("write", &path, &error))?;
-                self.received_at.lock().insert(part_file_name(&hash), Instant::now());
             }
         }
         self.disk.sync_dir(&self.dir).map_err(|error| io_error("write", &self.dir, &error))
@@ -141,7 +162,8 @@ impl PartStore {
             return Err(Error::invalid("part_bytes", message));
         }
         // A piece that is sent again after a timeout must not race with its first copy.
-        let _guard = self.upload_lock.lock();
+        let _guard = self.write_lock.lock();
+        self.record_arrival(&piece.hash, true);
         if self.contains(&piece.hash) {
             return Ok(piece.part_bytes);
         }
@@ -162,7 +184,7 @@ impl PartStore {
             return Err(Error::new(ErrorKind::Corrupt, message));
         }
         file.sync().map_err(write_error)?;
-        self.received_at.lock().insert(part_file_name(&piece.hash), Instant::now());
+
         self.disk.rename(&path, &self.path(&piece.hash)).map_err(write_error)?;
         self.disk.sync_dir(&self.dir).map_err(write_error)?;
         Ok(end)
@@ -190,16 +212,17 @@ impl PartStore {
         self.remove_file(&part_file_name(hash))
     }
 
-    /// Removes the parts whose file names `should_keep` rejects and that arrived at least `grace_period` ago. Parts
-    /// found at startup count as having arrived then.
-    ///
-    /// The grace period protects a new part whose model is not yet in this node's cluster metadata.
-    pub fn retain(&self, should_keep: impl Fn(&str) -> bool, grace_period: Duration) -> Result<()> {
-        for name in self.list()?.iter().filter(|name| !should_keep(name) && !is_temporary_file(name)) {
-            let mut received_at = self.received_at.lock();
-            if received_at.get(name).unwrap_or(&self.opened_at).elapsed() >= grace_period {
-                received_at.remove(name);
-                self.remove_file(name)?;
+    /// Removes the parts and unfinished uploads for whose hash and arrival `should_keep` returns false. Parts found at
+    /// startup count as having arrived then.
+    pub fn retain(&self, mut should_keep: impl FnMut(&[u8; 32], PartArrival) -> bool) -> Result<()> {
+        let at_startup = PartArrival { time: self.opened_at, may_be_from_backup: true };
+        for file_name in self.list()? {
+            let name = file_name.trim_end_matches(".upload");
+            let Ok(hash) = blake3::Hash::from_hex(name) else { continue };
+            let mut arrivals = self.arrivals.lock();
+            if !should_keep(hash.as_bytes(), arrivals.get(name).copied().unwrap_or(at_startup)) {
+                arrivals.remove(name);
+                self.remove_file(&file_name)?;
             }
         }
         Ok(())

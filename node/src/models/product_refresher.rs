@@ -5,19 +5,20 @@
 
 use crate::models::staging::required_versions;
 use crate::replicas::backup::ensure_not_restoring;
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_gateway::data::items::ItemAccess;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_serving::products::{ProductDirectories, ProductDirectory, ShardProductAssignments};
-use docent_types::metadata::ClusterMetadata;
+use docent_serving::products::{ProductDirectory, ShardProductAssignments};
+use docent_types::collection::CollectionState;
+use docent_types::collection::CollectionView;
 use docent_types::{Keyspace, Result, ShardId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,10 +29,10 @@ const STALE_AFTER: Duration = Duration::from_secs(5);
 /// How long a directory is kept after its attribute went out of use, for gateways with older cluster metadata.
 const UNUSED_RETENTION: Duration = Duration::from_secs(10);
 
-/// The task that refreshes the directories. It sleeps while no product attribute is in use.
+/// The task that refreshes one collection's directories. It sleeps while no product attribute is in use.
 pub(crate) struct ProductRefresher {
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) directories: Arc<ProductDirectories>,
+    pub(crate) collection: Arc<LocalCollection>,
     pub(crate) gateway: Gateway,
     /// The time since a local replica's last contact with its leader up to which it counts as current.
     pub(crate) max_lag_ms: u64,
@@ -41,6 +42,21 @@ pub(crate) struct ProductRefresher {
 struct AttributeSources {
     last_used_at: Instant,
     shards: BTreeMap<ShardId, ShardSource>,
+}
+
+impl AttributeSources {
+    fn was_read_since(&self, time: Instant) -> bool {
+        let mut tables = self.shards.values().map(|source| source.latest.as_ref());
+        self.last_used_at >= time && tables.all(|latest| latest.is_some_and(|(_, read_at)| *read_at >= time))
+    }
+
+    /// Records that the tables were in use and current until now, because the collection was idle.
+    fn mark_current(&mut self) {
+        self.last_used_at = Instant::now();
+        for (_, read_at) in self.shards.values_mut().filter_map(|source| source.latest.as_mut()) {
+            *read_at = self.last_used_at;
+        }
+    }
 }
 
 /// What is known about the products of one shard.
@@ -53,24 +69,27 @@ struct ShardSource {
 }
 
 impl ProductRefresher {
-    /// Follows the cluster metadata for the life of the process.
-    pub(crate) async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
+    /// Runs until it is cancelled.
+    pub(crate) async fn run(self) -> Result<()> {
+        let mut timer = self.collection.round_timer();
         let mut attributes: BTreeMap<String, AttributeSources> = BTreeMap::new();
         loop {
-            let metadata = metadata_watch.borrow_and_update().clone();
+            let view = self.collection.view();
             let now = Instant::now();
-            for attribute in attributes_in_use(&metadata) {
+            for attribute in attributes_in_use(&view) {
                 let new_sources = AttributeSources { last_used_at: now, shards: BTreeMap::new() };
                 attributes.entry(attribute.to_owned()).or_insert(new_sources).last_used_at = now;
             }
             self.drop_unused(&mut attributes);
             for (attribute, sources) in &mut attributes {
-                self.refresh_directory(&metadata, attribute, &mut sources.shards).await;
+                Box::pin(self.refresh_directory(&view.collection, attribute, &mut sources.shards)).await;
             }
 
-            tokio::select! {
-                changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
-                () = tokio::time::sleep(POLL_INTERVAL), if !attributes.is_empty() => {}
+            drop(view);
+            let is_complete = attributes.values().all(|sources| sources.was_read_since(now));
+            let interval = if attributes.is_empty() { Duration::MAX } else { POLL_INTERVAL };
+            if timer.wait(interval, is_complete).await {
+                attributes.values_mut().for_each(AttributeSources::mark_current);
             }
         }
     }
@@ -81,8 +100,8 @@ impl ProductRefresher {
         if attributes.len() == previous_count {
             return;
         }
-        self.directories.retain(|attribute| attributes.contains_key(attribute));
-        for replica in self.replicas.all() {
+        self.collection.product_directories.retain(|attribute| attributes.contains_key(attribute));
+        for replica in self.replicas.in_collection(self.collection.id) {
             if let ReplicaState::Items(items) = &replica.state {
                 items.serving.retain_products(|attribute| attributes.contains_key(attribute));
             }
@@ -92,12 +111,12 @@ impl ProductRefresher {
     /// Reads all item shards, and publishes the directory unless one of them has never been read.
     async fn refresh_directory(
         &self,
-        metadata: &ClusterMetadata,
+        collection: &CollectionState,
         attribute: &str,
         sources: &mut BTreeMap<ShardId, ShardSource>,
     ) {
-        sources.retain(|shard, _| metadata.collection.shards.contains_key(shard));
-        for shard in metadata.shards_in_keyspace(Keyspace::Items) {
+        sources.retain(|shard, _| collection.shards.contains_key(shard));
+        for shard in collection.shards_in_keyspace(Keyspace::Items) {
             sources.entry(shard.id).or_default();
         }
         join_all(sources.iter_mut().map(|(shard, source)| self.refresh_shard(*shard, attribute, source))).await;
@@ -106,10 +125,12 @@ impl ProductRefresher {
         if let Some(latest) = latest.filter(|latest| !latest.is_empty()) {
             let is_stale = latest.iter().any(|(_, read_at)| read_at.elapsed() > STALE_AFTER);
             let shards = latest.into_iter().map(|(products, _)| products).collect();
-            self.directories.insert(attribute, ProductDirectory { shards, is_stale });
-        } else if let Ok(previous) = self.directories.get(attribute) {
+            self.collection.product_directories.insert(attribute, ProductDirectory { shards, is_stale });
+        } else if let Ok(previous) = self.collection.product_directories.get(attribute) {
             // A shard has been split, and its table has stopped changing before those of its children could be read.
-            self.directories.insert(attribute, ProductDirectory { shards: previous.shards.clone(), is_stale: true });
+            self.collection
+                .product_directories
+                .insert(attribute, ProductDirectory { shards: previous.shards.clone(), is_stale: true });
         }
     }
 
@@ -155,8 +176,8 @@ impl ProductRefresher {
 }
 
 /// Returns the schema's product attribute, and those of the model versions that this node must be able to serve.
-fn attributes_in_use(metadata: &ClusterMetadata) -> BTreeSet<&str> {
-    let versions = required_versions(metadata).into_iter();
-    let trained = versions.filter_map(|version| metadata.trained_product_attribute(version));
-    trained.chain(metadata.collection.schema.product_attribute.as_deref()).collect()
+fn attributes_in_use(view: &CollectionView) -> BTreeSet<&str> {
+    let versions = required_versions(view).into_iter();
+    let trained = versions.filter_map(|version| view.collection.trained_product_attribute(version));
+    trained.chain(view.collection.schema.product_attribute.as_deref()).collect()
 }

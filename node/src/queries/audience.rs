@@ -9,16 +9,14 @@ use crate::replicas::local_replica::LocalReplicas;
 use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_proto::internal::audience::{AudienceScanPage, AudienceScanRequest};
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_serving::products::ProductDirectories;
 use docent_shard::audience::{AudienceEligibility, ScannedUser};
-use docent_types::{ItemId, Result, ShardId, TenantId, UserId};
+use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 
 /// Reads audiences from the user shards that this node leads.
 pub(crate) struct AudienceReader<'a> {
     pub(crate) replicas: &'a LocalReplicas,
-    pub(crate) user_queries: &'a UserQueryService,
-    pub(crate) product_directories: &'a ProductDirectories,
+    pub(crate) user_queries: UserQueryService,
     pub(crate) threads: BlockingExecutor,
 }
 
@@ -28,7 +26,6 @@ impl AudienceReader<'_> {
         let AudienceScanRequest { page, item_id, version } = request;
         let (replica, users) = self.replicas.user_replica(page.shard)?;
         check_owns_position(&replica, &page)?;
-        let tenant = page.tenant.clone();
         let end_slot = replica.slots.end;
         let item_ids = self.with_other_variants(item_id, deadline).await?;
         let user_queries = self.user_queries.clone();
@@ -44,8 +41,7 @@ impl AudienceReader<'_> {
         let mut candidates = Vec::new();
         for ScannedUser { user_id, history } in scanned.entries {
             let Some(history) = history else { continue };
-            candidates
-                .extend(self.user_queries.audience_candidate(user_id, history, &tenant, version, deadline).await?);
+            candidates.extend(self.user_queries.audience_candidate(user_id, history, version, deadline).await?);
             // Fold-in runs on a serving thread, where other requests must not wait for a whole page.
             tokio::task::yield_now().await;
         }
@@ -57,7 +53,7 @@ impl AudienceReader<'_> {
     async fn with_other_variants(&self, item_id: ItemId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
         let mut item_ids = BTreeSet::new();
         if let Some(attribute) = &self.user_queries.schema().product_attribute {
-            let directory = self.product_directories.wait_for(attribute, deadline).await?;
+            let directory = self.user_queries.collection.product_directories.wait_for(attribute, deadline).await?;
             item_ids.extend(directory.variant_ids(&directory.product_id(&item_id)));
         }
         item_ids.insert(item_id);
@@ -68,7 +64,6 @@ impl AudienceReader<'_> {
     pub(crate) async fn eligible_users(
         &self,
         shard: ShardId,
-        tenant: TenantId,
         item_id: ItemId,
         user_ids: Vec<UserId>,
         deadline: Deadline,
@@ -82,7 +77,7 @@ impl AudienceReader<'_> {
             let eligibility = AudienceEligibility { shard: &users.machine, view, item_ids: &item_ids, interpretation };
             let mut eligible_ids = Vec::new();
             for user_id in user_ids {
-                if eligibility.history_if_eligible(&tenant, &user_id)?.is_some() {
+                if eligibility.history_if_eligible(&user_id)?.is_some() {
                     eligible_ids.push(user_id);
                 }
             }

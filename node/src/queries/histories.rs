@@ -6,11 +6,12 @@
 //! account's, would delay other queries there, so long histories are read on a blocking thread, one at a time.
 
 use crate::models::item_rows::ItemRowFetcher;
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
-use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache};
 use docent_shard::exposure::RecentExposureEvents;
@@ -18,14 +19,12 @@ use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::click_model::EXPOSURE_FORMAT;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, TenantId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
 
 /// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
 pub(crate) const MAX_INLINE_EVENTS: usize = 1_000;
@@ -139,55 +138,49 @@ pub struct CachedUserState {
 #[derive(Clone)]
 pub struct HistoryReader {
     rows: ItemRowFetcher,
-    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    collection: Arc<LocalCollection>,
     clock: Arc<dyn Clock>,
     history_max: usize,
     threads: BlockingExecutor,
     /// Lets only one long history be read at a time.
-    long_read_permit: Arc<Semaphore>,
+    long_read_permit: Arc<FairSemaphore>,
 }
 
 impl HistoryReader {
     /// Creates a reader that keeps at most the `history_max` newest likes of each user.
     pub fn new(
         rows: ItemRowFetcher,
-        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        collection: Arc<LocalCollection>,
         clock: Arc<dyn Clock>,
         history_max: usize,
         threads: BlockingExecutor,
+        long_read_permit: Arc<FairSemaphore>,
     ) -> HistoryReader {
-        HistoryReader {
-            rows,
-            cluster_metadata,
-            clock,
-            history_max,
-            threads,
-            long_read_permit: Arc::new(Semaphore::new(1)),
-        }
+        HistoryReader { rows, collection, clock, history_max, threads, long_read_permit }
     }
 
     /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
-        self.cluster_metadata.borrow().collection.schema.clone()
+        self.collection.state().schema.clone()
     }
 
     /// Returns true if the lists of model `version` limit earlier purchases. Those of 0.1.0 do not, and neither do those
     /// that were trained before the upgrade was finalized.
     pub(crate) fn limits_repeats(&self, version: u64) -> bool {
-        let metadata = self.cluster_metadata.borrow();
-        metadata.collection.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
+        let state = self.collection.state();
+        state.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
     }
 
     /// Returns true once all members understand the messages about exposure.
     pub(crate) fn is_exposure_supported(&self) -> bool {
-        self.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT
+        self.collection.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT
     }
 
     /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.
     pub async fn wait_for_schema(&self, min_revision: u64, deadline: Deadline) -> Arc<Schema> {
-        let mut cluster_metadata = self.cluster_metadata.clone();
+        let mut cluster_metadata = self.collection.cluster_metadata.clone();
         let schema_arrived =
-            cluster_metadata.wait_for(|cluster_metadata| cluster_metadata.collection.schema.revision >= min_revision);
+            cluster_metadata.wait_for(|metadata| self.collection.state_in(metadata).schema.revision >= min_revision);
         // A timeout is acceptable: the query then uses the schema that its gateway had a moment ago.
         let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), schema_arrived).await;
         self.schema()
@@ -208,7 +201,6 @@ impl HistoryReader {
         &self,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Arc<Schema>,
         deadline: Deadline,
@@ -223,7 +215,7 @@ impl HistoryReader {
                     return Ok((Some(summary), None));
                 }
                 let interpretation = self.event_interpretation(schema);
-                let stored = users.machine.bounded_history(view, tenant, user_id, interpretation, MAX_INLINE_EVENTS)?;
+                let stored = users.machine.bounded_history(view, user_id, interpretation, MAX_INLINE_EVENTS)?;
                 Ok((None, stored))
             })
             .await?;
@@ -238,13 +230,13 @@ impl HistoryReader {
             _ if !restrictions.consent.recommend => Ok(Arc::default()),
             (Some(summary), _) => Ok(summary),
             (None, Some(stored)) if stored.is_complete => {
-                let summary = self.summarize(tenant, stored).map(Arc::new);
+                let summary = self.summarize(stored).map(Arc::new);
                 if let Ok(summary) = &summary {
                     cache.put(read_start, user_id.as_arc().clone(), history_cache_version(schema), summary.clone());
                 }
                 summary
             }
-            (None, _) => self.read_long_history(replica, users, tenant, user_id, schema, deadline).await,
+            (None, _) => self.read_long_history(replica, users, user_id, schema, deadline).await,
         };
         Ok((Some(CachedUserState { restrictions, history }), log_index))
     }
@@ -255,15 +247,11 @@ impl HistoryReader {
         &self,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<Arc<HistorySummary>> {
-        let acquire = async {
-            let permit = self.long_read_permit.clone().acquire_owned().await;
-            permit.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
-        };
+        let acquire = async { Ok(self.long_read_permit.acquire(self.collection.id).await) };
         let permit = deadline.run_with_timeout("waiting to read a long history", acquire).await?;
         let cache = users.services.get::<HistoryCache>();
         // Another query may have read the same history while this one waited.
@@ -275,7 +263,6 @@ impl HistoryReader {
         let view = replica.view()?;
         let reader = self.clone();
         let users = users.clone();
-        let tenant = tenant.clone();
         let user_id = user_id.clone();
         let schema = schema.clone();
         // The read finishes and fills the cache even if the caller times out, so that the next query succeeds.
@@ -284,9 +271,8 @@ impl HistoryReader {
                 .threads
                 .run_blocking(move || {
                     let _permit = permit;
-                    let history =
-                        users.machine.history(&*view, &tenant, &user_id, reader.event_interpretation(&schema))?;
-                    let summary = Arc::new(reader.summarize(&tenant, history.unwrap_or_default())?);
+                    let history = users.machine.history(&*view, &user_id, reader.event_interpretation(&schema))?;
+                    let summary = Arc::new(reader.summarize(history.unwrap_or_default())?);
                     users.services.get::<HistoryCache>().put(
                         read_start,
                         user_id.as_arc().clone(),
@@ -302,8 +288,8 @@ impl HistoryReader {
     }
 
     /// Reduces a history to the part that queries use.
-    pub fn summarize(&self, tenant: &TenantId, history: UserHistoryView) -> Result<HistorySummary> {
-        let hidden = self.rows.fingerprints(tenant, &history.hidden)?;
+    pub fn summarize(&self, history: UserHistoryView) -> Result<HistorySummary> {
+        let hidden = self.rows.fingerprints(&history.hidden)?;
         let hidden_until_ms = history.hidden_until_ms;
         let restrictions = UserRestrictions::from_history(&history);
         let feedback = UserFeedback {

@@ -10,7 +10,7 @@ use docent_serving::titles::TitleSearchPermit;
 use docent_shard::item::scan_items;
 use docent_shard::listing::{self, ListScope, PrefixScope};
 use docent_types::listing::TitlePage;
-use docent_types::{Error, ErrorKind, ItemId, Result, TenantId};
+use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -64,8 +64,8 @@ pub(crate) async fn find_items(
     let (replica, items) = replicas.item_replica(request.shard)?;
     let slots = replica.slots;
     read_blocking_at_leader(&replica, threads, deadline, move |view| {
-        let FindItemsRequest { tenant, prefix, first_id, budget, .. } = &request;
-        let mut page = listing::find_items(view, PrefixScope { tenant, slots, prefix, first_id, budget: *budget })?;
+        let FindItemsRequest { prefix, first_id, budget, .. } = &request;
+        let mut page = listing::find_items(view, PrefixScope { slots, prefix, first_id, budget: *budget })?;
         for state in &mut page.items {
             state.events = items.serving.event_count(&state.item.item_id);
         }
@@ -104,10 +104,10 @@ fn read_title_page(
     permit: TitleSearchPermit,
     request: &TitleSearchRequest,
 ) -> Result<TitlePage> {
-    let TitleSearchRequest { tenant, text, from, .. } = request;
+    let TitleSearchRequest { text, from, .. } = request;
     let mut budget = request.budget;
     let index = items.serving.titles();
-    let mut ranks = index.search(permit, text, from.as_ref(), budget.entries + 1, || read_titles(replica, tenant))?;
+    let mut ranks = index.search(permit, text, from.as_ref(), budget.entries + 1, || read_titles(replica))?;
 
     let view = replica.view()?;
     // The match after those of the page tells where the next page starts.
@@ -119,7 +119,7 @@ fn read_title_page(
             break;
         }
         // The item may have been deleted since the search.
-        if let Some(mut state) = items.machine.item(&*view, tenant, &rank.item_id)? {
+        if let Some(mut state) = items.machine.item(&*view, &rank.item_id)? {
             state.events = items.serving.event_count(&rank.item_id);
             budget.charge(&state);
             page.matches.push((rank, state));
@@ -128,9 +128,9 @@ fn read_title_page(
     Ok(page)
 }
 
-fn read_titles(replica: &LocalReplica, tenant: &TenantId) -> Result<Vec<(ItemId, Arc<str>)>> {
+fn read_titles(replica: &LocalReplica) -> Result<Vec<(ItemId, Arc<str>)>> {
     let mut titles = Vec::new();
-    scan_items(&*replica.view()?, tenant, replica.slots, &mut |state| {
+    scan_items(&*replica.view()?, replica.slots, &mut |state| {
         if let Some(title) = state.item.title {
             titles.push((state.item.item_id, title.into()));
         }
@@ -165,5 +165,5 @@ pub(crate) fn check_owns_position(replica: &LocalReplica, request: &ListRequest)
 }
 
 pub(crate) fn list_scope(request: &ListRequest, end_slot: u16) -> ListScope<'_> {
-    ListScope { tenant: &request.tenant, from: &request.from, end_slot, budget: request.budget }
+    ListScope { from: &request.from, end_slot, budget: request.budget }
 }

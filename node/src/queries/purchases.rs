@@ -25,14 +25,15 @@ pub(crate) async fn read(
     let read_items = move |view: &dyn StateView, max_events| {
         let schema = user_queries.schema();
         let interpretation = user_queries.event_interpretation(&schema);
-        let PurchasesRequest { tenant, user_id, event_types, .. } = &request;
-        users.machine.purchased_items(view, tenant, user_id, event_types.as_deref(), interpretation, max_events)
+        let PurchasesRequest { user_id, event_types, .. } = &request;
+        users.machine.purchased_items(view, user_id, event_types.as_deref(), interpretation, max_events)
     };
 
     let (mut items, _) = replica.read_at_leader(deadline, |view| read_items(view, MAX_INLINE_EVENTS)).await?;
     if items.is_none() {
         let view = replica.view()?;
-        let long_read = scan_pool.run(ScanPriority::Low, move || read_items(&*view, usize::MAX));
+        let long_read =
+            scan_pool.run(replica.shard_id.collection, ScanPriority::Low, move || read_items(&*view, usize::MAX));
         items = deadline.run_with_timeout("reading a long history", long_read).await??;
     }
     Ok(PurchasesResponse { items: items.unwrap_or_default(), does_model_rank_repeats })

@@ -138,8 +138,8 @@ impl ReasonMeasurement<'_> {
     }
 
     async fn fetch(&self, kind: &ItemPayloadKind) -> Result<RowsByItem> {
-        let MeasureReasonsRequest { tenant, version, candidates, .. } = self.request;
-        self.item_rows.fetch(tenant, *version, candidates, kind, self.deadline).await
+        let MeasureReasonsRequest { version, candidates, .. } = self.request;
+        self.item_rows.fetch(*version, candidates, kind, self.deadline).await
     }
 }
 

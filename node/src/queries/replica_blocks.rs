@@ -7,7 +7,7 @@ use docent_proto::internal::shard::ReplicaBlocks;
 use docent_shard::split::{SplitPhase, read_split_record};
 use docent_types::command::UserCommand;
 use docent_types::split::SplitCommand;
-use docent_types::{Error, ErrorKind, Keyspace, ReplicaId, Result, TenantId, UserId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, ReplicaId, Result, UserId, codec};
 
 /// Returns every item that a user may have blocked, from this replica's state and the unapplied tail of its log.
 ///
@@ -17,12 +17,7 @@ use docent_types::{Error, ErrorKind, Keyspace, ReplicaId, Result, TenantId, User
 /// # Errors
 /// Returns `Unavailable` if the replica's log may be missing entries, for example while it is catching up. Also fails
 /// if the store cannot be read.
-pub(crate) fn read(
-    replica: &LocalReplica,
-    users: &UserReplicaState,
-    tenant: &TenantId,
-    user_id: &UserId,
-) -> Result<ReplicaBlocks> {
+pub(crate) fn read(replica: &LocalReplica, users: &UserReplicaState, user_id: &UserId) -> Result<ReplicaBlocks> {
     ensure_not_restoring(replica)?;
 
     // Take the view of the state before reading the end of the log, so that an entry that is applied in between appears
@@ -47,7 +42,7 @@ pub(crate) fn read(
         _ => None,
     });
     let pending_splits = retirements.collect();
-    let possible = users.machine.possible_blocks(&view, tenant, user_id, pending)?;
+    let possible = users.machine.possible_blocks(&view, user_id, pending)?;
     Ok(ReplicaBlocks {
         replica: ReplicaId(replica.group.replica_id()),
         voter_sets: tail.voter_sets.into_iter().map(|voters| voters.into_iter().map(ReplicaId).collect()).collect(),

@@ -10,7 +10,7 @@ use docent_serving::cache::{CacheReadToken, CacheVersion, HeapSize, VersionedCac
 use docent_serving::click_rates::UserExposure;
 use docent_shard::EventInterpretation;
 use docent_shard::exposure::{day_number, window_start_ms};
-use docent_types::{ItemId, Result, TenantId, UserId};
+use docent_types::{ItemId, Result, UserId};
 
 /// A cached summary is used for this long. Neither a served list nor a change of the items' rates invalidates it.
 const MAX_AGE_MS: u64 = 60_000;
@@ -45,7 +45,6 @@ impl ServiceState for ExposureCache {
 pub(super) struct ExposureRead<'a> {
     pub(super) replica: &'a LocalReplica,
     pub(super) users: &'a UserReplicaState,
-    pub(super) tenant: &'a TenantId,
     pub(super) user_id: &'a UserId,
     pub(super) history: &'a HistorySummary,
     /// The token of the [`ExposureCache`] from before the history was read.
@@ -71,14 +70,14 @@ impl ExposureRead<'_> {
 
         let mut lists = Vec::new();
         if !self.history.exposure.has_impressions() {
-            let store = self.users.machine.stored_recommendations(self.tenant, self.user_id);
+            let store = self.users.machine.stored_recommendations(self.user_id);
             lists = store.read_since(&*self.replica.view()?, window_start_ms(day_number(now_ms)))?;
         }
         let shown = self.history.exposure.shown_items(&lists, request_ms, &|id| self.last_like_ms(id));
         let mut encoded = None;
         if !shown.is_empty() {
             let ids: Vec<ItemId> = shown.iter().map(|item| item.item_id.clone()).collect();
-            let payloads = item_rows.fetch_click_payloads(self.tenant, &ids, deadline).await?;
+            let payloads = item_rows.fetch_click_payloads(&ids, deadline).await?;
             encoded = Some(EncodedQuery::new(&UserExposure::new(&shown, &payloads)));
         }
         let cached = CachedExposure { encoded: encoded.clone(), built_ms: now_ms, request_ms };

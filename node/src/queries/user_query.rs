@@ -4,22 +4,25 @@ use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::histories::{HistoryReader, HistorySummary, UserRestrictions};
 use crate::queries::reasons::ReasonMeasurement;
 use crate::queries::user_exposure::{ExposureCache, ExposureRead};
-use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::local_collection::{LocalCollection, LocalCollections};
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
+use docent_placement::SlotHasher;
 use docent_proto::internal::audience::AudienceCandidate;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
-use docent_runtime::Deadline;
+use docent_rpc::PeerClient;
+use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::{CacheVersion, QueryCache};
-use docent_serving::models::{LoadedModel, LoadedModels};
+use docent_serving::models::LoadedModel;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::recommendation_store::UserRecommendationStore;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
-use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
+use docent_types::{CollectionId, ItemId, LogPosition, Result, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -33,20 +36,47 @@ impl ServiceState for QueryCache {
     }
 }
 
-/// Serves the requests that a gateway sends to the leader of a user's shard.
+/// Creates the [`UserQueryService`] of a collection from what all collections share.
+pub struct UserQueryServices {
+    pub collections: Arc<LocalCollections>,
+    pub replicas: Arc<LocalReplicas>,
+    pub peer_client: Arc<dyn PeerClient>,
+    pub hasher: SlotHasher,
+    pub clock: Arc<dyn Clock>,
+    /// The setting `serving.history_max`.
+    pub history_max: usize,
+    pub threads: BlockingExecutor,
+    /// Lets only one long history be read at a time.
+    pub long_read_permit: Arc<FairSemaphore>,
+}
+
+impl UserQueryServices {
+    /// Returns a collection's service, or `WrongShard` if this node does not know the collection.
+    pub fn in_collection(&self, id: CollectionId) -> Result<UserQueryService> {
+        let collection = self.collections.get(id)?;
+        let item_rows =
+            ItemRowFetcher::new(self.replicas.clone(), self.peer_client.clone(), collection.clone(), self.hasher);
+        let histories = HistoryReader::new(
+            item_rows.clone(),
+            collection.clone(),
+            self.clock.clone(),
+            self.history_max,
+            self.threads,
+            self.long_read_permit.clone(),
+        );
+        Ok(UserQueryService { collection, item_rows, histories })
+    }
+}
+
+/// Serves the requests that a gateway sends to the leader of a user's shard, in one collection.
 #[derive(Clone)]
 pub struct UserQueryService {
-    models: Arc<LoadedModels>,
-    item_rows: ItemRowFetcher,
+    pub(crate) collection: Arc<LocalCollection>,
+    pub(crate) item_rows: ItemRowFetcher,
     histories: HistoryReader,
 }
 
 impl UserQueryService {
-    /// Creates the service.
-    pub fn new(models: Arc<LoadedModels>, item_rows: ItemRowFetcher, histories: HistoryReader) -> UserQueryService {
-        UserQueryService { models, item_rows, histories }
-    }
-
     /// Reads the user state that a query needs, and builds the user's retrieval query for `requested.model_version` (0
     /// for none).
     ///
@@ -59,7 +89,6 @@ impl UserQueryService {
         &self,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
-        tenant: &TenantId,
         user_id: &UserId,
         max_history_sample: u32,
         attribute_names: &[String],
@@ -73,7 +102,7 @@ impl UserQueryService {
         // Take the token before the history is read, so that a query built from an outdated history is not cached.
         let read_start = query_cache.start_read();
         let exposure_read_start = users.services.get::<ExposureCache>().start_read();
-        let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+        let (user, log_index) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
 
         let is_known = user.is_some();
         let (restrictions, history) = match user {
@@ -110,7 +139,7 @@ impl UserQueryService {
             }
         };
 
-        let user_store = users.machine.stored_recommendations(tenant, user_id);
+        let user_store = users.machine.stored_recommendations(user_id);
         match fatigued_items(replica, user_store, &history, self.event_interpretation(&schema)) {
             Ok(fatigued) => state.fatigued = fatigued,
             // Fatigue only demotes items, so the query can proceed without it.
@@ -120,7 +149,6 @@ impl UserQueryService {
             let read = ExposureRead {
                 replica,
                 users,
-                tenant,
                 user_id,
                 history: &history,
                 read_start: exposure_read_start,
@@ -148,7 +176,7 @@ impl UserQueryService {
         }
         // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
         let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
-        match self.build_query(&history.feedback, tenant, cache_version.model_version, fold_in_deadline).await {
+        match self.build_query(&history.feedback, cache_version.model_version, fold_in_deadline).await {
             Ok(query) => {
                 query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
                 Ok(UserState { query, ..state })
@@ -178,7 +206,7 @@ impl UserQueryService {
 
     /// Returns true if a version is loaded here and knows which of their own items users want again.
     pub fn ranks_repeats(&self, version: u64) -> bool {
-        self.models.get(version).is_ok_and(|loaded| loaded.model.ranks_repeats())
+        self.collection.models.get(version).is_ok_and(|loaded| loaded.model.ranks_repeats())
     }
 
     /// Applies `context` to `query` at `at_ms` or else now, and returns the context keys that the model does not use.
@@ -189,7 +217,7 @@ impl UserQueryService {
         context: &RequestContext,
         at_ms: Option<i64>,
     ) -> Result<Vec<String>> {
-        let loaded = self.models.get(version)?;
+        let loaded = self.collection.models.get(version)?;
         let now_ms = self.event_interpretation(&self.schema()).now_ms;
         loaded.model.apply_context(query, context, at_ms.unwrap_or(now_ms))
     }
@@ -198,12 +226,11 @@ impl UserQueryService {
     async fn build_query(
         &self,
         feedback: &UserFeedback,
-        tenant: &TenantId,
         version: u64,
         deadline: Deadline,
     ) -> Result<Option<EncodedQuery>> {
-        let loaded = self.models.get(version)?;
-        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        let loaded = self.collection.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, &loaded, deadline).await?;
         loaded.model.build_query(feedback, &rows)
     }
 
@@ -217,9 +244,9 @@ impl UserQueryService {
         version: u64,
         deadline: Deadline,
     ) -> Result<Option<EncodedQuery>> {
-        let loaded = self.models.get(version)?;
+        let loaded = self.collection.models.get(version)?;
         let feedback = UserFeedback { attribute_features, ..self.histories.build_feedback(liked, Vec::new()) };
-        let rows = self.fetch_history_rows(&feedback, &TenantId::default(), &loaded, deadline).await?;
+        let rows = self.fetch_history_rows(&feedback, &loaded, deadline).await?;
         loaded.model.build_offline_query(&feedback, &rows, now_ms)
     }
 
@@ -227,13 +254,12 @@ impl UserQueryService {
     async fn fetch_history_rows(
         &self,
         feedback: &UserFeedback,
-        tenant: &TenantId,
         loaded: &LoadedModel,
         deadline: Deadline,
     ) -> Result<RowsByItem> {
         let item_ids = loaded.model.required_rows(feedback);
         let payload_kind = loaded.model.row_payload_kind();
-        self.item_rows.fetch(tenant, loaded.version, &item_ids, &payload_kind, deadline).await
+        self.item_rows.fetch(loaded.version, &item_ids, &payload_kind, deadline).await
     }
 
     /// Returns, for each candidate, the history items that contributed most to its score, strongest
@@ -242,7 +268,6 @@ impl UserQueryService {
         &self,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
-        tenant: &TenantId,
         user_id: &UserId,
         version: u64,
         candidates: &[ItemId],
@@ -250,31 +275,23 @@ impl UserQueryService {
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
         let schema = self.histories.schema();
-        let (user, _) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+        let (user, _) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
         let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
             return Ok(vec![Vec::new(); candidates.len()]);
         };
-        self.compute_reasons(&user.history?.feedback, tenant, version, candidates, options, deadline).await
+        self.compute_reasons(&user.history?.feedback, version, candidates, options, deadline).await
     }
 
     /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
     /// candidates if it has any.
     pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
-        let FoldInRequest {
-            tenant,
-            version,
-            signals,
-            context,
-            candidates,
-            reasons: options,
-            is_bought_together,
-            at_ms,
-        } = basket;
+        let FoldInRequest { version, signals, context, candidates, reasons: options, is_bought_together, at_ms } =
+            basket;
         let history = UserHistoryView::from_signals(&signals)?;
         let feedback = self.histories.build_feedback(history.positives, history.negatives);
         if is_bought_together {
-            let loaded = self.models.get(version)?;
-            let rows = self.fetch_history_rows(&feedback, &tenant, &loaded, deadline).await?;
+            let loaded = self.collection.models.get(version)?;
+            let rows = self.fetch_history_rows(&feedback, &loaded, deadline).await?;
             let query = loaded.model.bought_together_query(&feedback, &rows)?;
             let mut response = FoldInResponse { query, ..FoldInResponse::default() };
             // Without a query, the model would build one from the context alone, which knows nothing of orders.
@@ -286,9 +303,9 @@ impl UserQueryService {
         let reasons = if candidates.is_empty() {
             Vec::new()
         } else {
-            self.compute_reasons(&feedback, &tenant, version, &candidates, options, deadline).await?
+            self.compute_reasons(&feedback, version, &candidates, options, deadline).await?
         };
-        let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
+        let mut query = self.build_query(&feedback, version, deadline).await?;
         let ignored_context_keys = self.apply_context(&mut query, version, &context, at_ms)?;
         Ok(FoldInResponse { query, ignored_context_keys, reasons })
     }
@@ -303,7 +320,7 @@ impl UserQueryService {
         deadline: Deadline,
     ) -> Result<MeasuredReasons> {
         let schema = self.histories.schema();
-        let (user, _) = self.histories.read(replica, users, &request.tenant, user_id, &schema, deadline).await?;
+        let (user, _) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
         let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
             return Ok(MeasuredReasons::default());
         };
@@ -327,8 +344,8 @@ impl UserQueryService {
         request: &MeasureReasonsRequest,
         deadline: Deadline,
     ) -> Result<MeasuredReasons> {
-        let loaded = self.models.get(request.version)?;
-        let history_rows = self.fetch_history_rows(feedback, &request.tenant, &loaded, deadline).await?;
+        let loaded = self.collection.models.get(request.version)?;
+        let history_rows = self.fetch_history_rows(feedback, &loaded, deadline).await?;
         let measurement = ReasonMeasurement {
             request,
             feedback,
@@ -343,18 +360,16 @@ impl UserQueryService {
     async fn compute_reasons(
         &self,
         feedback: &UserFeedback,
-        tenant: &TenantId,
         version: u64,
         candidates: &[ItemId],
         options: ReasonOptions,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
-        let loaded = self.models.get(version)?;
-        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        let loaded = self.collection.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, &loaded, deadline).await?;
         let mut candidate_payloads = Vec::new();
         for payload_kind in loaded.model.required_payloads(feedback) {
-            candidate_payloads
-                .push(self.item_rows.fetch(tenant, loaded.version, candidates, &payload_kind, deadline).await?);
+            candidate_payloads.push(self.item_rows.fetch(loaded.version, candidates, &payload_kind, deadline).await?);
         }
         let all_contributions =
             loaded.model.contributions(feedback, &rows, candidates, &candidate_payloads, options.evidence)?;
@@ -372,17 +387,16 @@ impl UserQueryService {
     pub async fn user_vectors(
         &self,
         histories: Vec<(UserId, UserHistoryView)>,
-        tenant: &TenantId,
         version: u64,
         deadline: Deadline,
     ) -> Result<Vec<(String, Vec<f32>)>> {
-        let loaded = self.models.get(version)?;
+        let loaded = self.collection.models.get(version)?;
         // Fail even for an empty page if the algorithm has no user vectors.
         loaded.model.user_vector(&UserFeedback::default(), &RowsByItem::new())?;
         let mut vectors = Vec::new();
         for (user_id, history) in histories {
             let feedback = self.histories.build_feedback(history.positives, history.negatives);
-            let rows = self.fetch_history_rows(&feedback, tenant, &loaded, deadline).await?;
+            let rows = self.fetch_history_rows(&feedback, &loaded, deadline).await?;
             if let Some(vector) = loaded.model.user_vector(&feedback, &rows)? {
                 vectors.push((user_id.to_string(), vector));
             }
@@ -397,16 +411,15 @@ impl UserQueryService {
         &self,
         user_id: UserId,
         history: UserHistoryView,
-        tenant: &TenantId,
         version: u64,
         deadline: Deadline,
     ) -> Result<Option<AudienceCandidate>> {
         if history.positives.is_empty() {
             return Ok(None);
         }
-        let summary = self.histories.summarize(tenant, history)?;
-        let loaded = self.models.get(version)?;
-        let rows = self.fetch_history_rows(&summary.feedback, tenant, &loaded, deadline).await?;
+        let summary = self.histories.summarize(history)?;
+        let loaded = self.collection.models.get(version)?;
+        let rows = self.fetch_history_rows(&summary.feedback, &loaded, deadline).await?;
         let now_ms = self.event_interpretation(&self.schema()).now_ms;
         let query = loaded.model.build_offline_query(&summary.feedback, &rows, now_ms)?;
         Ok(query.map(|query| AudienceCandidate { user_id, query, hidden: summary.hidden }))
@@ -414,7 +427,7 @@ impl UserQueryService {
 
     /// Returns a version's [default score](docent_serving::algorithm::ServingModel::default_score).
     pub fn default_score(&self, version: u64) -> Result<Option<f32>> {
-        Ok(self.models.get(version)?.model.default_score())
+        Ok(self.collection.models.get(version)?.model.default_score())
     }
 
     /// Returns the newest schema that this node knows.

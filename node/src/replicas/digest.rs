@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 
 /// Timeout for comparing the replicas of one shard.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between checks for shards that are due.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of checks for shards that are due in one interval, unless they would be less than a second apart.
+const POLLS_PER_INTERVAL: u32 = 1_000;
 
 /// Computes digests one at a time, because each reads a whole shard.
 #[derive(Clone, Debug)]
@@ -102,12 +102,15 @@ pub async fn verify_periodically(
     clock: Arc<dyn Clock>,
     supervisor: Supervisor,
 ) -> Result<()> {
+    let poll_interval = (interval / POLLS_PER_INTERVAL).max(Duration::from_secs(1));
     let mut schedule = VerifySchedule::default();
     while !supervisor.is_cancelled() {
-        for replica in replicas.owning_slots() {
-            if !replica.group.status().is_leader() {
-                schedule.due_at.remove(&replica.shard_id);
-            } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
+        let mut leaders = replicas.owning_slots();
+        leaders.retain(|replica| replica.group.is_leader());
+        schedule.due_at.retain(|shard, _| leaders.binary_search_by_key(shard, |replica| replica.shard_id).is_ok());
+        for replica in leaders {
+            if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
+                && let Ok(gateway) = gateway.in_collection(replica.shard_id.collection)
                 && let Err(error) =
                     ShardVerifier::new(&gateway).verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
             {
@@ -115,7 +118,7 @@ pub async fn verify_periodically(
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = tokio::time::sleep(poll_interval) => {}
             () = supervisor.cancelled() => {}
         }
     }

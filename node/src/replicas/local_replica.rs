@@ -16,7 +16,9 @@ use docent_shard::{ItemShard, UserShard};
 use docent_store::ShardStore;
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::split::SplitReport;
-use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange};
+use docent_types::{
+    CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange, UserId,
+};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -95,6 +97,29 @@ pub struct UserReplicaState {
     pub changes: Arc<ChangeTracker>,
     /// What the services keep for this replica, such as caches and counts.
     pub(crate) services: ServiceStates,
+    /// The number of events that the shard has ever accepted.
+    pub(crate) event_count: PolledRecord<u64>,
+    /// The users whose merge or erasure has begun and not ended.
+    pub(crate) pending_merges: PolledRecord<Vec<UserId>>,
+}
+
+/// A value that is polled often, and is read from the store only if the replica has applied an entry since.
+#[derive(Debug, Default)]
+pub(crate) struct PolledRecord<T>(Mutex<Option<(u64, T)>>);
+
+impl<T: Clone> PolledRecord<T> {
+    pub(crate) fn get(&self, replica: &LocalReplica, read: fn(&dyn StateView) -> Result<T>) -> Result<T> {
+        let applied_index = replica.group.applied_index();
+        let mut cached = self.0.lock();
+        if let Some((index, value)) = &*cached
+            && *index == applied_index
+        {
+            return Ok(value.clone());
+        }
+        let value = read(&*replica.view()?)?;
+        *cached = Some((applied_index, value.clone()));
+        Ok(value)
+    }
 }
 
 /// The in-memory state of a replica of an item shard.
@@ -233,7 +258,7 @@ impl LocalReplica {
         if matches!(self.split.record().phase, SplitPhase::Retired(_)) {
             return Err(self.split.not_serving_error());
         }
-        if !self.split.owns_slots() && self.group.status().is_leader() {
+        if !self.split.owns_slots() && self.group.is_leader() {
             self.split.wait_for_activation(deadline).await;
         }
         let guard = self.group.read_barrier(deadline.remaining()).await.map_err(|error| match error {
@@ -310,7 +335,7 @@ impl LocalReplicas {
 
     /// Records shards that splits have replaced. This must precede the deletion of their replicas.
     pub fn record_retired(&self, shards: impl Iterator<Item = ShardId>) {
-        self.retired_shards.write().extend(shards);
+        *self.retired_shards.write() = shards.collect();
     }
 
     /// Replaces the replicas that the cluster metadata does not know, and returns the previous ones.
@@ -341,16 +366,28 @@ impl LocalReplicas {
         self.open_replicas.read().values().cloned().collect()
     }
 
+    /// Returns the open replicas of one collection, ordered by shard.
+    pub fn in_collection(&self, collection: CollectionId) -> Vec<Arc<LocalReplica>> {
+        let first = ShardId { collection, keyspace: Keyspace::Users, index: 0 };
+        let last = ShardId { collection, keyspace: Keyspace::Items, index: u16::MAX };
+        self.open_replicas.read().range(first..=last).map(|(_, replica)| replica.clone()).collect()
+    }
+
+    /// Like [`Self::owning_slots`], for one collection.
+    pub fn owning_slots_in(&self, collection: CollectionId) -> Vec<Arc<LocalReplica>> {
+        self.in_collection(collection).into_iter().filter(|replica| replica.split.owns_slots()).collect()
+    }
+
     /// Returns the open replicas without the parents that have retired and the children that are still being filled.
     pub fn owning_slots(&self) -> Vec<Arc<LocalReplica>> {
         self.all().into_iter().filter(|replica| replica.split.owns_slots()).collect()
     }
 
-    /// Returns the number of user shards that this node leads.
-    pub(crate) fn led_user_shard_count(&self) -> usize {
-        let replicas = self.owning_slots();
+    /// Returns the number of a collection's user shards that this node leads.
+    pub(crate) fn led_user_shard_count(&self, collection: CollectionId) -> usize {
+        let replicas = self.owning_slots_in(collection);
         let user_replicas = replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Users(_)));
-        user_replicas.filter(|replica| replica.group.status().is_leader()).count()
+        user_replicas.filter(|replica| replica.group.is_leader()).count()
     }
 
     /// Registers a replica that has been opened.
@@ -435,7 +472,7 @@ impl LocalReplicas {
         let open_reports = self.all().into_iter().map(|replica| ReplicaReport {
             shard: replica.shard_id,
             replica: replica.replica_id,
-            condition: replica_condition(&replica.group.status()),
+            condition: replica_condition(&replica.group),
         });
         let lost_replicas = self.lost_replicas.read();
         let lost_reports = lost_replicas.iter().map(|(shard, (replica_id, reason))| ReplicaReport {
@@ -457,15 +494,15 @@ impl LocalReplicas {
         self.all().iter().filter_map(|replica| Some((replica.shard_id, replica.split.report()?))).collect()
     }
 
-    /// Returns the number of items in this node's replicas that can be recommended.
-    pub fn visible_item_count(&self) -> u64 {
-        let mut count = 0;
+    /// Returns the highest number of recommendable items that this node holds for any one collection.
+    pub fn largest_catalog_size(&self) -> u64 {
+        let mut counts = BTreeMap::new();
         for replica in self.all() {
             if let ReplicaState::Items(items) = &replica.state {
-                count += items.serving.visible_count();
+                *counts.entry(replica.shard_id.collection).or_insert(0) += items.serving.visible_count();
             }
         }
-        count
+        counts.into_values().max().unwrap_or(0)
     }
 
     /// Returns the approximate number of events or items in each shard that this node leads.
@@ -473,7 +510,7 @@ impl LocalReplicas {
         let mut sizes = self.event_counts();
         for replica in self.owning_slots() {
             if let ReplicaState::Items(items) = &replica.state
-                && replica.group.status().is_leader()
+                && replica.group.is_leader()
             {
                 sizes.push((replica.shard_id, items.serving.visible_count()));
             }
@@ -486,10 +523,9 @@ impl LocalReplicas {
     pub fn event_counts(&self) -> Vec<(ShardId, u64)> {
         let mut counts = Vec::new();
         for replica in self.owning_slots() {
-            if replica.group.status().is_leader()
-                && matches!(replica.state, ReplicaState::Users(_))
-                && let Ok(view) = replica.view()
-                && let Ok(count) = docent_shard::ingest_count::read(&*view)
+            if replica.group.is_leader()
+                && let ReplicaState::Users(users) = &replica.state
+                && let Ok(count) = users.event_count.get(&replica, docent_shard::ingest_count::read)
             {
                 counts.push((replica.shard_id, count));
             }
@@ -498,7 +534,9 @@ impl LocalReplicas {
     }
 }
 
-fn replica_condition(status: &GroupStatus) -> ReplicaCondition {
+fn replica_condition(group: &RaftGroup) -> ReplicaCondition {
+    let status_watch = group.watch_status();
+    let status = &*status_watch.borrow();
     if !status.is_leader() {
         return ReplicaCondition::Follower;
     }

@@ -156,22 +156,35 @@ pub(crate) struct PreferredLeaders {
 #[derive(Default)]
 struct CachedLeaders {
     metadata_index: u64,
+    candidates: LeaderCandidates,
     leaders: Arc<BTreeMap<ShardId, NodeId>>,
+}
+
+/// All that the choice of leaders depends on. Few changes of the metadata affect it.
+#[derive(Default, PartialEq)]
+struct LeaderCandidates {
+    assignments: Vec<ShardAssignment>,
+    eligible_nodes: BTreeSet<NodeId>,
 }
 
 impl PreferredLeaders {
     fn for_metadata(&self, cluster_metadata: &ClusterMetadata) -> Arc<BTreeMap<ShardId, NodeId>> {
         let mut cached = self.cached.lock();
         if cached.metadata_index != cluster_metadata.index {
-            cached.leaders = Arc::new(compute_preferred_leaders(cluster_metadata));
+            let candidates = leader_candidates(cluster_metadata);
+            if cached.candidates != candidates {
+                cached.leaders =
+                    Arc::new(leaders::preferred_leaders(&candidates.assignments, &candidates.eligible_nodes));
+                cached.candidates = candidates;
+            }
             cached.metadata_index = cluster_metadata.index;
         }
         cached.leaders.clone()
     }
 }
 
-/// Balances leadership over the alive, active nodes. A replica is a candidate only if it can serve the live model.
-fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<ShardId, NodeId> {
+/// Leadership goes to the alive, active nodes. A replica is a candidate only if it can serve the live model.
+fn leader_candidates(cluster_metadata: &ClusterMetadata) -> LeaderCandidates {
     let eligible_nodes: BTreeSet<NodeId> = cluster_metadata
         .nodes
         .values()
@@ -179,7 +192,7 @@ fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<Sha
         .map(|node| node.id)
         .collect();
     let mut assignments = Vec::new();
-    for shard in cluster_metadata.collection.shards.values() {
+    for shard in cluster_metadata.shards() {
         let nodes = shard
             .replicas
             .iter()
@@ -187,14 +200,15 @@ fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<Sha
             .filter(|node| has_staged_live_model(cluster_metadata, shard.id, *node));
         assignments.push(ShardAssignment { shard: shard.id, nodes: nodes.collect() });
     }
-    leaders::preferred_leaders(&assignments, &eligible_nodes)
+    LeaderCandidates { assignments, eligible_nodes }
 }
 
 /// Returns true if the node's replica of the shard has staged every version that is being served.
 fn has_staged_live_model(cluster_metadata: &ClusterMetadata, shard: ShardId, node: NodeId) -> bool {
-    cluster_metadata
+    let Some(collection) = cluster_metadata.collections.get(shard.collection) else { return false };
+    collection
         .serving_versions()
-        .filter_map(|version| cluster_metadata.collection.models.get(&version))
+        .filter_map(|version| collection.models.get(&version))
         .all(|model| model.staged.contains(&(shard, node)))
 }
 
@@ -245,14 +259,17 @@ impl MembershipReconciler {
             }
 
             leader_since = if status.is_leader() { Some(leader_since.unwrap_or_else(Instant::now)) } else { None };
-            let pause = self.execute_next_step(&status, leader_since).await;
+            // The future is boxed so that the task of an idle replica stays small.
+            let pause = Box::pin(self.execute_next_step(&status, leader_since)).await;
             // The status changes several times with every write.
             let should_follow_log = !has_recorded_log || self.may_wait_for_catch_up(&status);
             tokio::select! {
                 () = supervisor.cancelled() => return Ok(()),
                 changed = role_changes.changed() => if changed.is_err() { return Ok(()) },
                 changed = status_watch.changed(), if should_follow_log => if changed.is_err() { return Ok(()) },
-                changed = self.cluster_metadata.changed() => if changed.is_err() { return Ok(()) },
+                changed = self.cluster_metadata.changed(), if status.is_leader() => if changed.is_err() {
+                    return Ok(());
+                },
                 () = sleep_or_wait_forever(pause) => {}
             }
         }
@@ -264,7 +281,7 @@ impl MembershipReconciler {
             return false;
         }
         let cluster_metadata = self.cluster_metadata.borrow().clone();
-        let Some(shard) = cluster_metadata.collection.shards.get(&self.local_replica.shard_id) else { return false };
+        let Some(shard) = cluster_metadata.shard(self.local_replica.shard_id) else { return false };
         let preferred_leader = self.preferred_leaders.for_metadata(&cluster_metadata).get(&shard.id).copied();
         shard.active_move.is_some() || preferred_leader.is_some_and(|node| node != self.node)
     }
@@ -274,7 +291,7 @@ impl MembershipReconciler {
     async fn execute_next_step(&mut self, status: &GroupStatus, leader_since: Option<Instant>) -> Option<Duration> {
         let tenure = leader_since?.elapsed();
         let cluster_metadata = self.cluster_metadata.borrow_and_update().clone();
-        let shard = cluster_metadata.collection.shards.get(&self.local_replica.shard_id)?;
+        let shard = cluster_metadata.shard(self.local_replica.shard_id)?;
         let is_new_replica_ready = shard
             .active_move
             .is_none_or(|replica_move| has_staged_live_model(&cluster_metadata, shard.id, replica_move.new.node));
@@ -287,7 +304,7 @@ impl MembershipReconciler {
         let result = match &step {
             ReconcileStep::Wait => return None,
             // A new leader would have to start the split's copy again.
-            ReconcileStep::BalanceLeadership(_) if cluster_metadata.collection.shard_splits.contains_key(&shard.id) => {
+            ReconcileStep::BalanceLeadership(_) if cluster_metadata.shard_split(shard.id).is_some() => {
                 return None;
             }
             ReconcileStep::BalanceLeadership(_) if tenure < MIN_LEADER_TENURE => {

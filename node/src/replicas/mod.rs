@@ -5,6 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `local_replica` | the replicas on this node |
+//! | `local_collection` | what the replicas and services of one collection share, and whether it is idle |
 //! | `state_machine` | the adapter between a shard and Raft |
 //! | `service_state` | lets services keep state for each replica and observe its log |
 //! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
@@ -16,9 +17,11 @@
 //! | `digest` | computes digests and compares replicas periodically |
 //! | `backup` | streams a shard's state for a backup, and reports the status of a restore |
 //! | `user_snapshots` | pins a user shard's state for backups and exports |
+//! | `stored_bytes` | counts the bytes of shards whose collection has a limit |
 
 pub mod backup;
 pub mod digest;
+pub mod local_collection;
 pub mod local_replica;
 pub(crate) mod long_reads;
 pub mod membership_reconciler;
@@ -28,4 +31,5 @@ pub(crate) mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;
 pub mod state_machine;
+pub(crate) mod stored_bytes;
 pub mod user_snapshots;

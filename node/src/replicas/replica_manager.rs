@@ -7,6 +7,7 @@
 mod set_aside;
 
 use crate::internal_error;
+use crate::replicas::local_collection::LocalCollections;
 use crate::replicas::local_replica::{
     ItemReplicaState, LocalReplica, LocalReplicas, RecoveryRequest, RemovedReplicaNodes, ReplicaState, UserReplicaState,
 };
@@ -22,15 +23,17 @@ use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
 use docent_raft::{GroupError, MultiRaft, StateMachineError};
 use docent_runtime::disk::DiskReserve;
-use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
-use docent_serving::cache::ItemRecordCache;
+use docent_runtime::{BlockingExecutor, Clock, Deadline, OnExit, Supervisor};
+use docent_serving::cache::CachePool;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::{ShardStore, StateStore};
+use docent_types::item::ItemState;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::PendingDeletion;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, SLOTS, ShardId, SlotRange};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId, SlotRange};
+use futures::{StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -43,6 +46,16 @@ pub(crate) const PURGED_THROUGH_KEY: &str = "purged_through";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of changed users that a shard tracks individually.
 const MAX_TRACKED_USER_CHANGES: usize = 100_000;
+
+/// The number of replicas that are opened at a time, so that they share their syncs and a large one delays no other.
+const CONCURRENT_OPENS: usize = 8;
+/// Replicas are opened in batches of this size, because thousands of simultaneous elections would all time out.
+const OPEN_BATCH_SIZE: usize = 128;
+/// The longest wait for the leaders of one batch.
+const BATCH_LEADER_WAIT: Duration = Duration::from_secs(5);
+
+/// Creates the services' states for a replica of the user shard with these slots.
+pub(crate) type ServiceStateFactory = Arc<dyn Fn(SlotRange, &Arc<ChangeTracker>) -> ServiceStates + Send + Sync>;
 
 /// Opens and closes this node's replicas.
 #[derive(Clone)]
@@ -58,8 +71,9 @@ pub(crate) struct ReplicaManager {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) hasher: SlotHasher,
     pub(crate) settings: Arc<NodeSettings>,
-    /// Creates the services' states for a replica of a user shard, which may cache `cache_bytes` in all.
-    pub(crate) new_service_states: fn(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> ServiceStates,
+    pub(crate) collections: Arc<LocalCollections>,
+    pub(crate) new_service_states: ServiceStateFactory,
+    pub(crate) item_records: Arc<CachePool<Option<Arc<ItemState>>>>,
     /// The gateway. The reconcilers tell it each shard's leader, which saves it a lookup.
     pub(crate) gateway: Gateway,
     /// Runs the membership reconcilers.
@@ -111,16 +125,11 @@ impl ReplicaManager {
         self.clean_up_deleted_replicas().await;
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
-            self.replicas.record_retired(cluster_metadata.collection.retired_shards.keys().copied());
+            self.replicas.record_retired(retired_shards(&cluster_metadata));
 
             // Delete first, because a new replica of a shard uses the same storage as the old one.
             let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
-            for shard in cluster_metadata.hosted_shards() {
-                if let Some(replica) = self.assigned_replica(&cluster_metadata, shard) {
-                    self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?;
-                }
-            }
-
+            self.open_assigned_replicas(&cluster_metadata, &metadata_watch).await?;
             self.check_unassigned_replicas(&cluster_metadata).await?;
             let is_nothing_set_aside = self.expire_set_aside(&cluster_metadata).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "could not delete a replica that was set aside; retrying");
@@ -137,6 +146,42 @@ impl ReplicaManager {
                     // The operator may have stopped waiting, and can then see the result in the list of shards.
                     drop(request.result_sender.send(result));
                 },
+            }
+        }
+    }
+
+    async fn open_assigned_replicas(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<()> {
+        let mut closed = Vec::new();
+        for shard in cluster_metadata.hosted_shards() {
+            if let Some(replica) = self.assigned_replica(cluster_metadata, shard)
+                && self.open_replica_id(shard.id) != Some(replica.id)
+            {
+                closed.push((shard, replica));
+            }
+        }
+        for batch in closed.chunks(OPEN_BATCH_SIZE) {
+            let mut openings = Vec::new();
+            for (shard, replica) in batch {
+                openings.push(self.ensure_open(cluster_metadata, shard, *replica, metadata_watch));
+            }
+            futures::stream::iter(openings).buffer_unordered(CONCURRENT_OPENS).try_collect::<()>().await?;
+            if batch.len() == OPEN_BATCH_SIZE {
+                self.wait_for_leaders(batch).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_leaders(&self, batch: &[(&ShardPlacement, ReplicaPlacement)]) {
+        let deadline = Deadline::after(BATCH_LEADER_WAIT);
+        for (shard, _) in batch {
+            let Ok(replica) = self.replicas.get(shard.id) else { continue };
+            while replica.group.millis_since_leader_contact().is_none() && !deadline.has_passed() {
+                tokio::time::sleep(BATCH_LEADER_WAIT / 100).await; // No event signals a contact with the leader.
             }
         }
     }
@@ -207,9 +252,7 @@ impl ReplicaManager {
     ) -> Result<u64> {
         let local_replica = self.replicas.get(request.shard)?;
         let shard = cluster_metadata
-            .collection
-            .shards
-            .get(&request.shard)
+            .shard(request.shard)
             .ok_or_else(|| internal_error("the cluster metadata has no such shard"))?;
         ensure_recoverable(&self.gateway, cluster_metadata, shard, &local_replica, request).await?;
 
@@ -291,7 +334,7 @@ impl ReplicaManager {
     /// Handles the local replicas that the cluster metadata does not mention. One whose deletion was ordered has come
     /// back with an old copy of the data directory, and is deleted again. Any other is kept and reported.
     async fn check_unassigned_replicas(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
-        let mut shards: BTreeSet<ShardId> = cluster_metadata.collection.retired_shards.keys().copied().collect();
+        let mut shards: BTreeSet<ShardId> = retired_shards(cluster_metadata).collect();
         shards.extend(cluster_metadata.hosted_shards().map(|shard| shard.id));
         shards.extend(self.journal.group_ids().into_iter().filter_map(ShardId::from_group));
         shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
@@ -379,7 +422,7 @@ impl ReplicaManager {
         // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
         // cancellation, and a voter must not be deleted.
         if deletion.may_vote
-            && let Some(shard) = cluster_metadata.collection.shards.get(&deletion.shard)
+            && let Some(shard) = cluster_metadata.shard(deletion.shard)
             && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
         {
             let placement = ReplicaPlacement { id: replica, node: self.node };
@@ -477,10 +520,11 @@ impl ReplicaManager {
 
         let state = match shard_id.keyspace {
             Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard.slots))),
-            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store)?)),
+            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store).await?)),
         };
 
-        let is_child = !cluster_metadata.ancestors(shard_id).is_empty();
+        let collection = cluster_metadata.collections.require(shard_id.collection)?;
+        let is_child = !collection.ancestors(shard_id).is_empty();
         let split = Arc::new(ReplicaSplitState::open(shard_id, is_child, &store.view().map_err(Error::from)?)?);
         let machine =
             Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone(), metadata_watch.clone())?);
@@ -505,6 +549,9 @@ impl ReplicaManager {
             is_complete: AtomicBool::new(false),
         });
         self.replicas.insert(local_replica.clone());
+        if let Ok(collection) = self.collections.get(shard_id.collection) {
+            collection.wake();
+        }
         let reconciler = MembershipReconciler {
             local_replica,
             cluster_metadata: metadata_watch.clone(),
@@ -519,20 +566,27 @@ impl ReplicaManager {
     }
 
     fn new_user_state(&self, slots: SlotRange) -> UserReplicaState {
-        let cache_bytes = cache_share(self.settings.serving.user_cache_bytes, slots);
         let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
-        let services = (self.new_service_states)(cache_bytes, &changes);
-        UserReplicaState { machine: UserShard::new(self.hasher), changes, services }
+        let services = (self.new_service_states)(slots, &changes);
+        UserReplicaState {
+            machine: UserShard::new(self.hasher),
+            changes,
+            services,
+            event_count: Default::default(),
+            pending_merges: Default::default(),
+        }
     }
 
-    fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {
+    async fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {
         let view = store.view().map_err(Error::from)?;
         let engine = (self.settings.serving.engine, self.settings.index.clone());
-        let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
+        let slots = shard.slots;
+        let now_ms = self.clock.now_ms();
+        let load = self.threads.run_blocking(move || ItemTable::open(slots, engine, &view, now_ms));
+        let serving = load.await.map_err(internal_error)??;
         // Callers only ask whether any item has changed, so no ids are tracked.
         let changes = Arc::new(ChangeTracker::new(0));
-        let record_cache =
-            ItemRecordCache::new(cache_share(self.settings.serving.item_cache_bytes, shard.slots), changes.clone());
+        let record_cache = self.item_records.new_cache(shard.slots, changes.clone());
         Ok(ItemReplicaState {
             machine: ItemShard::new(self.hasher),
             changes,
@@ -543,9 +597,8 @@ impl ReplicaManager {
     }
 }
 
-/// Returns a shard's share of a cache's budget, which is divided evenly among the slots of the keyspace.
-fn cache_share(budget_bytes: u64, slots: SlotRange) -> u64 {
-    budget_bytes / u64::from(SLOTS) * u64::from(slots.end - slots.first)
+fn retired_shards(cluster_metadata: &ClusterMetadata) -> impl Iterator<Item = ShardId> {
+    cluster_metadata.collections.iter().flat_map(|collection| collection.retired_shards.keys().copied())
 }
 
 /// Corruption makes only this replica unusable. Any other error stops the node.

@@ -17,6 +17,8 @@ use tokio::sync::watch;
 
 /// The first format in which every member reads compressed Raft snapshots.
 const COMPRESSED_SNAPSHOTS_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
+/// The first format in which every node understands the heartbeats of sleeping Raft groups.
+const SLEEPING_GROUPS_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
 
 /// The state machine of one replica.
 pub struct ShardStateMachine {
@@ -249,6 +251,10 @@ impl StateMachine for ShardStateMachine {
         self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
         self.reload_caches(&applied)?;
         self.reload_split_record()
+    }
+
+    fn can_sleep(&self) -> bool {
+        self.cluster_metadata.borrow().format() >= SLEEPING_GROUPS_FORMAT
     }
 
     /// Users are read at the leader, or from the logs of a majority. Items are served by every replica.

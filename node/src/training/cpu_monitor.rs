@@ -83,8 +83,8 @@ impl CpuMonitor {
             let before = stats.read()?;
             tokio::time::sleep(REPORT_INTERVAL).await;
             let percent = low_share(stats.read()?.since(before));
-            let Some(report) = self.report_if_changed(&cluster_metadata.borrow(), percent) else { continue };
-            let request = CoordinatorRequest::ReportJob(report);
+            let Some(request) = self.report_if_changed(&cluster_metadata.borrow(), percent) else { continue };
+
             if let Err(error) = self.coordinators.call(&request, Deadline::after(REPORT_INTERVAL)).await {
                 tracing::debug!(%error, "could not report the CPU share of training");
             }
@@ -92,14 +92,15 @@ impl CpuMonitor {
         Ok(())
     }
 
-    fn report_if_changed(&self, cluster_metadata: &ClusterMetadata, percent: Option<u8>) -> Option<JobReport> {
-        let job = running_job(cluster_metadata)?;
+    fn report_if_changed(&self, cluster_metadata: &ClusterMetadata, percent: Option<u8>) -> Option<CoordinatorRequest> {
+        let (collection, job) = cluster_metadata.job(running_job(cluster_metadata)?.id)?;
         let has_changed = match (job.low_cpu_shares.get(&self.node), percent) {
             (Some(reported), Some(measured)) => reported.abs_diff(measured) >= REPORTED_CHANGE_POINTS,
             (reported, measured) => reported.is_some() != measured.is_some(),
         };
         let update = JobUpdate::LowCpuShare { node: self.node, percent };
-        has_changed.then_some(JobReport { job: job.id, epoch: job.epoch, driver: job.driver?, update })
+        let report = JobReport { job: job.id, epoch: job.epoch, driver: job.driver?, update };
+        has_changed.then(|| CoordinatorRequest::ReportJob(report).in_collection(collection.id))
     }
 }
 
@@ -110,7 +111,7 @@ pub fn low_share(times: SchedulerTimes) -> Option<u8> {
 }
 
 pub(super) fn running_job(cluster_metadata: &ClusterMetadata) -> Option<&TrainingJob> {
-    cluster_metadata.jobs.values().find(|job| job.state == JobState::Running)
+    cluster_metadata.jobs().map(|(_, job)| job).find(|job| job.state == JobState::Running)
 }
 
 /// Waits until a job is running. Returns false if the node is stopping.

@@ -23,7 +23,7 @@ use docent_types::clicked_lists::TrainingExposure;
 use docent_types::context::UserSideFeatures;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
-use docent_types::{ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, TenantId, UserId};
+use docent_types::{CollectionId, ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -40,6 +40,7 @@ pub struct NodeInputs {
 
 /// The input of one attempt.
 struct SnapshotInput {
+    collection: CollectionId,
     pinned_shards: BTreeMap<ShardId, PinnedShard>,
     hasher: SlotHasher,
     schema: Arc<Schema>,
@@ -56,7 +57,8 @@ impl NodeInputs {
         let (pinned_shards, schema) = self.training_snapshots.get(job, job_epoch).map_err(input_error)?;
         let products = self.training_snapshots.products(job, job_epoch).map_err(input_error)?;
         let item_cache = self.item_cache.clone();
-        Ok(Arc::new(SnapshotInput { pinned_shards, hasher: self.hasher, schema, products, item_cache }))
+        let collection = self.training_snapshots.collection(job).map_err(input_error)?;
+        Ok(Arc::new(SnapshotInput { collection, pinned_shards, hasher: self.hasher, schema, products, item_cache }))
     }
 }
 
@@ -90,7 +92,7 @@ impl SnapshotInput {
     /// Visits the records of a virtual worker's items, with products in place of their variants.
     fn visit_records(&self, virtual_worker: u16, visit: &mut dyn FnMut(Slot, ItemRecord)) -> Result<(), TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let read = scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |slot, record| {
+        let read = scan_item_records(&*shard.view, slots, &mut |slot, record| {
             if self.products.product_id(record.item.item_id.as_str()).is_none() {
                 visit(slot, record);
             }
@@ -109,7 +111,7 @@ impl SnapshotInput {
     }
 
     fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {
-        let number = items.intern(item_id, || self.hasher.slot(&TenantId::default(), item_id).0);
+        let number = items.intern(item_id, || self.hasher.slot(item_id).0);
         number.map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))
     }
 }
@@ -147,7 +149,7 @@ impl UserInput for SnapshotInput {
             product_id: &|item| self.product_id(item),
             item_number: &mut |item| self.item_number(items, item),
         };
-        scan_training_users(&*shard.view, &TenantId::default(), slots, &self.schema, naming, &mut |user| {
+        scan_training_users(&*shard.view, slots, &self.schema, naming, &mut |user| {
             histories.push(to_user_history(user, restore_offset));
             Ok(ControlFlow::Continue(()))
         })
@@ -163,7 +165,7 @@ impl UserInput for SnapshotInput {
             item_number: &mut |item| self.item_number(items, item),
         };
         let user_shard = UserShard::new(self.hasher);
-        let user = user_shard.training_user(&*shard.view, &TenantId::default(), &user_id, &self.schema, naming);
+        let user = user_shard.training_user(&*shard.view, &user_id, &self.schema, naming);
         let restore_offset = restore_offset(shard)?;
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
@@ -173,8 +175,12 @@ impl UserInput for SnapshotInput {
         let user_id = UserId::new(id).map_err(input_error)?;
         let training_id = |item_id: &str| Arc::<str>::from(self.product_id(item_id).unwrap_or(item_id));
         UserShard::new(self.hasher)
-            .training_exposure(&*shard.view, &TenantId::default(), &user_id, &self.schema, &training_id)
+            .training_exposure(&*shard.view, &user_id, &self.schema, &training_id)
             .map_err(input_error)
+    }
+
+    fn collection(&self) -> CollectionId {
+        self.collection
     }
 
     fn schema_revision(&self) -> u64 {
@@ -188,7 +194,7 @@ impl UserInput for SnapshotInput {
 
     fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
-        let is_in_slots = |id: &Arc<str>| slots.contains(self.hasher.slot(&TenantId::default(), id));
+        let is_in_slots = |id: &Arc<str>| slots.contains(self.hasher.slot(id));
         let changed = shard.changed_since(since);
         Ok(changed.map(|changed| changed.into_iter().filter(is_in_slots).collect()))
     }
@@ -201,7 +207,8 @@ impl ItemInput for SnapshotInput {
         // Products also depend on the items of other shards, whose changes the cache cannot see.
         let is_cacheable = self.products.is_empty();
         if is_cacheable
-            && let Some(cached) = self.item_cache.get(virtual_worker, |log_index| shard.is_unchanged_since(log_index))
+            && let Some(cached) =
+                self.item_cache.get(self.collection, virtual_worker, |log_index| shard.is_unchanged_since(log_index))
         {
             return Ok(cached);
         }
@@ -217,7 +224,7 @@ impl ItemInput for SnapshotInput {
         })?;
         metrics::counter!("docent_train_items_read_total").increment(items.len() as u64);
         if is_cacheable {
-            self.item_cache.put(virtual_worker, snapshot_index, &items);
+            self.item_cache.put(self.collection, virtual_worker, snapshot_index, &items);
         }
         Ok(items)
     }
@@ -228,7 +235,7 @@ impl ItemInput for SnapshotInput {
 
     fn visit_deleted_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        scan_deleted_labels(&*shard.view, &TenantId::default(), slots, visit).map_err(input_error)
+        scan_deleted_labels(&*shard.view, slots, visit).map_err(input_error)
     }
 
     fn schema(&self) -> Arc<Schema> {

@@ -9,14 +9,14 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_train::WorkerAssignment;
-use docent_types::metadata::{ClusterMetadata, TrainingJob};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::TrainingJob;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, ShardId, Slot, codec};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// Timeout for the leaders to create a training snapshot. It is long enough to span an election.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,9 +52,10 @@ type SnapshotHolders = BTreeMap<ShardId, ShardHolders>;
 /// Plans the input of one attempt, on the job's driver.
 pub(super) struct InputPlanner<'a> {
     pub(super) peer_client: &'a dyn PeerClient,
+    /// The gateway of the job's collection.
     pub(super) gateway: &'a docent_gateway::Gateway,
     pub(super) job: &'a TrainingJob,
-    pub(super) cluster_metadata: &'a watch::Receiver<Arc<ClusterMetadata>>,
+
     /// The job's event schema.
     pub(super) schema: Arc<Schema>,
 }
@@ -74,9 +75,9 @@ impl InputPlanner<'_> {
             }
         };
 
-        let cluster_metadata = self.current_metadata();
+        let collection = self.gateway.collection();
         let mut assigner = WorkerAssigner {
-            cluster_metadata: &cluster_metadata,
+            collection: &collection,
             leaders: &leaders,
             holders: &holders,
             worker_counts: VirtualWorkerCounts::default(),
@@ -99,12 +100,8 @@ impl InputPlanner<'_> {
         })
     }
 
-    fn current_metadata(&self) -> Arc<ClusterMetadata> {
-        self.cluster_metadata.borrow().clone()
-    }
-
     fn alive_nodes(&self) -> Vec<NodeId> {
-        self.current_metadata().nodes.values().filter(|node| node.is_alive).map(|node| node.id).collect()
+        self.gateway.newest_metadata().nodes.values().filter(|node| node.is_alive).map(|node| node.id).collect()
     }
 
     /// Takes over an earlier attempt's snapshot, using for each shard the position that most nodes have pinned. Returns
@@ -120,8 +117,8 @@ impl InputPlanner<'_> {
         }
 
         // The pins of a shard that has been split since are of no use.
-        let cluster_metadata = self.current_metadata();
-        pin_counts.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
+        let collection = self.gateway.collection();
+        pin_counts.retain(|shard, _| collection.shards.contains_key(shard));
         let mut snapshot = SnapshotHolders::new();
         for (shard, counts) in pin_counts {
             if let Some((index, _)) = counts.into_iter().max_by_key(|(index, count)| (*count, *index)) {
@@ -130,8 +127,8 @@ impl InputPlanner<'_> {
         }
         let holders = self.pin_on_replicas(&snapshot).await;
         let is_complete = self
-            .current_metadata()
-            .collection
+            .gateway
+            .collection()
             .shards
             .keys()
             .all(|id| holders.get(id).is_some_and(|shard| !shard.nodes.is_empty()));
@@ -143,6 +140,7 @@ impl InputPlanner<'_> {
     async fn create_snapshot(&self) -> Result<SnapshotHolders> {
         let deadline = Deadline::after(SNAPSHOT_TIMEOUT);
         let request = ShardRequest::CreateTrainingSnapshot {
+            collection: self.gateway.collection_id(),
             job: self.job.id,
             epoch: self.job.epoch,
             schema: self.schema.clone(),
@@ -155,9 +153,9 @@ impl InputPlanner<'_> {
                 }
             }
 
-            let cluster_metadata = self.current_metadata();
-            let missing_shard = cluster_metadata.collection.shards.keys().find(|shard| !leaders.contains_key(shard));
-            if missing_shard.is_none() && !cluster_metadata.collection.shards.is_empty() {
+            let collection = self.gateway.collection();
+            let missing_shard = collection.shards.keys().find(|shard| !leaders.contains_key(shard));
+            if missing_shard.is_none() && !collection.shards.is_empty() {
                 return Ok(leaders);
             }
             if deadline.has_passed() {
@@ -218,7 +216,7 @@ fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Vec<LogPosi
 
 /// Assigns virtual workers to nodes. All virtual workers of a shard go to the same node.
 struct WorkerAssigner<'a> {
-    cluster_metadata: &'a ClusterMetadata,
+    collection: &'a CollectionState,
     /// Empty if an earlier snapshot is reused.
     leaders: &'a SnapshotHolders,
     holders: &'a SnapshotHolders,
@@ -246,7 +244,7 @@ impl WorkerAssigner<'_> {
         let mut chosen: BTreeMap<ShardId, ShardNodes> = BTreeMap::new();
         for virtual_worker in 0..VIRTUAL_WORKERS {
             let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
-            let Some(shard) = self.cluster_metadata.shard_for_slot(keyspace, first_slot) else {
+            let Some(shard) = self.collection.shard_for_slot(keyspace, first_slot) else {
                 return Err(no_worker_error(keyspace, virtual_worker));
             };
             let nodes = match chosen.get(&shard.id) {

@@ -20,6 +20,8 @@ use docent_train::{
     CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
     ParentVersion, PartRef, PopularityBaseline, PublishedPart, TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
 };
+use docent_types::collection::CollectionState;
+use docent_types::collection::CollectionView;
 use docent_types::metadata::{
     ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
 };
@@ -28,7 +30,7 @@ use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
 };
-use docent_types::{Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, Slot, SlotRange};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, Slot, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,13 +54,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Identifies one attempt of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct AttemptId {
+    collection: CollectionId,
     job_id: u64,
     job_epoch: u64,
 }
 
 impl AttemptId {
-    fn for_job(job: &TrainingJob) -> AttemptId {
-        AttemptId { job_id: job.id, job_epoch: job.epoch }
+    fn for_job(collection: CollectionId, job: &TrainingJob) -> AttemptId {
+        AttemptId { collection, job_id: job.id, job_epoch: job.epoch }
     }
 }
 
@@ -98,10 +101,9 @@ impl JobRunner {
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             let assigned: BTreeMap<AttemptId, &TrainingJob> = cluster_metadata
-                .jobs
-                .values()
-                .filter(|job| job.state == JobState::Running && job.driver == Some(self.node))
-                .map(|job| (AttemptId::for_job(job), job))
+                .jobs()
+                .filter(|(_, job)| job.state == JobState::Running && job.driver == Some(self.node))
+                .map(|(collection, job)| (AttemptId::for_job(collection.id, job), job))
                 .collect();
             for (attempt, cancel) in &running {
                 if !assigned.contains_key(attempt) {
@@ -110,13 +112,11 @@ impl JobRunner {
             }
             running.retain(|attempt, _| assigned.contains_key(attempt));
             for (attempt, job) in assigned {
-                running
-                    .entry(attempt)
-                    .or_insert_with(|| self.start_attempt(job.clone(), metadata_watch.clone(), &supervisor));
+                running.entry(attempt).or_insert_with(|| self.start_attempt(attempt, job.clone(), &supervisor));
             }
 
-            self.training_snapshots.retain(|job| !is_job_finished(&cluster_metadata, job));
-            self.worker.evict_finished_jobs(|job| !is_job_finished(&cluster_metadata, job));
+            self.training_snapshots.release_finished(&cluster_metadata);
+            self.worker.evict_finished_jobs(|job| self.training_snapshots.may_be_running(&cluster_metadata, job));
             tokio::select! {
                 changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
                 // Some of the worker's state expires without any change of the metadata.
@@ -130,14 +130,9 @@ impl JobRunner {
     }
 
     /// Spawns an attempt, and returns the token that cancels it.
-    fn start_attempt(
-        &self,
-        job: TrainingJob,
-        metadata_watch: watch::Receiver<Arc<ClusterMetadata>>,
-        supervisor: &Supervisor,
-    ) -> CancellationToken {
+    fn start_attempt(&self, attempt: AttemptId, job: TrainingJob, supervisor: &Supervisor) -> CancellationToken {
         let cancel = CancellationToken::new();
-        let task = self.clone().run_and_report(job, metadata_watch, supervisor.clone(), cancel.clone());
+        let task = self.clone().run_and_report(attempt, job, supervisor.clone(), cancel.clone());
         supervisor.spawn_cancellable("training driver", OnExit::Log, task);
         cancel
     }
@@ -146,20 +141,20 @@ impl JobRunner {
     /// result.
     async fn run_and_report(
         self,
+        attempt: AttemptId,
         job: TrainingJob,
-        metadata_watch: watch::Receiver<Arc<ClusterMetadata>>,
         supervisor: Supervisor,
         cancel: CancellationToken,
     ) -> Result<()> {
         tracing::info!(job = job.id, attempt = job.epoch, "training attempt started");
-        let attempt = AttemptId::for_job(&job);
+
         let (progress_sender, progress_receiver) = mpsc::channel(64);
         let reporter = self.clone();
         supervisor.spawn_cancellable("training reports", OnExit::Log, async move {
             reporter.report_progress(attempt, progress_receiver).await
         });
 
-        let update = match self.run_attempt(&job, &metadata_watch, progress_sender, cancel.clone()).await {
+        let update = match self.run_attempt(attempt, &job, progress_sender, cancel.clone()).await {
             Ok(model) => JobUpdate::Finished(model),
             Err(_) if cancel.is_cancelled() => return Ok(()),
             Err(error) => {
@@ -185,7 +180,8 @@ impl JobRunner {
 
     async fn report(&self, attempt: AttemptId, update: JobUpdate) -> Result<()> {
         let report = JobReport { job: attempt.job_id, epoch: attempt.job_epoch, driver: self.node, update };
-        self.coordinators.call(&CoordinatorRequest::ReportJob(report), Deadline::after(REPORT_TIMEOUT)).await?;
+        let request = CoordinatorRequest::ReportJob(report).in_collection(attempt.collection);
+        self.coordinators.call(&request, Deadline::after(REPORT_TIMEOUT)).await?;
         Ok(())
     }
 
@@ -205,8 +201,8 @@ impl JobRunner {
     /// Pins the input, resolves the settings that depend on the data, and trains the model.
     async fn run_attempt(
         &self,
+        attempt: AttemptId,
         job: &TrainingJob,
-        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
         progress: mpsc::Sender<ProgressSample>,
         cancel: CancellationToken,
     ) -> Result<TrainedModel> {
@@ -224,14 +220,9 @@ impl JobRunner {
         };
         on_progress(driver.initial_progress(&job_settings(&job.settings)).map_err(train_error)?);
 
-        let schema = job_schema(&metadata_watch.borrow(), job)?;
-        let planner = InputPlanner {
-            peer_client: &*self.peer_client,
-            gateway: &self.gateway,
-            job,
-            cluster_metadata: metadata_watch,
-            schema,
-        };
+        let gateway = self.gateway.in_collection(attempt.collection)?;
+        let schema = job_schema(&gateway.collection(), job)?;
+        let planner = InputPlanner { peer_client: &*self.peer_client, gateway: &gateway, job, schema };
         let input = planner.plan_input().await?;
         let product_attribute = planner.schema.product_attribute.as_deref();
         if let Some(attribute) = product_attribute {
@@ -245,18 +236,17 @@ impl JobRunner {
             distributor.run().await?;
         }
 
-        // Clone the metadata instead of borrowing it twice below: an update between two borrows would deadlock.
-        let cluster_metadata = metadata_watch.borrow().clone();
+        let view = CollectionView::new(gateway.newest_metadata(), attempt.collection)?;
         let mut plan = JobPlan {
             job: job.id,
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
-            cluster_format: cluster_metadata.format(),
-            parent: parent_version(&cluster_metadata, &job.settings.algorithm)?,
-            live_baseline: live_baseline(&cluster_metadata, &job.settings, product_attribute),
+            cluster_format: view.cluster.format(),
+            parent: parent_version(&view, &job.settings.algorithm)?,
+            live_baseline: live_baseline(&view.collection, &job.settings, product_attribute),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
-                input_hash: self.checkpoint_input_hash(&input.snapshot_hash, job, cluster_metadata.format()),
+                input_hash: self.checkpoint_input_hash(&input.snapshot_hash, job, view.cluster.format()),
                 checkpoint_replicas: input.checkpoint_replicas,
                 nodes: input.nodes,
                 interval: self.checkpoint_interval,
@@ -280,7 +270,7 @@ impl JobRunner {
                     .await
                     .map_err(train_error)?;
             }
-            plan.settings = job_settings(&self.resolve_settings(job, settings, counts).await?);
+            plan.settings = job_settings(&self.resolve_settings(attempt, settings, counts).await?);
         }
 
         let result = driver.run(plan, transport, on_progress, cancel).await.map_err(train_error)?;
@@ -308,7 +298,7 @@ impl JobRunner {
     /// training starts, so that a later attempt uses the same ones even on newer data.
     async fn resolve_settings(
         &self,
-        job: &TrainingJob,
+        attempt: AttemptId,
         mut settings: TrainSettings,
         counts: DatasetCounts,
     ) -> Result<TrainSettings> {
@@ -316,10 +306,9 @@ impl JobRunner {
         self.algorithm_registry()
             .resolve_data_dependent(&mut settings.algorithm, DatasetSize { users, items, positives })?;
         let update = JobUpdate::SettingsResolved(settings.algorithm.clone());
-        self.report_until_acknowledged(AttemptId::for_job(job), update).await?;
+        self.report_until_acknowledged(attempt, update).await?;
         tracing::info!(
-            job = job.id,
-            users,
+            job = attempt.job_id, users,
             items,
             positives,
             algorithm = ?settings.algorithm,
@@ -330,8 +319,8 @@ impl JobRunner {
 }
 
 /// Returns the schema that was in force when the job was queued. All workers and attempts use it.
-fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<Arc<Schema>> {
-    cluster_metadata.schema_at_revision(job.schema_revision).cloned().ok_or_else(|| {
+fn job_schema(collection: &CollectionState, job: &TrainingJob) -> Result<Arc<Schema>> {
+    collection.schema_at_revision(job.schema_revision).cloned().ok_or_else(|| {
         let message = format!(
             "schema revision {}, which job {} uses, is missing from the cluster metadata",
             job.schema_revision, job.id
@@ -341,18 +330,18 @@ fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<A
 }
 
 /// Returns the version from which a job continues. The coordinator has fixed it before the attempt started.
-fn parent_version(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<ParentVersion>> {
+fn parent_version(view: &CollectionView, algorithm: &AlgorithmSettings) -> Result<Option<ParentVersion>> {
     let Some(version) = algorithm.warm_from() else { return Ok(None) };
     // The error is retryable, because the next attempt then trains from scratch.
-    let model = cluster_metadata.collection.models.get(&version).ok_or_else(|| {
+    let model = view.collection.models.get(&version).ok_or_else(|| {
         Error::new(ErrorKind::NotFound, format!("version {version}, from which the job continues, no longer exists"))
     })?;
     // If it is not known which events the version has seen, none counts as new.
     let unknown_positions = || vec![u64::MAX; usize::from(VIRTUAL_WORKERS)];
     Ok(Some(ParentVersion {
-        parts: model.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect(),
-        global: to_part_ref(cluster_metadata, &model.global),
-        snapshot_positions: snapshot_positions(cluster_metadata, model).unwrap_or_else(unknown_positions),
+        parts: model.parts.iter().map(|part| to_part_ref(&view.cluster, part)).collect(),
+        global: to_part_ref(&view.cluster, &model.global),
+        snapshot_positions: snapshot_positions(&view.collection, model).unwrap_or_else(unknown_positions),
     }))
 }
 
@@ -366,7 +355,7 @@ fn to_part_ref(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> PartRef 
 /// Returns the live version, for comparison with the new model. There is no comparison without a holdout, for a
 /// study's trial, which never goes live, or with a version whose products differ from those of `product_attribute`.
 fn live_baseline(
-    cluster_metadata: &ClusterMetadata,
+    collection: &CollectionState,
     settings: &TrainSettings,
     product_attribute: Option<&str>,
 ) -> Option<LiveBaseline> {
@@ -374,25 +363,19 @@ fn live_baseline(
     if is_trial || settings.holdout <= 0.0 {
         return None;
     }
-    let live = cluster_metadata.live_model().filter(|live| live.product_attribute.as_deref() == product_attribute)?;
-    let snapshot_positions = snapshot_positions(cluster_metadata, live)?;
+    let live = collection.live_model().filter(|live| live.product_attribute.as_deref() == product_attribute)?;
+    let snapshot_positions = snapshot_positions(collection, live)?;
     Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
 }
 
 /// Returns the log index of a version's training snapshot for each virtual worker, or `None` if one is not known.
-fn snapshot_positions(cluster_metadata: &ClusterMetadata, model: &RegisteredModel) -> Option<Vec<u64>> {
+fn snapshot_positions(collection: &CollectionState, model: &RegisteredModel) -> Option<Vec<u64>> {
     let mut snapshot_positions = Vec::new();
     for virtual_worker in 0..VIRTUAL_WORKERS {
         let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
-        snapshot_positions.push(cluster_metadata.snapshot_sequence(&model.snapshot_positions, first_slot)?);
+        snapshot_positions.push(collection.snapshot_sequence(&model.snapshot_positions, first_slot)?);
     }
     Some(snapshot_positions)
-}
-
-/// Returns true only if the job is known to have finished. This node's metadata may lag behind the driver's and show
-/// the job as queued, or not at all; its pins must survive that.
-pub fn is_job_finished(cluster_metadata: &ClusterMetadata, job: u64) -> bool {
-    cluster_metadata.jobs.get(&job).is_some_and(|job| job.state.is_finished())
 }
 
 /// Converts the API's training settings to the trainer's.

@@ -1,15 +1,15 @@
 //! Lets the training worker query the live version, which the nodes already serve from memory.
 
-use crate::models::item_rows::ItemRowFetcher;
-use crate::queries::user_query::UserQueryService;
+use super::snapshot::TrainingSnapshots;
+use crate::queries::user_query::UserQueryServices;
+use crate::replicas::local_collection::LocalCollection;
 use docent_gateway::Gateway;
 use docent_gateway::data::model_search::{ModelSearch, ModelSearcher};
 use docent_runtime::Deadline;
-use docent_serving::models::LoadedModels;
-use docent_serving::products::{ProductDirectories, ProductDirectory};
+use docent_serving::products::ProductDirectory;
 use docent_shard::Interaction;
 use docent_train::{AnonymousHistory, LiveRecommender, TrainError};
-use docent_types::{ItemId, Result, TenantId};
+use docent_types::{CollectionId, ItemId, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -30,10 +30,8 @@ const MAX_CANDIDATE_VARIANTS: usize = 4;
 /// Builds queries on this node and sends them to the item shards.
 #[derive(Clone)]
 pub struct ServingRecommender {
-    pub user_queries: UserQueryService,
-    pub item_rows: ItemRowFetcher,
-    pub models: Arc<LoadedModels>,
-    pub product_directories: Arc<ProductDirectories>,
+    pub user_queries: Arc<UserQueryServices>,
+    pub training_snapshots: Arc<TrainingSnapshots>,
     pub gateway: Gateway,
     /// The runtime that serves clients. Queries run there because they share locks, batches and scan threads with those
     /// of clients, which a low-priority training thread would hold for too long.
@@ -43,12 +41,13 @@ pub struct ServingRecommender {
 impl LiveRecommender for ServingRecommender {
     fn top_items(
         &self,
+        job: u64,
         version: u64,
         history: AnonymousHistory,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<str>>, TrainError>> {
         async move {
-            let query = self.clone().query_with_retries(version, history, limit);
+            let query = self.clone().query_with_retries(job, version, history, limit);
             match AbortOnDropHandle::new(self.serving_runtime.spawn(query)).await {
                 Ok(result) => result.map_err(|error| TrainError::Input(error.message)),
                 Err(error) => Err(TrainError::Internal(format!("a query of the live version was aborted: {error}"))),
@@ -59,10 +58,17 @@ impl LiveRecommender for ServingRecommender {
 }
 
 impl ServingRecommender {
-    async fn query_with_retries(self, version: u64, history: AnonymousHistory, limit: usize) -> Result<Vec<Arc<str>>> {
+    async fn query_with_retries(
+        self,
+        job: u64,
+        version: u64,
+        history: AnonymousHistory,
+        limit: usize,
+    ) -> Result<Vec<Arc<str>>> {
+        let collection = self.training_snapshots.collection(job)?;
         let retry_deadline = Deadline::after(RETRY_PERIOD);
         loop {
-            match self.query(version, &history, limit).await {
+            match self.query(collection, version, &history, limit).await {
                 Err(error) if !retry_deadline.has_passed() => {
                     tracing::debug!(version, %error, "could not query the live version; retrying");
                     tokio::time::sleep(RETRY_INTERVAL).await; // No event signals that a replica can serve again.
@@ -72,34 +78,42 @@ impl ServingRecommender {
         }
     }
 
-    async fn query(&self, version: u64, history: &AnonymousHistory, limit: usize) -> Result<Vec<Arc<str>>> {
+    async fn query(
+        &self,
+        collection: CollectionId,
+        version: u64,
+        history: &AnonymousHistory,
+        limit: usize,
+    ) -> Result<Vec<Arc<str>>> {
         let deadline = Deadline::after(QUERY_TIMEOUT);
-        let tenant = TenantId::default();
-        let ids = self.id_translation(version)?;
+        let gateway = self.gateway.in_collection(collection)?;
+        let user_queries = self.user_queries.in_collection(collection)?;
+        let ids = Self::id_translation(&user_queries.collection, version)?;
         let mut liked = Vec::with_capacity(history.likes.len());
         for like in &history.likes {
             let item_id = ids.to_serving_id(&like.item_id)?;
             liked.push(Interaction::new(item_id, like.confidence, like.last_ts_ms));
         }
         let attributes = history.attribute_features.clone();
-        let query = self.user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;
+        let query = user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;
         let Some(query) = query else { return Ok(Vec::new()) };
 
         let excluded_ids: Vec<ItemId> =
             history.excluded.iter().map(|id| ids.to_serving_id(id)).collect::<Result<_>>()?;
-        let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?;
+        let excluded = user_queries.item_rows.fingerprints(&excluded_ids)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let candidates =
             history.candidates.as_ref().map(|candidates| ids.to_all_serving_ids(candidates)).transpose()?;
         let search =
             ModelSearch { version, query: &query, excluded: &excluded, limit, candidates: candidates.as_deref() };
-        let hits = ModelSearcher::new(&self.gateway).search_model_version(search, deadline).await?;
+        let hits = ModelSearcher::new(&gateway).search_model_version(search, deadline).await?;
         Ok(hits.iter().map(|hit| ids.to_training_id(&hit.item_id)).collect())
     }
 
-    fn id_translation(&self, version: u64) -> Result<IdTranslation> {
-        let loaded = self.models.get(version)?;
-        let directory = loaded.product_attribute.as_ref().map(|attribute| self.product_directories.get(attribute));
+    fn id_translation(collection: &LocalCollection, version: u64) -> Result<IdTranslation> {
+        let loaded = collection.models.get(version)?;
+        let directory =
+            loaded.product_attribute.as_ref().map(|attribute| collection.product_directories.get(attribute));
         Ok(IdTranslation(directory.transpose()?))
     }
 }

@@ -12,8 +12,9 @@ use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_shard::view::StateView;
 use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
-use docent_types::{Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +55,7 @@ pub type PinnedShards = BTreeMap<ShardId, PinnedShard>;
 
 /// The attempt on whose behalf shards are pinned.
 pub struct AttemptSpec {
+    pub collection: CollectionId,
     pub job_id: u64,
     /// The attempt's number. It fences off requests from older attempts.
     pub job_epoch: u64,
@@ -63,6 +65,7 @@ pub struct AttemptSpec {
 
 /// A job's pinned input.
 struct JobSnapshot {
+    collection: CollectionId,
     /// The newest attempt.
     job_epoch: u64,
     schema: Arc<Schema>,
@@ -82,7 +85,7 @@ pub struct TrainingSnapshots {
 const MAX_PINNED_JOBS: usize = 2;
 
 impl TrainingSnapshots {
-    /// Takes and pins a snapshot of every shard that this node leads, and returns their positions.
+    /// Takes and pins a snapshot of every shard of the collection that this node leads, and returns their positions.
     ///
     /// # Errors
     /// Returns `Conflict` if a newer attempt of the job has already pinned shards here.
@@ -92,7 +95,8 @@ impl TrainingSnapshots {
         attempt: AttemptSpec,
         deadline: Deadline,
     ) -> Result<Vec<LogPosition>> {
-        let leaders = replicas.owning_slots().into_iter().filter(|replica| replica.group.status().is_leader());
+        let leaders =
+            replicas.owning_slots_in(attempt.collection).into_iter().filter(|replica| replica.group.is_leader());
         let snapshots = futures::future::join_all(leaders.map(|replica| async move {
             // A failure is not an error here: the driver asks again until it has every shard.
             let position = propose_snapshot_marker(&replica, deadline).await.ok()?;
@@ -143,9 +147,14 @@ impl TrainingSnapshots {
     /// Applies `update` to a job's pins, unless a newer attempt owns them. Evicts the oldest jobs beyond
     /// [`MAX_PINNED_JOBS`].
     fn update_pins<T>(&self, attempt: AttemptSpec, update: impl FnOnce(&mut PinnedShards) -> T) -> Result<T> {
-        let AttemptSpec { job_id, job_epoch, schema } = attempt;
+        let AttemptSpec { collection, job_id, job_epoch, schema } = attempt;
         let mut jobs = self.jobs.lock();
+        // Collections take turns, so the job that starts may have the lowest id.
+        if jobs.len() >= MAX_PINNED_JOBS && !jobs.contains_key(&job_id) {
+            jobs.pop_first();
+        }
         let snapshot = jobs.entry(job_id).or_insert_with(|| JobSnapshot {
+            collection,
             job_epoch,
             schema: schema.clone(),
             pinned_shards: PinnedShards::new(),
@@ -163,9 +172,7 @@ impl TrainingSnapshots {
         snapshot.job_epoch = job_epoch;
         snapshot.schema = schema;
         let result = update(&mut snapshot.pinned_shards);
-        while jobs.len() > MAX_PINNED_JOBS {
-            jobs.pop_first();
-        }
+
         Ok(result)
     }
 
@@ -209,9 +216,31 @@ impl TrainingSnapshots {
         }
     }
 
-    /// Releases the pins of all jobs for which `is_running` returns false.
-    pub fn retain(&self, is_running: impl Fn(u64) -> bool) {
-        self.jobs.lock().retain(|job_id, _| is_running(*job_id));
+    /// Returns the collection of a job that has pinned its input here, or `NotFound`.
+    pub fn collection(&self, job_id: u64) -> Result<CollectionId> {
+        let collection = self.jobs.lock().get(&job_id).map(|snapshot| snapshot.collection);
+        collection.ok_or_else(|| {
+            Error::new(ErrorKind::NotFound, format!("this node has no training snapshot for job {job_id}"))
+        })
+    }
+
+    /// Returns false if a job has finished or its collection was deleted. This node's metadata may lag behind the
+    /// driver's and show the job as queued, or not at all; its pins must survive that.
+    pub fn may_be_running(&self, metadata: &ClusterMetadata, job_id: u64) -> bool {
+        match metadata.job(job_id) {
+            Some((_, job)) => !job.state.is_finished(),
+            None => self.collection(job_id).is_ok_and(|id| metadata.collections.get(id).is_some()),
+        }
+    }
+
+    /// Releases the pins of the jobs that are known to have ended.
+    pub fn release_finished(&self, metadata: &ClusterMetadata) {
+        let job_ids: Vec<u64> = self.jobs.lock().keys().copied().collect();
+        for job_id in job_ids {
+            if !self.may_be_running(metadata, job_id) {
+                self.jobs.lock().remove(&job_id);
+            }
+        }
     }
 }
 

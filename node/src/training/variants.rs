@@ -14,7 +14,7 @@ use docent_train::WorkerAssignment;
 use docent_types::item::ItemState;
 use docent_types::metadata::TrainingJob;
 use docent_types::product::product_id;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, SLOTS, Slot, SlotRange, TenantId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, SLOTS, Slot, SlotRange, codec};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -50,27 +50,22 @@ pub(crate) fn read_variants(
     let mut variants = Vec::new();
     let mut page_bytes = 0;
     let slots = SlotRange { first: from.slot.0, end };
-    scan_item_records(
-        &*shard.view,
-        &TenantId::default(),
-        slots,
-        &mut |slot, ItemRecord { item, is_taken_down, .. }| {
-            if slot != position.slot {
-                position = TrainingItemPosition { slot, offset: 0 };
-            }
-            if page_bytes >= PAGE_BYTES {
-                next_page = position;
-                return Ok(ControlFlow::Break(()));
-            }
-            let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
-            if !is_on_earlier_page && product_id(&item, attribute).is_some() {
-                page_bytes += codec::encode(&item).len();
-                variants.push(ItemState::new(item, is_taken_down));
-            }
-            position.offset += 1;
-            Ok(ControlFlow::Continue(()))
-        },
-    )?;
+    scan_item_records(&*shard.view, slots, &mut |slot, ItemRecord { item, is_taken_down, .. }| {
+        if slot != position.slot {
+            position = TrainingItemPosition { slot, offset: 0 };
+        }
+        if page_bytes >= PAGE_BYTES {
+            next_page = position;
+            return Ok(ControlFlow::Break(()));
+        }
+        let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
+        if !is_on_earlier_page && product_id(&item, attribute).is_some() {
+            page_bytes += codec::encode(&item).len();
+            variants.push(ItemState::new(item, is_taken_down));
+        }
+        position.offset += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
     Ok((variants, next_page))
 }
 
@@ -111,7 +106,7 @@ impl VariantDistributor<'_> {
         let mut variants = TrainingVariants::default();
         for state in page {
             let Some(product_id) = product_id(&state.item, self.attribute) else { continue };
-            let slot = self.hasher.slot(&TenantId::default(), product_id.as_str());
+            let slot = self.hasher.slot(product_id.as_str());
             if self.owner(slot) == worker {
                 variants.owned.push((slot, state.clone()));
             }

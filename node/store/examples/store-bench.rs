@@ -16,7 +16,7 @@ use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::event::Event;
 use docent_types::schema::Schema;
-use docent_types::{EventId, ItemId, Keyspace, SLOTS, ShardId, SlotRange, TenantId, UserId};
+use docent_types::{EventId, ItemId, Keyspace, SLOTS, ShardId, SlotRange, UserId};
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -40,7 +40,7 @@ fn main() -> BenchResult {
     let options = StoreOptions::default();
     let store = StateStore::open(dir.path(), &options)?;
     let hasher = SlotHasher::new(&[7; 16]);
-    let bench = Bench { store, hasher, tenant: TenantId::default(), count: events.len() };
+    let bench = Bench { store, hasher, count: events.len() };
     bench.import(&events, batch)?;
     bench.import_again(&events, batch)?;
     bench.items(&events)?;
@@ -81,13 +81,12 @@ fn read(path: &str) -> Result<Vec<Event>, Box<dyn Error>> {
 struct Bench {
     store: StateStore,
     hasher: SlotHasher,
-    tenant: TenantId,
     count: usize,
 }
 
 impl Bench {
     fn user_shard(&self, index: u16) -> Result<ShardStore, docent_store::StoreError> {
-        self.store.shard(ShardId { keyspace: Keyspace::Users, index })
+        self.store.shard(ShardId::in_default_collection(Keyspace::Users, index))
     }
 
     fn import(&self, events: &[Event], batch: usize) -> BenchResult {
@@ -126,12 +125,12 @@ impl Bench {
         for (index, events) in (first..).zip(events.chunks(batch)) {
             let mut routed: BTreeMap<u16, Vec<Event>> = BTreeMap::new();
             for event in events {
-                let slot = self.hasher.slot(&self.tenant, event.user_id.as_str());
+                let slot = self.hasher.slot(event.user_id.as_str());
                 routed.entry(slot.0 / (SLOTS / USER_SHARDS)).or_default().push(event.clone());
             }
             for (shard, events) in routed {
                 let shard = self.user_shard(shard)?;
-                let command = UserCommand::Append { tenant: self.tenant.clone(), events, received_ms: 0 };
+                let command = UserCommand::Append { events, received_ms: 0 };
                 let start = Instant::now();
                 let view = shard.view()?;
                 let mut tx = Transaction::new(&view);
@@ -156,7 +155,7 @@ impl Bench {
         for (shard, mut item_ids) in item_ids {
             item_ids.sort();
             item_ids.dedup();
-            self.item_command(&machine, shard, ItemCommand::CreateStubs { tenant: self.tenant.clone(), item_ids })?;
+            self.item_command(&machine, shard, ItemCommand::CreateStubs { item_ids })?;
         }
         stubs.print("stubs for all items", self.count);
         let counting = Stopwatch::start();
@@ -169,7 +168,7 @@ impl Bench {
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
             };
             let schema = Schema::default();
-            scan_user_item_signals(&view, &self.tenant, ALL_SLOTS, &schema, i64::MAX, &mut number, &mut |_, _| {
+            scan_user_item_signals(&view, ALL_SLOTS, &schema, i64::MAX, &mut number, &mut |_, _| {
                 pairs += 1;
                 Ok(())
             })?;
@@ -179,11 +178,11 @@ impl Bench {
     }
 
     fn item_shard(&self, item_id: &ItemId) -> u16 {
-        self.hasher.slot(&self.tenant, item_id.as_str()).0 / (SLOTS / ITEM_SHARDS)
+        self.hasher.slot(item_id.as_str()).0 / (SLOTS / ITEM_SHARDS)
     }
 
     fn item_command(&self, machine: &ItemShard, index: u16, command: ItemCommand) -> BenchResult {
-        let shard = self.store.shard(ShardId { keyspace: Keyspace::Items, index })?;
+        let shard = self.store.shard(ShardId::in_default_collection(Keyspace::Items, index))?;
         let view = shard.view()?;
         let mut tx = Transaction::new(&view);
         machine.apply(&mut tx, 1, command)?;
@@ -199,10 +198,9 @@ impl Bench {
         let histories = Stopwatch::start();
         let mut positives = 0;
         for user_id in &users {
-            let slot = self.hasher.slot(&self.tenant, user_id.as_str());
+            let slot = self.hasher.slot(user_id.as_str());
             let view = self.user_shard(slot.0 / (SLOTS / USER_SHARDS))?.view()?;
-            let history =
-                machine.history(&view, &self.tenant, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
+            let history = machine.history(&view, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
             positives += history.map_or(0, |history| history.positives.len());
         }
         histories.print(&format!("history of a user ({positives} positives in all), a user"), users.len());
@@ -219,7 +217,7 @@ impl Bench {
                 }))
             };
             let naming = ItemNaming { product_id: &|_| None, item_number: number };
-            scan_training_users(&view, &self.tenant, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
+            scan_training_users(&view, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

@@ -77,7 +77,7 @@ mod tests {
     use docent_types::{Keyspace, ShardId};
     use std::fs;
 
-    const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 1 };
+    const SHARD: ShardId = ShardId::in_default_collection(Keyspace::Users, 1);
 
     fn write_store(dir: &std::path::Path) {
         let store = StateStore::open(dir, &StoreOptions::default()).unwrap();

@@ -16,6 +16,7 @@
 //! | [`view`] | [`ShardView`]: a consistent view of a shard, for its state machine |
 //! | [`snapshot`] | [`StoreSnapshot`]: a view encoded as checksummed chunks |
 //! | [`digest`] | [`DigestCache`] and [`PinnedState`]: the state at chosen log indexes |
+//! | [`size`] | the bytes of a shard's records, counted or estimated |
 //! | [`options`] | memory and disk limits |
 //! | [`error`] | [`StoreError`] |
 //! | [`file_decoder`] | the contents of single files, for searches |
@@ -29,6 +30,7 @@ pub mod error;
 pub mod file_decoder;
 pub mod options;
 pub mod shard;
+pub mod size;
 pub mod snapshot;
 pub mod store;
 pub mod view;

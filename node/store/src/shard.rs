@@ -2,6 +2,7 @@
 
 use crate::digest::DigestCache;
 use crate::error::{Result, StoreError};
+use crate::size::SizeCounter;
 use crate::snapshot::{ChunkDecoder, StoreSnapshot};
 use crate::store::Database;
 use crate::view::{ShardView, StoreId};
@@ -30,6 +31,8 @@ struct ShardStoreInner {
     /// `None` once the shard is deleted. This lock is held only briefly, so taking a view never waits for a commit.
     progress: Mutex<Option<ShardProgress>>,
     digests: DigestCache,
+    /// `None` unless the size is being counted. It changes only under `write_lock`, and is locked only briefly.
+    size: Mutex<Option<SizeCounter>>,
 }
 
 /// Where a shard's records are stored, and how far its Raft log has been applied and made durable.
@@ -64,6 +67,7 @@ impl ShardStore {
             flush_lock,
             progress: Mutex::new(Some(progress)),
             digests: DigestCache::default(),
+            size: Mutex::default(),
         };
         Ok(ShardStore { inner: Arc::new(inner) })
     }
@@ -91,7 +95,12 @@ impl ShardStore {
         self.inner.database.wait_for_free_space(bytes as u64)?;
         let _write_guard = self.inner.write_lock.lock();
         let store_id = self.progress().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        let mut size = self.inner.size.lock().clone();
+        if let Some(size) = &mut size {
+            size.record_writes(&self.view()?, &batch).map_err(StoreError::Source)?;
+        }
         self.write(store_id, batch, Some(applied))?;
+        *self.inner.size.lock() = size;
         if let Some(progress) = self.inner.progress.lock().as_mut() {
             progress.applied = Some(Bytes::copy_from_slice(applied));
         }
@@ -120,6 +129,21 @@ impl ShardStore {
         Ok(())
     }
 
+    /// Starts or continues to count the shard's [size](crate::size), for a few milliseconds. Commits then keep the
+    /// count up to date, until a snapshot is installed or the process ends.
+    pub fn advance_size_count(&self) -> docent_types::Result<()> {
+        let _write_guard = self.inner.write_lock.lock();
+        let mut size = self.inner.size.lock().clone().unwrap_or_else(|| SizeCounter::new(self.inner.id.keyspace));
+        size.advance(&self.view()?)?;
+        *self.inner.size.lock() = Some(size);
+        Ok(())
+    }
+
+    /// Returns the shard's exact size, if [`ShardStore::advance_size_count`] has reached its end.
+    pub fn counted_bytes(&self) -> Option<u64> {
+        self.inner.size.lock().as_ref()?.total_bytes()
+    }
+
     /// Returns the shard's pins and digests.
     pub fn digests(&self) -> &DigestCache {
         &self.inner.digests
@@ -146,6 +170,7 @@ impl ShardStore {
         self.inner.database.set_shard_store_id(self.inner.id, Some(new_store_id))?;
         let applied = Some(Bytes::copy_from_slice(applied));
         *self.inner.progress.lock() = Some(ShardProgress { store_id: new_store_id, flushed: applied.clone(), applied });
+        *self.inner.size.lock() = None;
         tracing::info!(shard = %self.inner.id, store_id = new_store_id.0, "installed a snapshot");
         self.inner.database.delete_range(old_store_id)
     }

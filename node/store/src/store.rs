@@ -142,7 +142,7 @@ impl StateStore {
         if let Some(shard) = shards.get(&id) {
             return Ok(shard.clone());
         }
-        let existing = self.database.shards()?.get(&id).copied();
+        let existing = self.database.shard_store_id(id)?;
         let store_id = match existing {
             Some(store_id) => store_id,
             None => {
@@ -159,7 +159,7 @@ impl StateStore {
     /// Deletes a shard's state permanently. Existing handles to it fail from then on.
     pub fn delete_shard(&self, id: ShardId) -> Result<()> {
         let mut shards = self.shards.lock();
-        let Some(store_id) = self.database.shards()?.get(&id).copied() else { return Ok(()) };
+        let Some(store_id) = self.database.shard_store_id(id)? else { return Ok(()) };
         let closed = shards.remove(&id);
         let _write_guard = closed.as_ref().map(ShardStore::close);
         self.database.set_shard_store_id(id, None)?;
@@ -347,6 +347,11 @@ impl Database {
         self.sync()?;
         *next_store_id = following_id;
         Ok(id)
+    }
+
+    fn shard_store_id(&self, shard: ShardId) -> Result<Option<StoreId>> {
+        let key = [SHARD_KEY_PREFIX, &shard.group().to_be_bytes()].concat();
+        Ok(self.read_meta_number(&key)?.map(StoreId))
     }
 
     /// Durably points `shard` at `store_id`, or at nothing. This single write is the commit point of an installation or

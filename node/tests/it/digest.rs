@@ -7,7 +7,7 @@ use std::time::Duration;
 #[test]
 fn each_shard_runs_once_per_interval_and_runs_are_staggered() {
     let interval = Duration::from_secs(3_600);
-    let shard = |keyspace, index| ShardId { keyspace, index };
+    let shard = |keyspace, index| ShardId::in_default_collection(keyspace, index);
     let shards: Vec<ShardId> = (0..8)
         .map(|index| shard(Keyspace::Users, index))
         .chain((0..4).map(|index| shard(Keyspace::Items, index)))

@@ -6,7 +6,7 @@ use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, ReplicaMove};
 use docent_types::{Keyspace, NodeId, ReplicaId, ShardId, SlotRange};
 
-const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+const SHARD: ShardId = ShardId::in_default_collection(Keyspace::Users, 0);
 
 /// Replica `r` lives on node `r + 100`.
 fn replica(id: u64) -> ReplicaPlacement {

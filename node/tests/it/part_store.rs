@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn in_memory_store() -> PartStore {
+pub(crate) fn in_memory_store() -> PartStore {
     let platform = Platform { disk: Arc::new(MemDisk::default()), ..Platform::real() };
     PartStore::open(&platform, Path::new("/data/parts")).unwrap()
 }
@@ -47,10 +47,10 @@ fn unreferenced_parts_are_removed_after_the_grace_period() {
     let parts = in_memory_store();
     let kept = parts.put(b"a").unwrap();
     let dropped = parts.put(b"b").unwrap();
-    let keep = part_file_name(&kept);
-    parts.retain(|name| name == keep, Duration::from_secs(600)).unwrap();
+
+    parts.retain(|_, arrival| arrival.time.elapsed() < Duration::from_secs(600)).unwrap();
     assert!(parts.contains(&dropped), "a part within its grace period should be kept");
-    parts.retain(|name| name == keep, Duration::ZERO).unwrap();
+    parts.retain(|hash, _| *hash == kept).unwrap();
     assert!(parts.contains(&kept) && !parts.contains(&dropped));
 }
 
@@ -63,6 +63,6 @@ fn leftovers_of_an_interrupted_write_are_removed_at_startup() {
     disk.create(&dir.join("half.new")).unwrap();
     let parts = PartStore::open(&platform, dir).unwrap();
     assert_eq!(disk.list(dir).unwrap(), [part_file_name(&hash)]);
-    parts.retain(|_| false, Duration::from_secs(600)).unwrap();
+    parts.retain(|_, arrival| arrival.time.elapsed() < Duration::from_secs(600)).unwrap();
     assert!(parts.contains(&hash), "a part found at startup should get the full grace period");
 }

@@ -7,7 +7,7 @@ use docent_types::metadata::ReplicaPlacement;
 use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::BTreeMap;
 
-const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+const SHARD: ShardId = ShardId::in_default_collection(Keyspace::Users, 0);
 
 fn responding(last_term: u64, last_index: u64) -> ReplicaEvidence {
     ReplicaEvidence::Responding { node: NodeId(102), last_term, last_index }

@@ -2,16 +2,17 @@
 
 use docent_node::housekeeping::split::{SplitAction, next_action};
 use docent_shard::split::{SplitPhase, SplitRecord};
-use docent_types::metadata::{ClusterMetadata, ShardPlacement};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::ShardPlacement;
 use docent_types::split::{ShardSplit, SplitCommand, SplitId, SplitState};
 use docent_types::{Keyspace, ShardId, SlotRange};
 
 fn users(index: u16) -> ShardId {
-    ShardId { keyspace: Keyspace::Users, index }
+    ShardId::in_default_collection(Keyspace::Users, index)
 }
 
 /// Returns metadata in which shard 0 is being split into 1 and 2.
-fn splitting(state: SplitState) -> ClusterMetadata {
+fn splitting(state: SplitState) -> CollectionState {
     let placement = |index, first, end| ShardPlacement {
         id: users(index),
         slots: SlotRange { first, end },
@@ -20,9 +21,9 @@ fn splitting(state: SplitState) -> ClusterMetadata {
         active_move: None,
     };
     let split = ShardSplit { children: [placement(1, 0, 2_048), placement(2, 2_048, 4_096)], state };
-    let mut metadata = ClusterMetadata::default();
-    metadata.collection.shards.insert(users(0), placement(0, 0, 4_096));
-    metadata.collection.shard_splits.insert(users(0), split);
+    let mut metadata = CollectionState::default();
+    metadata.shards.insert(users(0), placement(0, 0, 4_096));
+    metadata.shard_splits.insert(users(0), split);
     metadata
 }
 
@@ -43,10 +44,10 @@ fn a_child_is_activated_only_after_the_retirement_for_its_own_split() {
 fn a_new_leader_never_leaves_its_shard_sealed() {
     let mut sealed = SplitRecord::default();
     sealed.phase = SplitPhase::Sealed { attempt: 9 };
-    let action = |metadata: &ClusterMetadata| next_action(metadata, users(0), &sealed, |_| None);
+    let action = |metadata: &CollectionState| next_action(metadata, users(0), &sealed, |_| None);
     let stop = |cancelled| Some(SplitAction::Propose(SplitCommand::Stop { cancelled }));
     assert!(matches!(action(&splitting(SplitState::Running)), Some(SplitAction::Attempt(_))));
     assert_eq!(action(&splitting(SplitState::Cancelling)), stop(Some(SplitId(1))));
     assert_eq!(action(&splitting(SplitState::Queued)), stop(None));
-    assert_eq!(action(&ClusterMetadata::default()), stop(None));
+    assert_eq!(action(&CollectionState::default()), stop(None));
 }

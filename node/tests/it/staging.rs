@@ -1,11 +1,16 @@
 //! Tests when a node unloads a rollback target, and when it loads it again.
 
+use crate::part_store::in_memory_store;
+use docent_node::models::part_cleanup::remove_unused_parts;
 use docent_node::models::staging::{EvictionTimer, stored_versions};
 use docent_types::codec::{BASE_FORMAT, NUMBERED_FIELDS_FORMAT};
+use docent_types::collection::CollectionState;
+use docent_types::collection::CollectionView;
 use docent_types::metadata::{ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel};
 use docent_types::training::TrainSettings;
-use docent_types::{Keyspace, SLOTS, SlotRange};
+use docent_types::{CollectionId, Keyspace, SLOTS, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -35,15 +40,15 @@ fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
 }
 
 /// Returns metadata in which version 1 is the rollback target, 2 is live, and 3 waits to go live.
-fn three_versions(target_state: ModelState, bytes: u64, format: u8) -> ClusterMetadata {
+fn three_versions(target_state: ModelState, bytes: u64, format: u8) -> CollectionView {
     let mut metadata = ClusterMetadata::default();
     for (version, state) in [(1, target_state), (2, ModelState::Live), (3, ModelState::Validated)] {
-        metadata.collection.models.insert(version, model(version, state, bytes));
+        metadata.collections.default_collection_mut().models.insert(version, model(version, state, bytes));
     }
-    metadata.collection.live =
+    metadata.collections.default_collection_mut().live =
         Some(ModelActivation { version: 2, epoch: 2, previous: Some(1), auto_activate_above: 0 });
     metadata.upgrade.finalized_format = Some(format);
-    metadata
+    CollectionView::new(Arc::new(metadata), CollectionId::DEFAULT).unwrap()
 }
 
 #[test]
@@ -63,6 +68,30 @@ fn an_evicted_target_is_unloaded_after_a_delay_keeps_its_parts_and_is_reloaded_o
 #[test]
 fn a_target_is_not_evicted_if_it_is_small_or_the_upgrade_is_not_finalized() {
     for (bytes, format) in [(1 << 20, NUMBERED_FIELDS_FORMAT), (1 << 30, BASE_FORMAT)] {
-        assert_eq!(three_versions(ModelState::Retired, bytes, format).evicted_rollback_target(), None);
+        let view = three_versions(ModelState::Retired, bytes, format);
+        assert_eq!(view.collection.evicted_rollback_target(&view.cluster), None);
+    }
+}
+
+#[test]
+fn a_part_stays_until_the_last_collection_that_has_it_is_deleted() {
+    let parts = in_memory_store();
+    let mut live = model(1, ModelState::Live, 4);
+    live.global.hash = parts.put(b"rows").unwrap();
+    let mut metadata = ClusterMetadata::default();
+    for (id, name) in [(1, "origin"), (2, "copy")] {
+        let models = BTreeMap::from([(1, live.clone())]);
+        let name = docent_types::collection::CollectionName::new(name).unwrap();
+        metadata.collections.insert(Arc::new(CollectionState {
+            id: CollectionId(id),
+            name,
+            models,
+            ..Default::default()
+        }));
+    }
+    for (deleted, should_remain) in [(1, true), (2, false)] {
+        metadata.collections.remove(CollectionId(deleted));
+        remove_unused_parts(&parts, &Arc::new(metadata.clone()), |_| false).unwrap();
+        assert_eq!(parts.contains(&live.global.hash), should_remain);
     }
 }

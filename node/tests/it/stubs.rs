@@ -5,7 +5,7 @@ use docent_serving::item_table::ItemTable;
 use docent_shard::{ApplyEffects, InMemoryView};
 use docent_types::command::ItemCommand;
 use docent_types::item::{Item, ItemState};
-use docent_types::{ItemId, SLOTS, SlotRange, TenantId};
+use docent_types::{ItemId, SLOTS, SlotRange};
 
 #[test]
 fn existing_and_deleted_items_are_not_proposed() {
@@ -14,7 +14,7 @@ fn existing_and_deleted_items_are_not_proposed() {
     let [old, new] = ["old", "new"].map(|id| ItemId::new(id).unwrap());
     let existing = ItemState::new(Item::stub(old.clone()), false);
     items.apply_effects(&[ApplyEffects { items_upserted: vec![existing], ..ApplyEffects::default() }]);
-    let create_stubs = |item_ids| ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
+    let create_stubs = |item_ids| ItemCommand::CreateStubs { item_ids };
     assert_eq!(without_existing_items(&items, create_stubs(vec![old.clone()])), None);
     assert_eq!(
         without_existing_items(&items, create_stubs(vec![old.clone(), new.clone()])),

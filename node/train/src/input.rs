@@ -1,6 +1,7 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
 use docent_types::{
+    CollectionId,
     clicked_lists::TrainingExposure,
     context::{ContextFeature, EventDetails, UserSideFeatures},
     item::Item,
@@ -96,6 +97,9 @@ pub trait UserInput: Send + Sync {
     /// # Errors
     /// As [`Self::users`].
     fn exposure(&self, virtual_worker: u16, id: &str) -> Result<TrainingExposure, TrainError>;
+
+    /// Returns the collection of the users. Another one may have the same ids, revisions and log indexes.
+    fn collection(&self) -> CollectionId;
 
     /// Returns the schema revision that defines what events mean, combined with a hash of the items' products if they
     /// have any. Histories cached under another value are invalid.
@@ -194,12 +198,14 @@ impl AnonymousHistory {
 pub trait LiveRecommender: Send + Sync {
     /// Returns the ids of the best `limit` (at most 1,000) visible items of `version`, best first, without a request
     /// context, business rules or backfill. The list is empty if the version can infer nothing from the history.
+    /// The version is one of the collection that `job` trains.
     ///
     /// # Errors
     /// [`TrainError::Input`] if, even after retries, the version is not loaded or one of its shards does not respond. A
     /// list from only some of the shards must never be returned.
     fn top_items(
         &self,
+        job: u64,
         version: u64,
         history: AnonymousHistory,
         limit: usize,

@@ -101,6 +101,7 @@ pub fn placement_change(request: v1::ChangePlacementRequest) -> Result<Placement
 pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>, split: Option<SplitStatus>) -> v1::Shard {
     v1::Shard {
         id: shard.id.to_string(),
+        collection: String::new(),
         slot_first: shard.slots.first.into(),
         slot_end: shard.slots.end.into(),
         nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),

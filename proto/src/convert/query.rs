@@ -444,14 +444,14 @@ mod tests {
 
     #[test]
     fn coverage_round_trips_through_its_message() {
-        let shard = ShardId { keyspace: Keyspace::Items, index: 2 };
+        let shard = ShardId::in_default_collection(Keyspace::Items, 2);
         let coverage = Coverage {
             asked: 4,
             answered: 3,
             items: 99,
             degraded: vec![
                 Degradation::MissingShard { shard },
-                Degradation::UserState { shard: ShardId { keyspace: Keyspace::Users, index: 1 } },
+                Degradation::UserState { shard: ShardId::in_default_collection(Keyspace::Users, 1) },
                 Degradation::StaleItems { shard, node: NodeId(5) },
                 Degradation::IncompleteCounts { shard, node: NodeId(6) },
             ],

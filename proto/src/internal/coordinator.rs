@@ -5,6 +5,8 @@ use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCerti
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
+use docent_types::codec::FieldSince34;
+use docent_types::collection::CollectionChange;
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
@@ -21,7 +23,7 @@ use docent_types::split::SplitReport;
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::upgrade::BuildInfo;
-use docent_types::{ClusterId, LogPosition, NodeId, ReplicaId, ShardId};
+use docent_types::{ClusterId, CollectionId, LogPosition, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -115,11 +117,62 @@ pub enum CoordinatorRequest {
         position: MetadataPosition,
         request: Vec<u8>,
     },
-    /// Gives a node's encoded cluster metadata and its nonce to a recovery that has asked for them.
+    /// Gives one chunk of a node's cluster metadata and its nonce to a recovery that has asked for them.
     OfferMetadata {
         nonce: u128,
         metadata: Vec<u8>,
     },
+    /// Wraps an encoded request about one collection. Without it, such a request is about the default collection.
+    InCollection {
+        collection: CollectionId,
+        request: Vec<u8>,
+    },
+    /// Creates or drops a collection, or changes its limits. Repeating it changes nothing.
+    ChangeCollections(CollectionChange),
+}
+
+impl CoordinatorRequest {
+    /// Makes the request act in `collection`. One about the whole cluster or the default collection stays as it is.
+    pub fn in_collection(self, collection: CollectionId) -> CoordinatorRequest {
+        if collection.is_default() || self.is_about_cluster() {
+            return self;
+        }
+        CoordinatorRequest::InCollection { collection, request: self.encode().to_vec() }
+    }
+
+    /// Reverses [`Self::in_collection`]. It fails only if the wrapped request cannot be decoded.
+    pub fn into_collection_and_request(self) -> docent_types::Result<(CollectionId, CoordinatorRequest)> {
+        match self {
+            CoordinatorRequest::InCollection { collection, request } => Ok((collection, Self::decode(&request)?)),
+            request => Ok((CollectionId::DEFAULT, request)),
+        }
+    }
+
+    /// Returns true if the request means the same in every collection.
+    pub fn is_about_cluster(&self) -> bool {
+        match self {
+            Self::ChangePlacement { change, .. } => {
+                matches!(change, PlacementChange::Drain(_) | PlacementChange::Resume(_) | PlacementChange::Remove(_))
+            }
+            Self::ReportBackups(report) => !matches!(report, BackupReport::Restoring { .. }),
+            Self::Join(_)
+            | Self::RenewCertificates(_)
+            | Self::RevokeJoinToken(_)
+            | Self::Heartbeat(_)
+            | Self::ReportEventCounts { .. }
+            | Self::CheckReplicaLogs { .. }
+            | Self::Handshake(_)
+            | Self::ListProblems
+            | Self::StartPurge
+            | Self::ReportPurge { .. }
+            | Self::FinalizeUpgrade
+            | Self::AtPosition { .. }
+            | Self::OfferMetadata { .. }
+            | Self::ChangeCollections(_) => true,
+            // A request that is wrapped again is refused, so it cannot escape from the collection of its sender.
+            _ => false,
+        }
+    }
 }
 
 /// See [`CoordinatorRequest::Join`].
@@ -163,9 +216,10 @@ pub struct Heartbeat {
     pub build: Option<BuildInfo>,
     /// The state of the member's newest certificate.
     pub certificate: Option<CertificateStatus>,
-    /// The model versions that this node's replicas have loaded, verified and tested.
+    /// The model versions that this node's replicas have loaded, verified and tested. Each version counts in the
+    /// collection of its shards, so a number may appear more than once.
     pub staged_versions: Vec<(u64, Vec<ShardId>)>,
-    /// The versions that the node cannot stage, each with the reason.
+    /// The default collection's [`CollectionReport::failed_versions`].
     pub failed_versions: Vec<(u64, String)>,
     /// The condition of each replica that the node hosts.
     pub replicas: Vec<ReplicaReport>,
@@ -173,7 +227,7 @@ pub struct Heartbeat {
     pub deleted_replicas: Vec<ReplicaId>,
     /// The settings whose limits this node has reached within the last minute.
     pub reached_limits: Vec<String>,
-    /// The event types that this node received within the last day although the schema does not declare them.
+    /// The default collection's [`CollectionReport::undeclared_types`].
     pub undeclared_types: Vec<String>,
     /// The last uses of API keys on this node that the cluster metadata lacks, in milliseconds since 1970.
     pub key_uses: Vec<(ApiKeyId, i64)>,
@@ -181,6 +235,43 @@ pub struct Heartbeat {
     pub splits: Vec<(ShardId, SplitReport)>,
     /// The approximate number of events or items in each shard that this node leads.
     pub shard_sizes: Vec<(ShardId, u64)>,
+    /// The reports that are not empty, without what the fields above hold. See [`Heartbeat::set_collection_report`].
+    #[serde(with = "FieldSince34::<13>")]
+    pub collection_reports: BTreeMap<CollectionId, CollectionReport>,
+    /// The size of each shard that this node leads, if its collection has a limit on stored bytes.
+    #[serde(with = "FieldSince34::<14>")]
+    pub stored_bytes: Vec<(ShardId, u64)>,
+}
+
+impl Heartbeat {
+    /// Sets the report on a collection. That on the default collection goes where release 0.1.0 expects it.
+    pub fn set_collection_report(&mut self, collection: CollectionId, mut report: CollectionReport) {
+        if collection.is_default() {
+            self.failed_versions = std::mem::take(&mut report.failed_versions);
+            self.undeclared_types = std::mem::take(&mut report.undeclared_types);
+        }
+        if report != CollectionReport::default() {
+            self.collection_reports.insert(collection, report);
+        }
+    }
+
+    /// Returns the reports as they were given to [`Self::set_collection_report`].
+    pub fn all_collection_reports(&self) -> BTreeMap<CollectionId, CollectionReport> {
+        let mut reports = self.collection_reports.clone();
+        let default_report = reports.entry(CollectionId::DEFAULT).or_default();
+        default_report.failed_versions.clone_from(&self.failed_versions);
+        default_report.undeclared_types.clone_from(&self.undeclared_types);
+        reports
+    }
+}
+
+/// What has gone wrong in one collection on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionReport {
+    /// The versions that the node cannot stage, each with the reason.
+    pub failed_versions: Vec<(u64, String)>,
+    /// The event types that the node received within the last day although the schema does not declare them.
+    pub undeclared_types: Vec<String>,
 }
 
 /// A replica as its node sees it.

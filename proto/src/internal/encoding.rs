@@ -6,7 +6,6 @@
 use super::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use super::shard::{ShardRequest, ShardResponse};
 use bytes::Bytes;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::{Result, codec};
 
 impl CoordinatorRequest {
@@ -55,14 +54,4 @@ impl ShardResponse {
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         codec::decode("a shard's response", bytes)
     }
-}
-
-/// Encodes one update of a metadata watch.
-pub fn encode_metadata(metadata: &ClusterMetadata) -> Bytes {
-    codec::encode(metadata)
-}
-
-/// Decodes what [`encode_metadata`] returns.
-pub fn decode_metadata(bytes: &[u8]) -> Result<ClusterMetadata> {
-    codec::decode("the cluster metadata", bytes)
 }

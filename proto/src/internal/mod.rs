@@ -23,6 +23,7 @@ pub mod coordinator;
 pub mod encoding;
 pub mod exposure;
 pub mod fingerprints;
+pub mod metadata_stream;
 pub mod parts;
 pub mod products;
 pub mod query;

@@ -2,8 +2,8 @@
 
 use super::fingerprints::Fingerprints;
 use super::shard::ShardHits;
+use docent_types::collection::CollectionState;
 use docent_types::item::ItemState;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::product::{VariantHit, best_variants};
 use docent_types::query::ScoredItem;
 use docent_types::{ItemId, Slot};
@@ -24,12 +24,12 @@ impl ProductGrouping {
     /// Returns the grouping for a search of model `version` or, with `None`, of popularity. Returns `None` without
     /// calling `excluded` if no product attribute is in use.
     pub fn for_search(
-        metadata: &ClusterMetadata,
+        collection: &CollectionState,
         version: Option<u64>,
         excluded: impl FnOnce() -> Fingerprints,
     ) -> Option<ProductGrouping> {
-        let attribute = metadata.served_product_attribute(version)?;
-        let trained_attribute = version.and_then(|version| metadata.trained_product_attribute(version));
+        let attribute = collection.served_product_attribute(version)?;
+        let trained_attribute = version.and_then(|version| collection.trained_product_attribute(version));
         let is_scored_by_product = trained_attribute == Some(attribute);
         Some(ProductGrouping { attribute: attribute.to_owned(), excluded: excluded(), is_scored_by_product })
     }

@@ -3,7 +3,7 @@
 use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::context::RequestContext;
 use docent_types::query::EventSignal;
-use docent_types::{ItemId, ShardId, TenantId, UserId};
+use docent_types::{ItemId, ShardId, UserId};
 use serde::{Deserialize, Serialize};
 
 /// The format from which nodes understand a [`MeasureReasonsRequest`].
@@ -15,7 +15,6 @@ pub const MAX_TESTED_LIKES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MeasureReasonsRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
     pub history: ExplainedHistory,
     pub version: u64,
     pub context: RequestContext,

@@ -11,7 +11,7 @@ use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec::{self, FieldSince34};
+use docent_types::codec::{self, FieldSince34, after_namespace};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -31,7 +31,7 @@ use docent_types::store_row::StoreRow;
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
 use docent_types::{
-    Error, ErrorKind, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, TenantId, UserId,
+    CollectionId, Error, ErrorKind, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, UserId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -50,11 +50,15 @@ pub enum ShardRequest {
     /// Proposes a command to the item shard's log; leader only.
     WriteItems { shard: ShardId, command: ItemCommand },
     /// Reads a user as clients see it; leader only, linearizable.
-    GetUser { shard: ShardId, tenant: TenantId, user_id: UserId },
+    GetUser {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+    },
     /// Reads a page of a user's events, ordered by event id; leader only, linearizable.
     UserEvents {
         shard: ShardId,
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The last event id of the previous page.
         after: Option<EventId>,
@@ -64,7 +68,7 @@ pub enum ShardRequest {
     /// Reads the user state that a query needs; leader only, linearizable.
     UserState {
         shard: ShardId,
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The maximum number of entries of [`UserState::history_sample`] to return.
         max_history_sample: u32,
@@ -81,11 +85,15 @@ pub enum ShardRequest {
         experiment: Option<ExperimentId>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
-    ReplicaBlocks { shard: ShardId, tenant: TenantId, user_id: UserId },
+    ReplicaBlocks {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+    },
     /// Finds the history items that contributed to each candidate's score; leader only.
     Explain {
         shard: ShardId,
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The model version that scored the candidates.
         version: u64,
@@ -108,6 +116,9 @@ pub enum ShardRequest {
     GetAppliedIndexes { shards: Vec<ShardId> },
     /// Pins the current state of every shard that this node leads, as the input of one attempt of a training job.
     CreateTrainingSnapshot {
+        /// The job's collection. The shards of others are left out.
+        #[serde(with = "FieldSince34::<4>")]
+        collection: CollectionId,
         job: u64,
         /// The job's attempt number. The pins of older attempts are dropped.
         epoch: u64,
@@ -147,9 +158,19 @@ pub enum ShardRequest {
         schema: Arc<Schema>,
     },
     /// Lists a user's newest `n` stored recommendations since `since_ms`; leader only, linearizable.
-    ListStoredRecommendations { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
+    ListStoredRecommendations {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+        since_ms: i64,
+        n: u32,
+    },
     /// Counts an experiment over the shard's users; leader only.
-    CountExperiment { shard: ShardId, tenant: TenantId, request: CountRequest },
+    CountExperiment {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        request: CountRequest,
+    },
     /// Lists a job's pins, whichever attempt made them.
     ListPinnedShards { job: u64 },
     /// Builds a model query from a basket; any replica of the item shard that has the version.
@@ -157,7 +178,11 @@ pub enum ShardRequest {
     /// Reads the items that a user has bought; leader only, linearizable.
     ListPurchases(PurchasesRequest),
     /// Reads what is needed to continue the merge or the erasure of an id; leader only.
-    MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
+    MergeState {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        user_id: UserId,
+    },
     /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
     Snapshot { shard: ShardId, snapshot_id: u64, step: SnapshotStep },
     /// Reads an item shard's part of a page of items; leader only, linearizable.
@@ -171,15 +196,24 @@ pub enum ShardRequest {
     /// Builds the queries of a page of users for an item's audience; leader only, linearizable.
     ScanAudience(AudienceScanRequest),
     /// Finds those of a shard's users who are eligible for an item's audience; leader only, linearizable.
-    CheckAudience { shard: ShardId, tenant: TenantId, item_id: ItemId, user_ids: Vec<UserId> },
+    CheckAudience {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        item_id: ItemId,
+        user_ids: Vec<UserId>,
+    },
     /// Asks a replica of a split's child whether it could serve, including these model versions; any replica.
     IsReadyToServe { shard: ShardId, versions: Vec<u64> },
     /// Reads the receipt of an erasure; leader only, linearizable.
-    GetReceipt { shard: ShardId, tenant: TenantId, id: ReceiptId },
+    GetReceipt {
+        shard: ShardId,
+        #[serde(with = "after_namespace")]
+        id: ReceiptId,
+    },
     /// Reads a page of everything that is stored under one id; leader only, linearizable.
     ExportUser {
         shard: ShardId,
-        tenant: TenantId,
+        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The last event id of the previous page.
         after: Option<EventId>,
@@ -209,9 +243,22 @@ pub enum ShardRequest {
     AppendBatch(Vec<Vec<u8>>),
     /// Reads the items of a shard whose titles match best; leader only. Requires format 34.
     SearchTitles(TitleSearchRequest),
+    /// Lists the shards that this node leads and whose counts are current, without waking them. Requires format 34.
+    ListShardRevisions,
+    /// Reads the size of a shard's records; leader only. Requires format 34.
+    GetStoredBytes { shard: ShardId },
 }
 
 impl ShardRequest {
+    /// Returns true for a write that a full collection refuses.
+    pub fn adds_data(&self) -> bool {
+        match self {
+            ShardRequest::WriteUsers { command, .. } => command.adds_data(),
+            ShardRequest::WriteItems { command, .. } => command.adds_data(),
+            _ => false,
+        }
+    }
+
     /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
     /// the log. A packed command, such as any batch of events, is not encoded again.
     ///
@@ -235,8 +282,8 @@ impl ShardRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
     /// The position of the first entry. The shard must own its slot.
+    #[serde(with = "after_namespace")]
     pub from: ListPosition,
     /// The number of entries and bytes that the page can still take. If it is full, the shard only reports the position
     /// of its next entry.
@@ -247,7 +294,7 @@ pub struct ListRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindItemsRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub prefix: String,
     /// The smallest id to return, which starts with `prefix`. It need not exist.
     pub first_id: String,
@@ -258,7 +305,6 @@ pub struct FindItemsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TitleSearchRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
     /// The text as it was typed.
     pub text: String,
     /// The best rank to return, or `None` for the first page.
@@ -270,7 +316,6 @@ pub struct TitleSearchRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryItemsRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
     pub user_id: UserId,
     pub selectors: Vec<HistorySelector>,
     /// The attribute that groups items into products. If it is set, an item brings its product's other variants along.
@@ -281,7 +326,7 @@ pub struct HistoryItemsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurchasesRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub user_id: UserId,
     /// The event types that count as purchases; `None` for the schema's.
     pub event_types: Option<Vec<String>>,
@@ -301,7 +346,7 @@ pub struct PurchasesResponse {
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchRequest {
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub source: RetrievalSource,
     /// Number of results per shard.
     pub n: u32,
@@ -349,7 +394,7 @@ impl RetrievalSource {
 /// A read of some items by id.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemReadRequest {
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub kind: ReadKind,
     /// Item ids, grouped by shard.
     pub shards: Vec<(ShardId, Vec<ItemId>)>,
@@ -518,6 +563,10 @@ pub enum ShardResponse {
     Appended(Vec<Result<(LogPosition, UserOutcome), Error>>),
     /// Reply to `SearchTitles`.
     TitleMatches(TitlePage),
+    /// Reply to `ListShardRevisions`, with a number for each shard that changes whenever its log or its counts do.
+    ShardRevisions(Vec<(ShardId, u64)>),
+    /// Reply to `GetStoredBytes`.
+    StoredBytes(u64),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.
@@ -689,7 +738,7 @@ pub struct ShardSnapshot {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExportShardRequest {
     pub shard: ShardId,
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub kind: ExportKind,
     /// The snapshot to read; `None` for the current state. A follower that holds the snapshot can serve the export too.
     pub snapshot: Option<ShardSnapshot>,
@@ -755,7 +804,7 @@ pub enum ExportPage {
 /// A basket or an anonymous session, to be folded into a query for a model version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoldInRequest {
-    pub tenant: TenantId,
+    #[serde(with = "after_namespace")]
     pub version: u64,
     pub signals: Vec<docent_types::query::EventSignal>,
     pub context: RequestContext,
@@ -798,11 +847,10 @@ mod tests {
 
     #[test]
     fn a_command_extracted_from_its_request_equals_its_own_encoding() {
-        let tenant = TenantId::default();
         let user_id = UserId::new("ada").unwrap();
-        let command = UserCommand::SetConsent { tenant, user_id, consent: Consent::default() };
+        let command = UserCommand::SetConsent { user_id, consent: Consent::default() };
         let request = ShardRequest::WriteUsers {
-            shard: ShardId { keyspace: Keyspace::Users, index: 300 },
+            shard: ShardId::in_default_collection(Keyspace::Users, 300),
             command: command.clone(),
         };
         assert_eq!(ShardRequest::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));

@@ -1,8 +1,8 @@
 //! Checks that the cluster metadata never goes back in time: every node ends up with what was created and without what
 //! was removed, and no import number is assigned twice.
 //!
-//! Each object is created at most once, and removed only after its creation was acknowledged. The order of the writes
-//! therefore needs no search.
+//! An object is changed only after its previous change was acknowledged. The order of the writes therefore needs no
+//! search. A change that was not acknowledged leaves it open whether the object exists.
 
 use super::{CheckVerdict, ViolationCollector};
 use crate::history::{History, Observation};
@@ -20,6 +20,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             Observation::MetadataCreated { object, import_number } => {
                 has_unread_writes = true;
                 required.insert(object);
+                removed.remove(object);
                 if let Some(number) = import_number
                     && let Some(earlier) = imports_by_number.insert(*number, object)
                 {
@@ -32,6 +33,8 @@ pub(super) fn check(history: &History) -> CheckVerdict {
                 required.remove(object);
                 if *is_acked {
                     removed.insert(object);
+                } else {
+                    removed.remove(object);
                 }
             }
             Observation::MetadataListed { member, objects } => {

@@ -130,13 +130,24 @@ impl History {
         for fault in &self.faults {
             write_record(output, &HistoryRecord::Fault(fault.clone()))?;
         }
-        for operation in &self.operations {
-            write_record(output, &HistoryRecord::Operation(operation.clone()))?;
+        for record in self.operations_and_observations() {
+            write_record(output, &record)?;
         }
-        for observation in &self.observations {
-            write_record(output, &HistoryRecord::Observation(observation.clone()))?;
+        for (name, history) in &self.collections {
+            let header = HistoryRecord::Header(history.header.clone());
+            for record in std::iter::once(header).chain(history.operations_and_observations()) {
+                write_record(
+                    output,
+                    &HistoryRecord::InCollection { collection: name.clone(), content: record.into() },
+                )?;
+            }
         }
         Ok(())
+    }
+
+    fn operations_and_observations(&self) -> impl Iterator<Item = HistoryRecord> {
+        let operations = self.operations.iter().cloned().map(HistoryRecord::Operation);
+        operations.chain(self.observations.iter().cloned().map(HistoryRecord::Observation))
     }
 
     /// Reads a complete history.

@@ -123,12 +123,14 @@ named! {
         StoredRecommendations = "stored-recommendations",
         /// Backups and exports that succeeded while clients were writing.
         SnapshotsUnderLoad = "snapshots-under-load",
-        /// Keys that were revoked and scenarios that were deleted.
+        /// Keys that were revoked, scenarios that were deleted and collections that were dropped.
         MetadataRemovals = "metadata-removals",
         /// Imports that got a number.
         Imports = "imports",
         /// Shards that were recovered from one survivor.
         ShardRecoveries = "shard-recoveries",
+        /// Replicas that were asleep when their member was killed, paused or cut off.
+        SleepingReplicasHit = "sleeping-replicas-hit",
     }
 }
 
@@ -252,11 +254,12 @@ pub enum Observation {
     UserSnapshot { snapshot: RecordedUserSnapshot },
     /// A backup reported success and cannot be restored.
     UnreadableBackup { reason: String },
-    /// The creation of a key, a scenario or an import was acknowledged. `object` is its name, which is never reused.
+    /// The creation of a key, a scenario, an import or a collection was acknowledged, or a collection was taken back.
+    /// `object` is its name, which is never reused.
     MetadataCreated { object: String, import_number: Option<u32> },
-    /// A client has tried to revoke a key or to delete a scenario.
+    /// A client has tried to revoke a key, to delete a scenario or to drop a collection.
     MetadataRemoved { object: String, is_acked: bool },
-    /// The active keys, the scenarios and the imports that a node has during the audit.
+    /// The active keys, the scenarios, the imports and the temporary collections that a node has during the audit.
     MetadataListed { member: MemberName, objects: BTreeSet<String> },
     /// Adds `count` occurrences of a kind that cannot be derived from the other records.
     Counter { counter: ObservationKind, count: u64 },

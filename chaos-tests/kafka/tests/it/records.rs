@@ -155,3 +155,24 @@ fn a_group_that_started_at_the_end_misses_only_what_kafka_deleted_and_reports_th
     assert!(exit.log.contains("offset is out of range") && exit.log.contains("clicks [1]"), "{}", exit.log);
     assert_eq!(stored_numbers(&cluster), [1, 4, 5, 6, 7, 8]);
 }
+
+#[test]
+fn each_collection_reads_the_whole_topic_and_is_named_in_its_dead_letters() {
+    let cluster = TestCluster::start(&small_cluster()).unwrap();
+    cluster.run_cli(&["collections", "create", "shop"]).unwrap();
+    let shop_key = cluster.run_cli(&["keys", "create", "--role", "ingest", "--collection", "shop"]).unwrap();
+    let kafka = MockKafka::start(1, &[("clicks", 1)]);
+    kafka.send("clicks", 0, r#"{"user_id": "ada", "item_id": "dune"}"#);
+    kafka.send("clicks", 0, "no JSON");
+    kafka.flush();
+
+    let command = || connector_command(&cluster, &kafka.address(), "clicks --until-end");
+    assert_counts(&Connector::run(command().env("DOCENT_KEY", shop_key.trim())), &[("accepted", 1)]);
+    assert_eq!(stored_events(&cluster), [] as [Value; 0]);
+    assert_eq!(kafka.committed_count("docent.shop.clicks", "clicks", 1), 2);
+    assert_counts(&Connector::run(&mut command()), &[("accepted", 1)]);
+
+    let letters = parse_lines(&std::fs::read_to_string(cluster.dir().join("docent-dead-letters.jsonl")).unwrap());
+    let collections: Vec<_> = letters.iter().map(|letter| letter["collection"].as_str()).collect();
+    assert_eq!(collections, [Some("shop"), None]);
+}

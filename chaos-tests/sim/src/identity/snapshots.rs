@@ -18,7 +18,7 @@ use docent_types::backup::{BackupRecords, restore_id};
 use docent_types::command::{RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::user::User;
-use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange, TenantId, UserId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange, UserId, codec};
 use futures::{FutureExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -102,10 +102,12 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let cluster =
         metadata.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
     let state_machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
-    let mut cipher = PseudonymKey::new(gateway.data_key()).cipher();
+    let collection = gateway.collection_in(&metadata);
+    let data_key = gateway.data_key().for_collection(&collection.pseudonym_scope);
+    let mut cipher = PseudonymKey::new(&data_key).cipher();
     let mut contents = SnapshotContents::default();
-    let backup_key = BackupKey::new(gateway.data_key());
-    for placement in metadata.collection.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
+    let backup_key = gateway.backup_key();
+    for placement in collection.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
         let shard = placement.id;
         let pages: Vec<ShardStatePage> = BackupHandlers::new(gateway)
             .backup_shard(BACKUP_ID, shard, Some(snapshot.clone()))
@@ -192,16 +194,15 @@ impl SnapshotContents {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let tenant = TenantId::default();
         for user_id in user_ids {
-            if let Some(mut user) = state_machine.user(view, &tenant, &user_id)? {
+            if let Some(mut user) = state_machine.user(view, &user_id)? {
                 for id in std::iter::once(&mut user.user_id).chain(&mut user.merged_into).chain(&mut user.merged) {
                     *id = UserId::new(reveal(cipher, IdKind::User, id.as_str())?)?;
                 }
                 user.merged.sort();
                 self.add_user(user);
             }
-            for stored in state_machine.user_events(view, &tenant, &user_id)? {
+            for stored in state_machine.user_events(view, &user_id)? {
                 let mut event = stored.event;
                 event.user_id = UserId::new(reveal(cipher, IdKind::User, user_id.as_str())?)?;
                 if let Some(session_id) = &mut event.session_id {

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use docent_sim::batch::{check_determinism, run_batch, run_seed};
-use docent_sim::theme::{FaultTheme, nth_seed};
+use docent_sim::theme::{FaultTheme, nth_seed, nth_seed_with_collections};
 use std::path::Path;
 
 fn program() -> &'static Path {
@@ -41,6 +41,11 @@ fn guarantees_hold_under_crashes_power_loss_and_partitions() {
 #[test]
 fn a_recovery_from_each_loss_of_the_coordinators_loses_nothing_and_revives_nothing() {
     assert_seeds_pass(&[1, 2, 6].map(|nth| nth_seed(FaultTheme::Disasters, nth)));
+}
+
+#[test]
+fn collections_with_the_same_ids_keep_every_guarantee_under_partitions_and_a_disaster() {
+    assert_seeds_pass(&[3, 9].map(nth_seed_with_collections));
 }
 
 #[test]

@@ -33,11 +33,11 @@ pub(crate) struct SimBatchSummary {
 }
 
 /// Builds the command that runs seeds 1 to `seeds`, plus the previously failing seeds listed in `regressions`. One
-/// disaster is added for every four seeds.
+/// disaster is added for every four seeds, and one cluster with several collections for every six.
 pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>) -> Result<Command> {
     let mut command = Command::new(sim_binary()?);
     command.args(["batch", "--seeds", &format!("1..{seeds}"), "--jobs", &jobs.to_string(), "--json"]);
-    command.args(["--disasters", &(seeds / 4).to_string()]);
+    command.args(["--disasters", &(seeds / 4).to_string(), "--collections", &(seeds / 6).to_string()]);
     if let Some(path) = regressions {
         command.arg("--regressions").arg(path);
     }

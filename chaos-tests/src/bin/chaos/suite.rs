@@ -16,8 +16,13 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The local scenarios of the smoke profile, one for each of the layers that changes break most often.
-const SMOKE_SCENARIOS: &[&str] =
-    &["leader-loss", "partition-symmetric", "event-deletion-and-schema-change", "whole-cluster-kill"];
+const SMOKE_SCENARIOS: &[&str] = &[
+    "leader-loss",
+    "partition-symmetric",
+    "event-deletion-and-schema-change",
+    "whole-cluster-kill",
+    "collections-node-loss",
+];
 /// A local scenario that runs for longer than this is considered hung.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 /// A scenario with more requests per second than this has the machine to itself.

@@ -7,6 +7,7 @@ use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
 use docent_checker::target::MemberRole;
 use docent_checker::{ClusterRoles, FaultTrigger, GroupName, MemberKind, MemberName};
+use docent_types::ShardId;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,13 +84,14 @@ impl LocalBackend {
 
     /// Sends a GET request to all running nodes concurrently and returns the first successful body. Asking them in turn
     /// would delay the schedule, because a partitioned node first waits for the coordinators.
-    fn get_from_any_node(&self, path: &'static str) -> Option<Value> {
+    pub(super) fn get_from_any_node(&self, path: &str) -> Option<Value> {
         let nodes = self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
         let (sender, responses) = std::sync::mpsc::sync_channel(self.cluster.nodes.len());
         for node in nodes.filter_map(|name| self.member(name).ok()) {
             let client = NodeClient::with_timeout(&node.query_addr, POLL_TIMEOUT);
             let sender = sender.clone();
-            std::thread::spawn(move || drop(sender.send(client.get(path))));
+            let path = path.to_owned();
+            std::thread::spawn(move || drop(sender.send(client.get(&path))));
         }
         drop(sender);
         responses.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
@@ -157,9 +159,10 @@ fn has_trained(job: &Value, percent: u8) -> bool {
     count("epochs") > 0.0 && count("epoch") * 100.0 >= count("epochs") * f64::from(percent)
 }
 
-/// Converts the numeric group label of a gauge to its Raft group.
+/// Converts the numeric group label of a gauge to its Raft group. Faults target the roles in the default collection.
 pub(super) fn group_from_number(number: u64) -> Option<GroupName> {
-    leaders::shard_name(number).parse().ok()
+    let shard = ShardId::from_group(number).filter(|shard| shard.collection.is_default())?;
+    shard.to_string().parse().ok()
 }
 
 /// Where several nodes claim to lead a group, keeps only the claim with the highest term.

@@ -2,8 +2,9 @@
 
 use super::{LocalBackend, ResolvedTargets, format_members};
 use crate::client::NodeClient;
-use crate::test_cluster::docent_binary;
+use crate::test_cluster::{docent_binary, in_collection};
 use anyhow::{Context, Result, bail, ensure};
+use docent_checker::collections::{DEFAULT_COLLECTION, SECOND_COLLECTION};
 use docent_checker::history::Observation;
 use docent_checker::{ClusterRoles, Fault, FaultTarget, GroupName, InjectionResult, MemberKind, MemberName};
 use docent_client::ErrorKind;
@@ -47,21 +48,42 @@ impl LocalBackend {
             Fault::Replace(target) => self.replace(members_or_skip!(resolve(target))),
             Fault::LosePermanently(target) => self.lose_permanently(members_or_skip!(resolve(target))),
             Fault::RecoverCoordinators(target) => self.recover_coordinators(&members_or_skip!(resolve(target))),
+            Fault::RestartWith { on, version } => self.restart_with(members_or_skip!(resolve(on)), version),
+            _ => {
+                if self.has_collections {
+                    let result = self.apply_in_collection(SECOND_COLLECTION, fault, roles, &resolve)?;
+                    self.observer.record(Observation::Note { text: format!("{fault}: {result}") });
+                }
+                self.apply_in_collection(DEFAULT_COLLECTION, fault, roles, &resolve)
+            }
+        }
+    }
+
+    /// Applies an action on the shards or the models of one collection.
+    fn apply_in_collection(
+        &self,
+        collection: &str,
+        fault: &Fault,
+        roles: &ClusterRoles,
+        resolve: &impl Fn(&FaultTarget) -> ResolvedTargets,
+    ) -> Result<InjectionResult> {
+        let apply = |arguments: &[&str]| self.apply_cli_command(&in_collection(collection, arguments), BTreeSet::new());
+        match fault {
             Fault::MoveShard { shard, from, to } => {
                 let sources = members_or_skip!(resolve(from));
                 let destinations = members_or_skip!(resolve(to));
-                self.move_shard(*shard, roles, &sources, &destinations)
+                self.move_shard(collection, *shard, roles, &sources, &destinations)
             }
-            Fault::SplitShard(shard) => {
-                self.apply_cli_command(&["shards", "split", &shard.to_string()], BTreeSet::new())
-            }
-            Fault::CancelSplit(shard) => {
-                self.apply_cli_command(&["shards", "cancel", &shard.to_string()], BTreeSet::new())
-            }
-            Fault::Train => self.apply_cli_command(&TRAIN_ARGS, BTreeSet::new()),
-            Fault::RollBack => self.apply_cli_command(&["models", "rollback"], BTreeSet::new()),
-            Fault::Activate { version } => self.activate(*version),
-            Fault::RestartWith { on, version } => self.restart_with(members_or_skip!(resolve(on)), version),
+            Fault::SplitShard(shard) => apply(&["shards", "split", &shard.to_string()]),
+            Fault::CancelSplit(shard) => apply(&["shards", "cancel", &shard.to_string()]),
+            // Without a holdout, no version is held back because it scores lower on random events.
+            Fault::Train if self.has_collections => apply(&[&TRAIN_ARGS[..], &["--holdout", "0"]].concat()),
+            Fault::Train => apply(&TRAIN_ARGS),
+            Fault::RollBack => apply(&["models", "rollback"]),
+            Fault::Activate { version } => match version.or(self.activatable_version(collection)?) {
+                Some(version) => apply(&["models", "activate", &version.to_string()]),
+                None => Ok(InjectionResult::skipped("there is no staged or retired version to activate")),
+            },
             other => bail!("{other} is not an operator action"),
         }
     }
@@ -71,7 +93,8 @@ impl LocalBackend {
     /// The source is the candidate with the newest replica, so repeating the same step moves the replica there and
     /// back. The destination is the first running candidate without a replica of the shard.
     fn move_shard(
-        &mut self,
+        &self,
+        collection: &str,
         shard: GroupName,
         roles: &ClusterRoles,
         from: &BTreeSet<MemberName>,
@@ -80,7 +103,12 @@ impl LocalBackend {
         let status = self.cluster_status().context("no node returns the cluster status")?;
         let ids = self.node_ids(&status);
         let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let shard_status = shards.iter().find(|entry| entry["id"] == shard.to_string().as_str());
+        let mut shard_id = shard.to_string();
+        if collection != DEFAULT_COLLECTION {
+            let described = self.get_from_any_node(&format!("/v1/collections/{collection}"));
+            shard_id = format!("{shard}@{}", described.context("no node describes the collection")?["id"]);
+        }
+        let shard_status = shards.iter().find(|entry| entry["id"] == shard_id.as_str());
         let replicas =
             shard_status.and_then(|entry| entry["replicas"].as_array()).map(Vec::as_slice).unwrap_or_default();
         let replica_id = |name: &MemberName| replica_id_on_node(replicas, *ids.get(name)?);
@@ -97,7 +125,7 @@ impl LocalBackend {
         };
         let [source_id, target_id] = [source, target].map(|name| ids.get(name).map(u64::to_string).unwrap_or_default());
         let arguments = ["shards", "move", &shard.to_string(), "--from", &source_id, "--to", &target_id];
-        self.apply_cli_command(&arguments, [*source, *target].into())
+        self.apply_cli_command(&in_collection(collection, &arguments), [*source, *target].into())
     }
 
     /// Returns the node id that the cluster assigned to a member.
@@ -278,16 +306,12 @@ impl LocalBackend {
         Some(status["nodes"].as_array()?.iter().any(|node| node["id"] == id && node["is_alive"] == false))
     }
 
-    fn activate(&self, version: Option<u64>) -> Result<InjectionResult> {
-        let listed = self.run_cli(&["models", "list", "--output", "json"])?;
+    fn activatable_version(&self, collection: &str) -> Result<Option<u64>> {
+        let listed = self.run_cli(&in_collection(collection, &["models", "list", "--output", "json"]))?;
         let listed: Value = serde_json::from_slice(&listed.stdout).context("docent models list")?;
         let models = listed["models"].as_array().map(Vec::as_slice).unwrap_or_default();
         let can_go_live = |model: &&Value| model["state"] == "staged" || model["state"] == "retired";
-        let newest = models.iter().filter(can_go_live).filter_map(|model| model["version"].as_u64()).max();
-        match version.or(newest) {
-            Some(version) => self.apply_cli_command(&["models", "activate", &version.to_string()], BTreeSet::new()),
-            None => Ok(InjectionResult::skipped("there is no staged or retired version to activate")),
-        }
+        Ok(models.iter().filter(can_go_live).filter_map(|model| model["version"].as_u64()).max())
     }
 
     fn restart_with(&mut self, members: BTreeSet<MemberName>, version: &str) -> Result<InjectionResult> {

@@ -126,7 +126,7 @@ fn list_header(cluster: u128, log_position: u64) -> ErasureListHeader {
         pages: 0,
         blake3: blake3::hash(b"").to_string(),
     };
-    ErasureListHeader::new(&BackupKey::new(&DataKey::from_bytes([1; 32])), summary).unwrap()
+    ErasureListHeader::new(&BackupKey::new(&DataKey::from_bytes([1; 32]), &Default::default()), summary).unwrap()
 }
 
 fn stored_log_positions(folder: &Location) -> BTreeSet<u64> {

@@ -18,7 +18,7 @@ const NODE_FOLDERS: &FolderTable = &[
     ("live_counts", &["replicas"]),
     ("queries", &["replicas", "models"]),
     ("training", &["replicas", "membership", "models", "queries"]),
-    ("housekeeping", &["replicas", "membership", "models"]),
+    ("housekeeping", &["replicas", "membership", "models", "training"]),
     ("handlers", &["replicas", "membership", "live_counts", "queries", "training", "housekeeping"]),
     ("settings_check", &["settings", "membership"]),
     (
@@ -46,19 +46,22 @@ const GATEWAY_FOLDERS: &FolderTable = &[
     ("admission", &[]),
     ("counters", &["admission"]),
     ("state", &[]),
-    ("gateway", &["settings", "id_generator", "routing", "identity", "audit", "admission", "state"]),
-    ("data", &["id_generator", "routing", "identity", "state", "gateway"]),
+    ("gateway", &["settings", "id_generator", "routing", "identity", "audit", "admission", "counters", "state"]),
+    ("data", &["id_generator", "routing", "identity", "admission", "state", "gateway"]),
     ("query_server", &["settings", "gateway"]),
 ];
 
-/// The first four rows are shared code. The others are groups of handlers, of which none may use another.
+/// The first six rows are shared code. The others are groups of handlers, of which none may use another.
 const HANDLER_FOLDERS: &FolderTable = &[
     ("event_deleter", &[]),
     ("event_mappings", &[]),
     ("listing", &[]),
+    ("purge_status", &[]),
     ("schema_writer", &[]),
+    ("statistics", &[]),
     ("backups", &[]),
-    ("cluster", &[]),
+    ("cluster", &["purge_status", "statistics"]),
+    ("collections", &["statistics"]),
     ("collector", &["event_mappings"]),
     ("experiments", &[]),
     ("exports", &[]),
@@ -69,7 +72,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("scenarios", &[]),
     ("schema", &["schema_writer"]),
     ("training", &[]),
-    ("users", &["listing"]),
+    ("users", &["listing", "purge_status"]),
 ];
 
 const CRATES: &[(&str, &FolderTable)] = &[

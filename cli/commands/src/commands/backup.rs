@@ -6,13 +6,17 @@ use crate::global_flags::GlobalFlags;
 use crate::output::{self, TerminalObserver};
 use crate::path_arguments::LocationParser;
 use docent_api::keys::parse_lifetime_ms;
+use docent_backup::collections::{self, CollectionSelection};
 use docent_backup::erasure_list::{self, ErasureListFile, ErasureListOptions};
+use docent_backup::manifest::StoredBackup;
 use docent_backup::restore::RestoreResult;
 use docent_backup::{create, expire, manifest, restore};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
+use docent_storage::collection_folders::COLLECTIONS_FOLDER;
 use docent_types::ErrorKind;
+use docent_types::collection::CollectionName;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -20,7 +24,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
     /// Back up the data, the live model, the experiments and the settings into DIR/NAME, encrypted under the data key,
-    /// and update the list of erasures and opt-outs in DIR
+    /// and update the list of erasures and opt-outs in DIR. It covers every collection unless one is named
     Create {
         /// Directory or s3:// URL that holds backups; a directory is created with mode 0700
         #[arg(value_parser = LocationParser)]
@@ -50,14 +54,15 @@ pub enum BackupCommand {
     /// Prove that a backup is restorable, by restoring it into a temporary cluster on this machine and querying that.
     /// Exits with 1 if it is not, and with 3 if the verification could not finish
     Verify {
-        /// Directory or s3:// URL of the backup, or one that holds backups, of which the newest is taken
+        /// Directory or s3:// URL of the backup, or one that holds backups, of which each collection's newest is taken
         #[arg(value_parser = LocationParser)]
         dir: Location,
         #[command(flatten)]
         args: VerifyArgs,
     },
     /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. It applies the
-    /// list of erasures and opt-outs first, and returns once the model serves. If interrupted, run it again to resume
+    /// list of erasures and opt-outs first, and returns once the model serves. If interrupted, run it again to resume.
+    /// With --collection, restore a copy under that name, also beside the running original
     Restore {
         /// Directory or s3:// URL of the backup
         #[arg(value_parser = LocationParser)]
@@ -67,6 +72,9 @@ pub enum BackupCommand {
         /// Also restore the API keys that were active, even those that were revoked since. This needs an admin's key
         #[arg(long)]
         with_api_keys: bool,
+        /// Restore the newest backup of each collection in DIR, under its own name
+        #[arg(long, conflicts_with = "erasure_list")]
+        all_collections: bool,
     },
     /// Remove old and interrupted backups from DIR. A cluster's newest intact backup and the erasure lists are always
     /// kept
@@ -109,7 +117,10 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
         BackupCommand::List { dir } => run_list(flags, dir),
         BackupCommand::Show { dir, settings, data_key_file } => run_show(dir, *settings, data_key_file),
         BackupCommand::Verify { dir, args } => run_verify(flags, dir, args).await,
-        BackupCommand::Restore { dir, lists, with_api_keys } => run_restore(flags, dir, lists, *with_api_keys).await,
+        BackupCommand::Restore { dir, lists, with_api_keys, all_collections } => {
+            let backups = choose_backups_to_restore(flags, dir, *all_collections)?;
+            run_restore(flags, &backups, lists, *with_api_keys).await
+        }
         BackupCommand::Expire { dir, older_than, dry_run } => run_expire(flags, dir, *older_than, *dry_run),
     }
 }
@@ -121,27 +132,63 @@ async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> 
         Some(name) => name.to_owned(),
         None => create::default_name(now_ms),
     };
-    let (path, manifest) = create::create_backup(&cluster, &TerminalObserver, dir, &name, now_ms).await?;
+    let selection = CollectionSelection::fetch(&cluster).await?;
+    let backups = selection.run_for_each(&cluster, async |client, _| {
+        let (path, manifest) = create::create_backup(client, &TerminalObserver, dir, &name, now_ms).await?;
+        if !flags.is_json() {
+            print_created(&path, &manifest);
+        }
+        Ok((path, manifest))
+    });
+    let backups = backups.await?;
+    if !selection.left_out.is_empty() {
+        output::print_note(format!(
+            "left out {}, so this is no backup of the cluster; without --collection, all are backed up",
+            output::pluralize(selection.left_out.len() as u64, "other collection")
+        ));
+    }
     // A backup needs no coordinator, and is most wanted when they are down.
-    if let Err(failure) = create::record_backup(&cluster, &path, &manifest).await {
+    if selection.covers_cluster
+        && let Err(failure) = create::record_backups(&cluster, dir, &backups).await
+    {
         output::print_note(format!(
             "the backup is complete, but `docent status` will not show it: {}",
             failure.error.message
         ));
     }
-    if flags.is_json() {
-        output::print_json(&backup_json(&path, &manifest, None));
-    } else {
-        output::print_line(format!(
-            "backed up {} of {} into {path} ({})",
-            output::pluralize(manifest.total_records(), "record"),
-            output::pluralize(manifest.shards.len() as u64, "shard"),
-            output::format_bytes(manifest.total_bytes())
-        ));
-        output::print_line(format!("it holds {}", describe_serving_state(&manifest)));
-        manifest.omissions.iter().for_each(output::print_note);
-    }
+    print_json_results(flags, backups.iter().map(|(path, manifest)| backup_json(path, manifest, None)).collect());
     Ok(())
+}
+
+fn print_created(path: &Location, manifest: &manifest::BackupManifest) {
+    output::print_line(format!(
+        "backed up {} of {} into {path} ({})",
+        output::pluralize(manifest.total_records(), "record"),
+        output::pluralize(manifest.shards.len() as u64, "shard"),
+        output::format_bytes(manifest.total_bytes())
+    ));
+    output::print_line(format!("it holds {}", describe_serving_state(manifest)));
+    manifest.omissions.iter().for_each(output::print_note);
+}
+
+/// For `--output json`, prints the result for the first collection with those for the others inside it, so that a
+/// script keeps working when the cluster gets a second collection.
+fn print_json_results(flags: &GlobalFlags, mut results: Vec<Value>) {
+    if flags.is_json()
+        && let [first, others @ ..] = results.as_mut_slice()
+    {
+        if !others.is_empty() {
+            first["other_collections"] = Value::from(others.to_vec());
+        }
+        output::print_json(&*first);
+    }
+}
+
+/// Refuses `--collection` for a command that works on all backups in `dir`, instead of ignoring it.
+fn reject_collection_flag(flags: &GlobalFlags, dir: &Location) -> Result<()> {
+    let Some(name) = flags.collection()? else { return Ok(()) };
+    Err(CliError::usage(format!("this command covers all collections in {dir}, but collection {name} is named"))
+        .with_hint("leave out --collection and DOCENT_COLLECTION; DIR/collections/NAME holds a single one"))
 }
 
 /// Names the models and counts the experiments, as in `live model version 3, 1 more version and 1 experiment`.
@@ -192,7 +239,7 @@ fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Opt
             "digest": file.content,
         })
     });
-    json!({
+    let mut value = json!({
         "path": path.to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
         "format": manifest.format,
         "created_ms": manifest.created_ms, "records": manifest.total_records(), "bytes": manifest.total_bytes(),
@@ -200,7 +247,11 @@ fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Opt
         "experiments": manifest.serving_state.experiments, "api_keys": manifest.serving_state.api_keys,
         "omissions": manifest.omissions, "data_key_fingerprint": manifest.data_key_fingerprint,
         "shards": shards.collect::<Vec<_>>(), "error": damage.map(ToString::to_string),
-    })
+    });
+    if !manifest.collection.is_default() {
+        value["collection"] = json!(manifest.collection);
+    }
+    value
 }
 
 /// Describes an erasure list for `--output json`.
@@ -211,17 +262,25 @@ fn erasure_list_json(list: &ErasureListFile, now_ms: i64) -> Value {
     })
 }
 
+/// Returns the path of a backup within `dir`, or its name if it is `dir` itself.
+fn relative_name(dir: &Location, backup: &Location) -> String {
+    match backup.to_path_buf().strip_prefix(dir.to_path_buf()) {
+        Ok(relative) if backup != dir => relative.display().to_string(),
+        _ => backup.name(),
+    }
+}
+
 fn run_list(flags: &GlobalFlags, dir: &Location) -> Result<()> {
     let mut rows = Vec::new();
     let mut json_entries = Vec::new();
     let mut damage_messages = Vec::new();
-    let paths = manifest::list_backups(dir)?;
+    let paths = manifest::list_all_backups(dir)?;
     // A mistyped prefix of a bucket is no error, because it cannot be told from an empty folder.
     if paths.is_empty() {
         output::print_note(format!("{dir} holds no backup"));
     }
     for path in paths {
-        let name = path.name();
+        let name = relative_name(dir, &path);
         let damage = match manifest::read(&path).map_err(CliError::from) {
             Ok(backup) => {
                 let damage = backup.verify_files(&mut |_| ()).err().map(CliError::from);
@@ -251,24 +310,28 @@ fn run_list(flags: &GlobalFlags, dir: &Location) -> Result<()> {
         }
     }
 
-    let mut lists = Vec::new();
-    for list in erasure_list::open_lists(dir)? {
-        match list.and_then(|list| list.verify_checksum().map(|_| list)) {
-            Ok(list) => lists.push(list),
-            Err(damage) => damage_messages.push(damage.error.message),
+    // Only the descriptions are kept, because each list holds its file open.
+    let now_ms = SystemClock::default().now_ms();
+    let mut list_lines = Vec::new();
+    let mut json_lists = Vec::new();
+    for folder in collections::list_folders(dir)? {
+        for list in erasure_list::open_lists(&folder)? {
+            match list.and_then(|list| list.verify_checksum().map(|_| list)) {
+                Ok(list) => {
+                    list_lines.push(list.describe(now_ms));
+                    json_lists.push(erasure_list_json(&list, now_ms));
+                }
+                Err(damage) => damage_messages.push(damage.error.message),
+            }
         }
     }
 
-    let now_ms = SystemClock::default().now_ms();
     if flags.is_json() {
-        let lists: Vec<Value> = lists.iter().map(|list| erasure_list_json(list, now_ms)).collect();
-        output::print_json(&json!({ "backups": json_entries, "erasure_lists": lists }));
+        output::print_json(&json!({ "backups": json_entries, "erasure_lists": json_lists }));
     } else {
         let header = ["backup", "created", "shards", "records", "bytes", "state"];
         output::print_table(&header, &["shards", "records", "bytes"], rows);
-        for list in &lists {
-            output::print_line(list.describe(now_ms));
-        }
+        list_lines.iter().for_each(output::print_line);
     }
     if !damage_messages.is_empty() {
         return Err(CliError::failed(damage_messages.join("\n")).with_hint("a damaged backup cannot be restored"));
@@ -292,58 +355,97 @@ fn run_show(dir: &Location, settings: bool, data_key_file: &Path) -> Result<()> 
 }
 
 async fn run_verify(flags: &GlobalFlags, dir: &Location, args: &VerifyArgs) -> Result<()> {
-    let backup = manifest::read_newest(dir)
+    let backups = collections::read_current_backups(&TerminalObserver, dir)
         .map_err(|failure| backup_verify::classify_failure(&dir.to_string(), failure.into()))?;
-    let sample = backup_verify::verify_backup(&backup, args).await?;
-    if flags.is_json() {
+    let mut results = Vec::new();
+    for backup in &backups {
+        let sample = backup_verify::verify_backup(backup, args).await?;
         let mut value = backup_json(&backup.location, &backup.manifest, None);
         value["queried_users"] = Value::from(sample.users);
         value["recommended_items"] = Value::from(sample.items);
-        output::print_json(&value);
-        return Ok(());
+        results.push(value);
+        if !flags.is_json() {
+            output::print_line(format!(
+                "{} is restorable: a temporary cluster restored {} with {}, and recommended {} to {}",
+                backup.location,
+                output::pluralize(backup.manifest.total_records(), "record"),
+                describe_serving_state(&backup.manifest),
+                output::pluralize(sample.items, "item"),
+                output::pluralize(sample.users, "user")
+            ));
+        }
     }
-    output::print_line(format!(
-        "{} is restorable: a temporary cluster restored {} with {}, and recommended {} to {}",
-        backup.location,
-        output::pluralize(backup.manifest.total_records(), "record"),
-        describe_serving_state(&backup.manifest),
-        output::pluralize(sample.items, "item"),
-        output::pluralize(sample.users, "user")
-    ));
+    print_json_results(flags, results);
     Ok(())
+}
+
+fn choose_backups_to_restore(flags: &GlobalFlags, dir: &Location, all_collections: bool) -> Result<Vec<StoredBackup>> {
+    if all_collections {
+        reject_collection_flag(flags, dir)?;
+        if manifest::is_backup(dir)? {
+            return Err(CliError::usage(format!("{dir} is the backup of one collection"))
+                .with_hint("with --all-collections, name the directory that holds the backups"));
+        }
+        return Ok(collections::read_current_backups(&TerminalObserver, dir)?);
+    }
+    let path = manifest::locate_backup(dir)?;
+    if flags.collection()?.is_none()
+        && let Ok(parent) = path.parent()
+        && parent.join(COLLECTIONS_FOLDER).is_folder().unwrap_or(false)
+    {
+        output::print_note(format!(
+            "this restores only one collection; `docent backup restore {parent} --all-collections` restores all"
+        ));
+    }
+    Ok(vec![manifest::read(&path)?])
 }
 
 async fn run_restore(
     flags: &GlobalFlags,
-    dir: &Location,
+    backups: &[StoredBackup],
     list_args: &ErasureListArgs,
     with_api_keys: bool,
 ) -> Result<()> {
-    let path = manifest::locate_backup(dir)?;
-    let backup = manifest::read(&path)?;
-    let manifest = &backup.manifest;
     let cluster = flags.cluster_client()?;
-    let result =
-        restore::restore_backup(&cluster, &TerminalObserver, &backup, &list_args.options(), with_api_keys).await?;
-    if manifest.serving_state.api_keys > 0 {
-        let keys = output::pluralize(manifest.serving_state.api_keys, "API key");
-        output::print_note(if with_api_keys {
-            format!("restored {keys}; check `docent keys list`, and revoke any that was revoked after the backup")
-        } else {
-            format!("left out {keys}; an admin restores them by running this command again with --with-api-keys")
-        });
-    }
-    if flags.is_json() {
-        let mut value = backup_json(&path, manifest, None);
-        value["restored"] = Value::from("before");
-        if let RestoreResult::Restored(lists) = &result {
-            let now_ms = SystemClock::default().now_ms();
-            value["restored"] = Value::from("now");
-            value["erasure_lists"] = lists.iter().map(|list| erasure_list_json(list, now_ms)).collect();
+    let mut results = Vec::new();
+    for backup in backups {
+        let manifest = &backup.manifest;
+        let result =
+            restore::restore_backup(&cluster, &TerminalObserver, backup, &list_args.options(), with_api_keys).await?;
+        let target = cluster.collection().unwrap_or(&manifest.collection.name);
+        if manifest.serving_state.api_keys > 0 && *target == manifest.collection.name {
+            let keys = output::pluralize(manifest.serving_state.api_keys, "API key");
+            output::print_note(if with_api_keys {
+                format!("restored {keys}; check `docent keys list`, and revoke any that was revoked after the backup")
+            } else {
+                format!("left out {keys}; an admin restores them by running this command again with --with-api-keys")
+            });
         }
-        output::print_json(&value);
-        return Ok(());
+        if flags.is_json() {
+            results.push(restore_json(backup, &result));
+        } else {
+            print_restored(backup, target, &result);
+        }
     }
+    print_json_results(flags, results);
+    Ok(())
+}
+
+fn restore_json(backup: &StoredBackup, result: &RestoreResult) -> Value {
+    let mut value = backup_json(&backup.location, &backup.manifest, None);
+    value["restored"] = Value::from("before");
+    if let RestoreResult::Restored(lists) = result {
+        let now_ms = SystemClock::default().now_ms();
+        value["restored"] = Value::from("now");
+        value["erasure_lists"] = lists.iter().map(|list| erasure_list_json(list, now_ms)).collect();
+    }
+    value
+}
+
+fn print_restored(backup: &StoredBackup, target: &CollectionName, result: &RestoreResult) {
+    let StoredBackup { location: path, manifest, .. } = backup;
+    let subject =
+        if *target == CollectionName::default() { "cluster".to_owned() } else { format!("collection {target}") };
     let contents = format!(
         "{} of {}",
         output::pluralize(manifest.total_records(), "record"),
@@ -352,7 +454,7 @@ async fn run_restore(
     match result {
         RestoreResult::Restored(lists) => {
             output::print_line(format!("restored {contents} from {path}; every digest matches the backup"));
-            output::print_line(format!("the cluster serves with {}", describe_serving_state(manifest)));
+            output::print_line(format!("the {subject} serves with {}", describe_serving_state(manifest)));
             if let Some(newest) = lists.iter().max_by_key(|list| list.summary.created_ms) {
                 output::print_line(format!(
                     "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
@@ -368,13 +470,15 @@ async fn run_restore(
             manifest.omissions.iter().for_each(output::print_note);
         }
         RestoreResult::AlreadyRestored => {
-            output::print_line(format!("this cluster was restored from {path} before; nothing was done to its shards"));
+            output::print_line(format!(
+                "this {subject} was restored from {path} before; nothing was done to its shards"
+            ));
         }
     }
-    Ok(())
 }
 
 fn run_expire(flags: &GlobalFlags, dir: &Location, max_age_ms: u64, is_dry_run: bool) -> Result<()> {
+    reject_collection_flag(flags, dir)?;
     let cutoff_ms = SystemClock::default().now_ms().saturating_sub_unsigned(max_age_ms);
     let plan = expire::plan_expiry(dir, cutoff_ms)?;
     plan.notes.iter().for_each(output::print_note);

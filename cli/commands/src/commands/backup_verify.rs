@@ -9,7 +9,7 @@ use crate::local::readiness;
 use crate::output::{self, TerminalObserver};
 use crate::signals::ShutdownSignals;
 use docent_backup::manifest::{BackupManifest, StoredBackup};
-use docent_backup::restore;
+use docent_backup::{collections, restore};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::entropy;
@@ -118,7 +118,7 @@ async fn restore_and_query(
     let cluster = layout.client(1, TIMEOUT)?;
     let work = async {
         restore::restore_backup(&cluster, &TerminalObserver, backup, &lists.options(), true).await?;
-        query_sample(&cluster, &backup.manifest).await
+        query_sample(&collections::client_for(&cluster, &backup.manifest.collection.name), &backup.manifest).await
     };
     work.await.map_err(|failure| classify_failure(&backup.location.to_string(), failure))
 }

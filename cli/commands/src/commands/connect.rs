@@ -31,7 +31,7 @@ pub struct KafkaArgs {
     #[arg(required = true, value_name = "TOPIC", value_parser = parse_topic)]
     pub topics: Vec<String>,
     /// Consumer group, under which Kafka keeps the position [default: group.id of --properties, or docent- followed by
-    /// the names of the topics]
+    /// the names of the topics; in a collection, docent.COLLECTION. followed by them]
     #[arg(long, value_name = "NAME")]
     pub group: Option<String>,
     /// Where a group starts in a topic that it has never read

@@ -65,5 +65,5 @@ fn describe_extent(has_all: bool) -> &'static str {
 
 /// Prints a warning or an advice, which may quote the names that pages have sent.
 fn print_finding(label: &str, message: &str, fix: &str) {
-    output::print_line(format!("{label}: {}\n  -> {}", output::single_line(message), output::single_line(fix)));
+    output::print_suggestion(format!("{label}: {}\n  -> {}", output::single_line(message), output::single_line(fix)));
 }

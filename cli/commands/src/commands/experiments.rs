@@ -142,7 +142,7 @@ async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
         return Ok(());
     }
     if experiments.is_empty() {
-        output::print_line("no experiments; start one with `docent experiments start`");
+        output::print_suggestion("no experiments; start one with `docent experiments start`");
         return Ok(());
     }
     let header = ["name", "started", "ended", "users", "metric", "verdict"];

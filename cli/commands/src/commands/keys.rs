@@ -145,8 +145,9 @@ async fn create(flags: &GlobalFlags, args: &CreateKeyArgs) -> Result<()> {
         ApiKeyKind::Publishable => "web pages".to_owned(),
         ApiKeyKind::Signing => "signing user tokens".to_owned(),
     };
+    let place = if key.collection.is_empty() { String::new() } else { format!(" in collection {}", key.collection) };
     output::print_note(format!(
-        "created key {} ({}) for {purpose}; store its secret now, because it cannot be shown again",
+        "created key {} ({}) for {purpose}{place}; store its secret now, because it cannot be shown again",
         key.id, key.name
     ));
     Ok(())
@@ -158,9 +159,10 @@ async fn list(flags: &GlobalFlags) -> Result<()> {
         output::print_json(&response);
         return Ok(());
     }
+    let shows_collections = response.keys.iter().any(|key| !key.collection.is_empty());
     let rows = response.keys.into_iter().map(|key| {
         let access = describe_access(&key);
-        vec![
+        let mut row = vec![
             key.id,
             key.name,
             access,
@@ -168,9 +170,17 @@ async fn list(flags: &GlobalFlags) -> Result<()> {
             format_time_or_never(key.expires_ms),
             format_time_or_never(key.last_used_ms),
             key.rate_limit.map_or_else(|| "none".to_owned(), |limit| format!("{limit}/s")),
-        ]
+        ];
+        if shows_collections {
+            row.push(if key.collection.is_empty() { "(cluster)".to_owned() } else { key.collection });
+        }
+        row
     });
-    output::print_table(&["id", "name", "roles", "state", "expires", "last used", "limit"], &["limit"], rows);
+    let mut columns = vec!["id", "name", "roles", "state", "expires", "last used", "limit"];
+    if shows_collections {
+        columns.push("collection");
+    }
+    output::print_table(&columns, &["limit"], rows);
     Ok(())
 }
 

@@ -1,8 +1,10 @@
 //! The commands. Each file holds a command's flags, its calls to the cluster and its output.
 
+pub mod apply;
 pub mod audience;
 pub mod backup;
 pub mod backup_verify;
+pub mod collections;
 pub mod completions;
 pub mod connect;
 pub mod data_key;

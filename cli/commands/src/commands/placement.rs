@@ -162,7 +162,7 @@ async fn split_shards(
     output::print_line(format!("{} {verb}", output::pluralize(plan.splits.len() as u64, "shard")));
     output::print_table(&["shard", "lower half", "upper half"], &[], plan.splits.iter().map(split_row));
     if !options.dry_run && !options.wait {
-        output::print_line("check progress with `docent shards list`");
+        output::print_suggestion("check progress with `docent shards list`");
     }
     Ok(())
 }
@@ -199,16 +199,18 @@ async fn change_placement(
         return Ok(());
     }
     if let Change::Cancel(shard) = &change {
-        output::print_line(format!(
+        output::print_suggestion(format!(
             "cancelling the split or move of {shard}; check the result with `docent shards list`"
         ));
         return Ok(());
     }
-    print_moves(&moves, options, &change);
+    // The status only supplies the names of collections, so the change is reported even without it.
+    let state = readiness::fetch_cluster_status(cluster).await.unwrap_or_default();
+    print_moves(&state, &moves, options, &change);
     Ok(())
 }
 
-fn print_moves(moves: &[v1::ReplicaMove], options: PlacementFlags, change: &Change) {
+fn print_moves(state: &v1::Cluster, moves: &[v1::ReplicaMove], options: PlacementFlags, change: &Change) {
     let verb = if options.dry_run {
         "would move"
     } else if options.wait {
@@ -218,22 +220,31 @@ fn print_moves(moves: &[v1::ReplicaMove], options: PlacementFlags, change: &Chan
     };
     output::print_line(format!("{} {verb}", output::pluralize(moves.len() as u64, "replica")));
     if !moves.is_empty() {
-        output::print_table(&["shard", "from", "to", "reason"], &[], moves.iter().map(move_row));
+        output::print_table(
+            &["shard", "from", "to", "reason"],
+            &[],
+            moves.iter().map(|planned| move_row(state, planned)),
+        );
     }
     match change {
         Change::Drain(node) if options.wait => {
             output::print_line(format!("node {node} is empty: stop it and run `docent nodes remove {node}`"));
         }
         Change::Drain(_) | Change::Remove(_) | Change::Move(_) if !options.dry_run && !options.wait => {
-            output::print_line("check progress with `docent shards list`");
+            output::print_suggestion("check progress with `docent shards list`");
         }
         _ => {}
     }
 }
 
-fn move_row(replica_move: &v1::ReplicaMove) -> Vec<String> {
+fn move_row(state: &v1::Cluster, replica_move: &v1::ReplicaMove) -> Vec<String> {
     let from = if replica_move.from == 0 { "new".to_owned() } else { format!("node {}", replica_move.from) };
-    vec![replica_move.shard.clone(), from, format!("node {}", replica_move.to), replica_move.cause.clone()]
+    vec![
+        status::shard_label(state, &replica_move.shard),
+        from,
+        format!("node {}", replica_move.to),
+        replica_move.cause.clone(),
+    ]
 }
 
 /// Waits until the change is complete and no replica is moving.
@@ -273,7 +284,10 @@ fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
             count_replicas_on(state, *node) + usize::from(is_still_member)
         }
         Change::Move(requested) => {
-            let shard = state.shards.iter().find(|shard| shard.id == requested.shard);
+            // With `--collection`, the status has only that collection, whose number the request may leave out.
+            let prefix = format!("{}@", requested.shard);
+            let exact = state.shards.iter().find(|shard| shard.id == requested.shard);
+            let shard = exact.or_else(|| state.shards.iter().find(|shard| shard.id.starts_with(&prefix)));
             usize::from(shard.is_some_and(|shard| shard.nodes.contains(&requested.from)))
         }
         Change::Resume(_) | Change::Cancel(_) | Change::Split(_) => 0,

@@ -4,6 +4,7 @@ use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::output::{self, ProgressReporter};
 use crate::path_arguments::LocationParser;
+use docent_backup::collections::{self, CollectionSelection};
 use docent_backup::erasure_list;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -36,10 +37,8 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
     let mut status = cluster.call_idempotent(GrpcClient::start_purge, v1::StartPurgeRequest {}).await?;
     let number = status.number;
     if let Some(dir) = &args.backup_dir {
-        let path = erasure_list::write_list(&cluster, &output::TerminalObserver, dir).await;
-        let path =
-            path.map_err(|failure| failure.with_hint("the purge has started all the same; run the command again"))?;
-        output::print_note(format!("wrote the erasure list to {path}"));
+        let written = write_erasure_lists(&cluster.without_collection(), dir).await;
+        written.map_err(|failure| failure.with_hint("the purge has started all the same; run the command again"))?;
     } else if status.erasure_list_writers.is_empty() {
         output::print_note(
             "no backup location is known, so the erasure list was not written, and a restore would undo the erasures and \
@@ -66,6 +65,19 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
         return Err(CliError::failed(format!("purge {number}: {}", describe_missing_list(&status)))
             .with_hint("the nodes keep trying; check their backup_dir, and watch `docent status`"));
     }
+    Ok(())
+}
+
+/// Writes the list of each collection into its folder of `dir`.
+async fn write_erasure_lists(cluster: &ClusterClient, dir: &Location) -> Result<()> {
+    let selection = CollectionSelection::fetch(cluster).await?;
+    let writes = selection.run_for_each(cluster, async |client, name| {
+        let folder = collections::create_folder(dir, name)?;
+        let path = erasure_list::write_list(client, &output::TerminalObserver, &folder).await?;
+        output::print_note(format!("wrote the erasure list to {path}"));
+        Ok(())
+    });
+    writes.await?;
     Ok(())
 }
 

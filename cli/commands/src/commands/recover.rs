@@ -4,7 +4,7 @@ mod apply;
 pub mod plan;
 
 use crate::cli::BinaryCommands;
-use crate::commands::status::{coordinator_problem, is_reported_down};
+use crate::commands::status::{coordinator_problem, is_reported_down, shard_label};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::local::readiness;
@@ -145,7 +145,8 @@ async fn show_plan(flags: &GlobalFlags, given_up: &BTreeSet<u64>) -> Result<()> 
         output::print_line(format!("{}\n", problem.message));
     }
     if !plan.lost_replicas.is_empty() {
-        output::print_table(&["shard", "replica", "state"], &[], plan.lost_replicas.iter().map(replica_row));
+        let rows = plan.lost_replicas.iter().map(|replica| replica_row(&state, replica));
+        output::print_table(&["shard", "replica", "state"], &[], rows);
     }
     if !plan.steps.is_empty() {
         print_steps(&plan, state.node);
@@ -195,7 +196,7 @@ fn no_survivor_message(plan: &RecoveryPlan) -> Option<String> {
     Some(format!("no replica of {shards} responds; start a node that has one, or restore a backup into a new cluster"))
 }
 
-fn replica_row(replica: &v1::ReplicaLogStatus) -> Vec<String> {
+fn replica_row(cluster: &v1::Cluster, replica: &v1::ReplicaLogStatus) -> Vec<String> {
     let state = match replica.error.as_str() {
         "" => format!(
             "last index {} (term {}), known commit index {}",
@@ -203,7 +204,7 @@ fn replica_row(replica: &v1::ReplicaLogStatus) -> Vec<String> {
         ),
         error => error.to_owned(),
     };
-    vec![replica.shard.clone(), format!("node {}", replica.node), state]
+    vec![shard_label(cluster, &replica.shard), format!("node {}", replica.node), state]
 }
 
 fn replica_json(replica: &v1::ReplicaLogStatus) -> serde_json::Value {

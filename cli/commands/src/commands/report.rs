@@ -28,5 +28,6 @@ pub async fn run(flags: &GlobalFlags, args: &ReportArgs) -> Result<()> {
 
 /// Returns the address of a job's view in the console of the node that `cluster` last reached.
 pub(crate) fn job_view_url(cluster: &ClusterClient, job: u64) -> String {
-    format!("{}/#/models/jobs/{job}", cluster.preferred_address().url())
+    let query = cluster.collection().map(|name| format!("?collection={name}")).unwrap_or_default();
+    format!("{}/{query}#/models/jobs/{job}", cluster.preferred_address().url())
 }

@@ -80,7 +80,11 @@ fn print_status(state: &v1::Cluster) {
     };
     output::print_line(format!("cluster  {}  ({readiness})", state.cluster_id));
     output::print_line(format!("health   {health}"));
-    output::print_line(format!("model    {live}"));
+    if state.shards.windows(2).any(|pair| pair[0].collection != pair[1].collection) {
+        output::print_line("models   `docent collections list` shows the live version of each collection");
+    } else {
+        output::print_suggestion(format!("model    {live}"));
+    }
     if let Some(purge) = &state.purge {
         output::print_line(format!("purge    {}", super::purge::describe_purge(purge)));
     }
@@ -93,7 +97,8 @@ fn print_status(state: &v1::Cluster) {
     print_shards(state);
     // The cluster lists the most severe problem first.
     for problem in &state.problems {
-        output::print_line(format!("problem ({}): {}", problem.kind.replace('_', " "), problem.message));
+        let place = if problem.collection.is_empty() { String::new() } else { format!(" in {}", problem.collection) };
+        output::print_suggestion(format!("problem ({}){place}: {}", problem.kind.replace('_', " "), problem.message));
     }
 }
 
@@ -175,10 +180,19 @@ pub fn print_shards(state: &v1::Cluster) {
     }
 }
 
+/// Returns a shard's name for a table, followed by that of its collection if the cluster has several.
+pub(crate) fn shard_label(state: &v1::Cluster, id: &str) -> String {
+    state.shards.iter().find(|shard| shard.id == id).map_or_else(|| id.to_owned(), label_with_collection)
+}
+
+fn label_with_collection(shard: &v1::Shard) -> String {
+    if shard.collection.is_empty() { shard.id.clone() } else { format!("{} ({})", shard.id, shard.collection) }
+}
+
 fn shard_row(shard: &v1::Shard) -> Vec<String> {
     let nodes: Vec<String> = shard.nodes.iter().map(u64::to_string).collect();
     vec![
-        shard.id.clone(),
+        label_with_collection(shard),
         format!("{}..{}", shard.slot_first, shard.slot_end),
         nodes.join(", "),
         if shard.leader == 0 { "unknown".to_owned() } else { format!("node {}", shard.leader) },

@@ -49,7 +49,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
         if flags.is_json() {
             output::print_json(&http_types::job(&job)?);
         } else {
-            output::print_line(format!("job {} is {}; follow it with `docent jobs`", job.id, job.state));
+            output::print_suggestion(format!("job {} is {}; follow it with `docent jobs`", job.id, job.state));
         }
         return Ok(());
     }

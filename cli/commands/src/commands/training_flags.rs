@@ -14,6 +14,11 @@ pub const MODEL_FLAG_GROUP: &str = "model";
 #[derive(Debug, Default)]
 pub struct ModelArgs(pub RawSettings);
 
+/// Returns the algorithms that a node of this version has.
+pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
+}
+
 /// Builds the flag for one setting. Only its type is checked here, because the valid range depends on the algorithm.
 fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
     let flag = Arg::new(key)
@@ -28,7 +33,7 @@ fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
 
 impl clap::Args for ModelArgs {
     fn augment_args(command: Command) -> Command {
-        let registry: AlgorithmRegistry = ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect();
+        let registry = algorithm_registry();
         // The common boolean settings have hand-written flags in `JobArgs`.
         let common_flags = COMMON_SETTINGS
             .iter()

@@ -116,7 +116,7 @@ async fn start_study(flags: &GlobalFlags, cluster: &ClusterClient, args: &StartS
         if flags.is_json() {
             output::print_json(&http_types::study(&started));
         } else {
-            output::print_line(format!(
+            output::print_suggestion(format!(
                 "study {0} tries {1} settings; follow it with `docent tune show {0}`",
                 started.name, started.trials
             ));

@@ -1,7 +1,9 @@
 //! `docent verify`: checks that all replicas of each shard have the same state at one log index.
 
+use crate::commands::status::shard_label;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
 use docent_client::GrpcClient;
 use docent_proto::v1;
@@ -47,7 +49,8 @@ pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
             "shards": verdicts.iter().map(verification_json).collect::<Vec<_>>(),
         }));
     } else {
-        print_verifications(&verdicts);
+        // The status only supplies the names of collections, so the verdicts are printed even without it.
+        print_verifications(&readiness::fetch_cluster_status(&cluster).await.unwrap_or_default(), &verdicts);
     }
     check_consistency(&verdicts)
 }
@@ -83,12 +86,12 @@ pub fn verification_json(verdict: &v1::ShardVerification) -> Value {
     })
 }
 
-fn print_verifications(verdicts: &[v1::ShardVerification]) {
+fn print_verifications(state: &v1::Cluster, verdicts: &[v1::ShardVerification]) {
     let rows = verdicts.iter().map(|verdict| {
         let digest = majority_digest(verdict);
         let responding = verdict.replicas.iter().filter(|replica| replica.error.is_none()).count();
         vec![
-            verdict.shard.clone(),
+            shard_label(state, &verdict.shard),
             verdict.index.to_string(),
             format!("{responding} of {}", verdict.replicas.len()),
             digest.map_or_else(String::new, |digest| output::format_count(digest.records)),

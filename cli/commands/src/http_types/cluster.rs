@@ -89,6 +89,7 @@ fn shard(shard: &v1::Shard) -> Result<Shard> {
         id: shard.id.clone(),
         slot_first: narrow(shard.slot_first)?,
         slot_end: narrow(shard.slot_end)?,
+        collection: non_empty(&shard.collection),
         nodes: shard.nodes.clone(),
         leader: non_zero(shard.leader),
         split: shard.split.as_ref().map(shard_split).transpose()?,
@@ -102,6 +103,7 @@ fn health_problem(problem: &v1::HealthProblem) -> Result<HealthProblem> {
     Ok(HealthProblem {
         kind,
         fix: kind.fix().to_owned(),
+        collection: non_empty(&problem.collection),
         shard: non_empty(&problem.shard),
         member: non_zero(problem.member),
         message: problem.message.clone(),

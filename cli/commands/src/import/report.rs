@@ -202,9 +202,9 @@ impl ImportReport {
         output::print_line(self.table().to_string());
         self.sources.iter().filter_map(format_skipped_notice).for_each(output::print_line);
         self.sources.iter().filter_map(format_expired_notice).for_each(output::print_line);
-        self.sources.iter().flat_map(format_warnings).for_each(output::print_line);
+        self.sources.iter().flat_map(format_warnings).for_each(output::print_suggestion);
         if let Some(import) = self.import_number {
-            output::print_line(format!(
+            output::print_suggestion(format!(
                 "this was import {import}; `docent imports undo {import}` reverts its events and item changes"
             ));
         }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod apply_file;
 mod cli;
 mod demo;
 mod diversity_metrics;

@@ -4,7 +4,7 @@
 //! the texts of its routes are published in the OpenAPI document and in `docs/api.md`.
 //!
 //! A permission says whether the operation reads, writes or streams, which roles may use it besides `admin`, whether
-//! browsers may, and whether it is audited.
+//! browsers may, whether it is audited, and whether it needs a key of the cluster.
 //!
 //! An operation lists a role if one of that role's commands needs it: for example, a restore also applies
 //! the schema. An entry without a method or a route is a part of another operation that needs a permission of its own.
@@ -12,6 +12,7 @@
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
 use crate::audience::{AudienceResponse, EligibilityCheckUsers};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster, FinalizeUpgradeResponse};
+use crate::collections::{ChangeCollectionRequest, Collection, CreateCollectionRequest, ListCollectionsResponse};
 use crate::collector::{BrowserSdkSettings, CollectorBatch, CollectorMessage, CollectorResponse};
 use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
@@ -53,6 +54,7 @@ const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
 const ITEM_IS_HIDDEN: &str = "The item is taken down, not available yet, or expired";
 const NO_SUCH_EVENT: &str = "The user has no such event";
+const NO_SUCH_COLLECTION: &str = "There is no such collection";
 const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
 const NO_SUCH_VERSION: &str = "There is no such model version";
@@ -260,7 +262,7 @@ operations! {
         /// Starts a purge, which removes erased and deleted personal data from the files of all nodes.
         StartPurge {
             name: "start_purge",
-            permission: write(&[Operate, PersonalData]).audit_admin(),
+            permission: write(&[Operate, PersonalData]).for_cluster().audit_admin(),
             rpcs: ["StartPurge"],
             StartPurge: post("/v1/purges", "start_purge")
                 .summary("Start a purge")
@@ -695,6 +697,76 @@ operations! {
             name: "apply_schema_dry_run",
             permission: read(&[Catalog, Operate]).audit_admin(),
             rpcs: [],
+        }
+    }
+
+    group "collections", "Independent catalogs in one cluster" {
+        /// Creates an empty collection.
+        CreateCollection {
+            name: "create_collection",
+            permission: write(&[Operate]).audit_admin().for_cluster(),
+            rpcs: ["CreateCollection"],
+            CreateCollection: post("/v1/collections", "create_collection")
+                .summary("Create a collection")
+                .description("The collection takes writes when the call returns. Repeating the call changes nothing.")
+                .body::<CreateCollectionRequest>()
+                .returns::<Collection>("The collection")
+                .error(Conflict, "A different or a dropped collection has the name, or the cluster cannot take another"),
+        }
+        /// Lists the collections.
+        ListCollections {
+            name: "list_collections",
+            permission: read(&Role::ALL).for_cluster(),
+            rpcs: ["ListCollections"],
+            ListCollections: get("/v1/collections", "list_collections")
+                .summary("List the collections")
+                .returns::<ListCollectionsResponse>("The collections"),
+        }
+        /// Describes a collection. A collection's key can read only its own.
+        GetCollection {
+            name: "get_collection",
+            permission: read(&Role::ALL),
+            rpcs: ["GetCollection"],
+            GetCollection: get("/v1/collections/{name}", "get_collection")
+                .summary("Read a collection's limits and usage")
+                .returns::<Collection>("The collection")
+                .error(NotFound, NO_SUCH_COLLECTION),
+        }
+        /// Changes the limits of a collection.
+        SetCollectionLimits {
+            name: "set_collection_limits",
+            permission: write(&[Operate]).audit_admin().for_cluster(),
+            rpcs: ["SetCollectionLimits"],
+            PatchCollection: patch("/v1/collections/{name}", "patch_collection")
+                .summary("Change a collection's limits")
+                .body::<ChangeCollectionRequest>()
+                .returns::<Collection>("The collection")
+                .error(NotFound, NO_SUCH_COLLECTION)
+                .error(Conflict, "The cluster's upgrade is not finalized"),
+        }
+        /// Stops serving a collection at once, and later deletes it with its keys.
+        DropCollection {
+            name: "drop_collection",
+            permission: write(&[Admin]).audit_admin().for_cluster(),
+            rpcs: ["DropCollection"],
+            DropCollection: delete("/v1/collections/{name}", "drop_collection")
+                .summary("Drop a collection")
+                .description("Dropping it again can shorten the time until it is deleted, but not extend it.")
+                .required_query::<String>("confirm", "The collection's name again")
+                .query::<String>("keep", "Time during which the drop can be taken back, `0s` to `30d`. Default: `7d`")
+                .returns::<Collection>("The dropped collection")
+                .error(NotFound, NO_SUCH_COLLECTION)
+                .error(Conflict, "`confirm` is another name, or the collection is `default`"),
+        }
+        /// Takes a drop back.
+        UndropCollection {
+            name: "undrop_collection",
+            permission: write(&[Admin]).audit_admin().for_cluster(),
+            rpcs: ["UndropCollection"],
+            UndropCollection: post("/v1/collections/{name}:undrop", "undrop_collection")
+                .summary("Take back the drop of a collection")
+                .returns::<Collection>("The collection, which serves again")
+                .error(NotFound, "There is no such collection, or it has been deleted"),
         }
     }
 
@@ -1143,7 +1215,11 @@ operations! {
         /// Reports how far the restore of a shard has progressed.
         GetRestoreStatus { name: "get_restore_status", permission: read(&[Operate]), rpcs: ["GetRestoreStatus"], }
         /// Writes one chunk of a backup into an empty shard.
-        RestoreShard { name: "restore_shard", permission: write(&[Operate]).audit_admin(), rpcs: ["RestoreShard"], }
+        RestoreShard {
+            name: "restore_shard",
+            permission: write(&[Operate]).for_hosting().audit_admin(),
+            rpcs: ["RestoreShard"],
+        }
         /// Encrypts a page of a backup's settings.
         SealBackupSettings {
             name: "seal_backup_settings",
@@ -1153,7 +1229,7 @@ operations! {
         /// Decrypts a page of a backup's settings, which authenticates its manifest.
         OpenBackupSettings {
             name: "open_backup_settings",
-            permission: read(&[Operate]).audit_admin(),
+            permission: read(&[Operate]).for_hosting().audit_admin(),
             rpcs: ["OpenBackupSettings"],
         }
         /// Streams the encrypted records of the serving versions, the experiments and the API keys.
@@ -1165,15 +1241,23 @@ operations! {
         /// Streams one part of a model version, encrypted.
         BackupModelPart { name: "backup_model_part", permission: stream(&[Operate]), rpcs: ["BackupModelPart"], }
         /// Stores one page of a model part during a restore.
-        RestoreModelPart { name: "restore_model_part", permission: write(&[Operate]), rpcs: ["RestoreModelPart"], }
+        RestoreModelPart {
+            name: "restore_model_part",
+            permission: write(&[Operate]).for_hosting(),
+            rpcs: ["RestoreModelPart"],
+        }
         /// Restores one model version, experiment or API key. A key also needs the permission to create keys.
         RestoreServingState {
             name: "restore_serving_state",
-            permission: write(&[Operate]).audit_admin(),
+            permission: write(&[Operate]).for_hosting().audit_admin(),
             rpcs: ["RestoreServingState"],
         }
         /// Records that a backup is complete.
-        RecordBackup { name: "record_backup", permission: write(&[Operate]).audit_admin(), rpcs: ["RecordBackup"], }
+        RecordBackup {
+            name: "record_backup",
+            permission: write(&[Operate]).for_hosting().audit_admin(),
+            rpcs: ["RecordBackup"],
+        }
         /// Streams the encrypted list of all erasures and opt-outs.
         ExportErasureList {
             name: "export_erasure_list",
@@ -1185,7 +1269,7 @@ operations! {
         /// Writes one page of an erasure list into the shards of a restore.
         RestoreErasureList {
             name: "restore_erasure_list",
-            permission: write(&[Operate]).audit_admin(),
+            permission: write(&[Operate]).for_hosting().audit_admin(),
             rpcs: ["RestoreErasureList"],
         }
     }
@@ -1212,7 +1296,7 @@ operations! {
         /// Drains, resumes or removes a node, or moves a replica.
         ChangePlacement {
             name: "change_placement",
-            permission: write(&[Operate]).audit_admin(),
+            permission: write(&[Operate]).for_hosting().audit_admin(),
             rpcs: ["ChangePlacement"],
             ChangePlacement: post("/v1/placement", "change_placement")
                 .summary("Drain, resume or remove a node, move a replica, or split shards")
@@ -1224,7 +1308,7 @@ operations! {
         /// Ends an upgrade, after which the cluster writes the new format.
         FinalizeUpgrade {
             name: "finalize_upgrade",
-            permission: write(&[Operate]).audit_admin(),
+            permission: write(&[Operate]).for_cluster().audit_admin(),
             rpcs: ["FinalizeUpgrade"],
             FinalizeUpgrade: post("/v1/upgrade:finalize", "finalize_upgrade")
                 .summary("Finalize an upgrade")
@@ -1238,7 +1322,7 @@ operations! {
         /// Lists the join tokens that have been used or revoked.
         ListJoinTokens {
             name: "list_join_tokens",
-            permission: read(&[Operate]),
+            permission: read(&[Operate]).for_cluster(),
             rpcs: ["ListJoinTokens"],
             GetJoinTokens: get("/v1/join-tokens", "get_join_tokens")
                 .summary("List the join tokens")
@@ -1248,7 +1332,7 @@ operations! {
         /// Revokes a join token.
         RevokeJoinToken {
             name: "revoke_join_token",
-            permission: write(&[Operate]).audit_admin(),
+            permission: write(&[Operate]).for_cluster().audit_admin(),
             rpcs: ["RevokeJoinToken"],
             DeleteJoinToken: delete("/v1/join-tokens/{token_id}", "delete_join_token")
                 .summary("Revoke a join token")
@@ -1259,9 +1343,17 @@ operations! {
         /// Compares the state digests of each shard's replicas.
         VerifyShards { name: "verify_shards", permission: stream(&[Operate]).audit_admin(), rpcs: ["VerifyShards"], }
         /// Reports where the log of each replica ends.
-        InspectReplicas { name: "inspect_replicas", permission: read(&[Operate]), rpcs: ["InspectReplicas"], }
+        InspectReplicas {
+            name: "inspect_replicas",
+            permission: read(&[Operate]).for_hosting(),
+            rpcs: ["InspectReplicas"],
+        }
         /// Restarts a shard that has lost its quorum from one surviving replica.
-        RecoverShard { name: "recover_shard", permission: write(&[Operate]).audit_admin(), rpcs: ["RecoverShard"], }
+        RecoverShard {
+            name: "recover_shard",
+            permission: write(&[Operate]).for_hosting().audit_admin(),
+            rpcs: ["RecoverShard"],
+        }
         /// Returns the OpenAPI document.
         GetOpenApi {
             name: "get_openapi",
@@ -1289,7 +1381,7 @@ operations! {
         /// Serves the Prometheus metrics.
         GetMetrics {
             name: "get_metrics",
-            permission: read(&[Metrics]),
+            permission: read(&[Metrics]).for_cluster(),
             rpcs: [],
             GetMetrics: get("/metrics", "get_metrics")
                 .summary("Read the metrics")

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::initial::place_shards;
-use docent_types::Keyspace;
+use docent_types::{CollectionId, Keyspace};
 use proptest::prelude::*;
 use proptest::sample::subsequence;
 
@@ -122,7 +122,7 @@ fn cluster(shards: &[(Keyspace, &[u64])], candidates: Vec<CandidateNode>, replic
     let mut assignments = Vec::new();
     for (index, &(keyspace, nodes)) in (0..).zip(shards) {
         let nodes = nodes.iter().copied().map(NodeId).collect();
-        assignments.push(ShardAssignment { shard: ShardId { keyspace, index }, nodes });
+        assignments.push(ShardAssignment { shard: ShardId::in_default_collection(keyspace, index), nodes });
     }
     PlacementFixture { shards: assignments, candidates, replication }
 }
@@ -366,5 +366,29 @@ proptest! {
             assignment.nodes.reverse();
         }
         prop_assert_eq!(cluster.plan(), reversed.plan());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn balancing_several_collections_ends_even_if_one_of_them_cannot_move(
+        placements in proptest::collection::vec((0u32..8, any::<bool>(), subsequence(vec![1, 2, 3, 4], 3)), 1..24),
+        nodes in 4u64..8, zones in 1u64..4, busy in 0u32..8,
+    ) {
+        let candidates = (1..=nodes).map(|node| CandidateNode { node: NodeId(node), zone: (node % zones).to_string() });
+        let mut cluster = PlacementFixture { shards: Vec::new(), candidates: candidates.collect(), replication: 3 };
+        for (index, (collection, is_users, nodes)) in (0..).zip(placements) {
+            let keyspace = if is_users { USERS } else { ITEMS };
+            let shard = ShardId { collection: CollectionId(collection), keyspace, index };
+            cluster.shards.push(ShardAssignment { shard, nodes: nodes.into_iter().map(NodeId).collect() });
+        }
+        let mut move_count = 0;
+        while let Some(step) = cluster.plan().into_iter().find(|step| step.shard.collection != CollectionId(busy)) {
+            cluster.apply(step);
+            move_count += 1;
+            prop_assert!(move_count <= 4 * cluster.shards.len(), "the plan does not come to an end");
+        }
     }
 }

@@ -13,5 +13,6 @@ mod membership;
 mod network;
 mod pacing;
 mod replication;
+mod sleep;
 mod snapshots;
 mod state_machine;

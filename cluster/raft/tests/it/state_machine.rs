@@ -26,6 +26,7 @@ pub(crate) struct RecordingStateMachine {
     /// While set, `apply` fails.
     pub(crate) fail: AtomicBool,
     pub(crate) can_followers_lag: AtomicBool,
+    pub(crate) can_sleep: AtomicBool,
     /// The number of snapshots installed.
     pub(crate) installs: AtomicU64,
     /// Becomes true when the first chunk of a snapshot is requested.
@@ -105,6 +106,10 @@ impl StateMachine for RecordingStateMachine {
 
     fn can_followers_lag(&self) -> bool {
         self.can_followers_lag.load(Ordering::SeqCst)
+    }
+
+    fn can_sleep(&self) -> bool {
+        self.can_sleep.load(Ordering::SeqCst)
     }
 
     fn flushed_index(&self) -> Result<Option<u64>, StateMachineError> {

@@ -52,6 +52,14 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_cluster_shard_healthy_replicas", Gauge, "Replicas of a shard that are up and have caught up."),
     ("docent_cluster_shard_replicas", Gauge, "Replicas that a shard has, healthy or not."),
     ("docent_cluster_splits", Gauge, "Shard splits that are queued or in progress."),
+    ("docent_collection_health_problems", Gauge, "Number of problems of a kind in one collection. Absent if none."),
+    ("docent_collection_query_seconds", Histogram, "Duration of requests for lists, in a cluster with collections."),
+    ("docent_collection_requests_total", Counter, "Requests of clients, in a cluster with collections."),
+    (
+        "docent_collections_idle",
+        Gauge,
+        "Collections whose background tasks this node has suspended for lack of writes.",
+    ),
     ("docent_collector_messages_total", Counter, "Messages of Segment's and RudderStack's SDKs in accepted requests."),
     ("docent_collector_unused_total", Counter, "Messages, events and traits not used by the collector, by reason."),
     ("docent_connections", Gauge, "Open client connections. On the internal port, connections from non-members."),
@@ -153,6 +161,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_raft_leader_changes_total", Counter, "Leader changes observed by this replica."),
     ("docent_raft_proposals_total", Counter, "Proposals made at this replica, by outcome."),
     ("docent_raft_propose_seconds", Histogram, "Time from a proposal to its commit, measured at the leader."),
+    ("docent_raft_sleeping_replicas", Gauge, "Replicas in this process that sleep because their shards are idle."),
     ("docent_raft_snapshots_total", Counter, "Raft snapshots that were built, sent or installed, or that failed."),
     ("docent_raft_term", Gauge, "Current Raft term of this replica."),
     (

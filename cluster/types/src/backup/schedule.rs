@@ -54,7 +54,7 @@ pub struct BackupActivity {
     /// The time in milliseconds since 1970 from which the cluster has had a schedule.
     pub scheduled_since_ms: i64,
     pub last_attempt: Option<BackupAttempt>,
-    /// The latest backup, whether it was scheduled or manual.
+    /// The latest backup of all collections, whether it was scheduled or manual.
     pub last_success: Option<CompletedBackup>,
     /// Cleared when a scheduled attempt succeeds or the schedule is removed.
     pub failure: Option<BackupFailure>,

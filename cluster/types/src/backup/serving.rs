@@ -2,6 +2,7 @@
 //! original did (decision 0089).
 
 use crate::api_key::{ApiKey, ApiKeyId, ApiKeyState};
+use crate::collection::CollectionState;
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::schema::Schema;
@@ -39,23 +40,24 @@ impl RegisteredModel {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the serving state at `now_ms`, in the order in which it must be restored.
-    pub fn serving_records(&self, now_ms: i64) -> Vec<ServingRecord> {
+    pub fn serving_records(&self, cluster: &ClusterMetadata, now_ms: i64) -> Vec<ServingRecord> {
         let mut records = Vec::new();
-        for model in self.serving_versions().filter_map(|version| self.collection.models.get(&version)) {
+        for model in self.serving_versions().filter_map(|version| self.models.get(&version)) {
             let schema = self.schema_at_revision(model.schema_revision).map(|schema| Box::new(Schema::clone(schema)));
             records.push(ServingRecord::Model { model: Box::new(model.clone()), schema });
         }
-        for experiment in self.collection.experiments.values() {
+        for experiment in self.experiments.values() {
             records.push(ServingRecord::Experiment(Box::new(ExperimentState::clone(experiment))));
         }
         records.push(ServingRecord::Activation {
-            live_version: self.collection.live.map(|live| live.version),
-            last_version: self.collection.models.keys().next_back().copied().unwrap_or(0),
+            live_version: self.live.map(|live| live.version),
+            last_version: self.models.keys().next_back().copied().unwrap_or(0),
             last_experiment_id: self.last_experiment_id,
         });
-        for key in self.api_keys.values() {
+        // The cluster's keys are backed up with the default collection.
+        for key in cluster.api_keys.values().filter(|key| key.collection.unwrap_or_default() == self.id) {
             // Each cluster derives the bootstrap key from its own secret.
             if key.id != ApiKeyId::BOOTSTRAP && key.state(now_ms) == ApiKeyState::Active {
                 records.push(ServingRecord::ApiKey(Box::new(ApiKey::clone(key))));
@@ -67,11 +69,11 @@ impl ClusterMetadata {
     /// Returns true from the start of a restore until its last step, unless a version has gone live by other means.
     /// Meanwhile, nodes keep all model parts, no restored version is retired, and no backup is taken.
     pub fn is_restore_pending(&self) -> bool {
-        self.backups.is_restoring && self.collection.live.is_none()
+        self.restore.is_restoring && self.live.is_none()
     }
 
     /// Returns a restored version that the nodes are still loading, if there is one.
     pub fn loading_restored_model(&self) -> Option<&RegisteredModel> {
-        self.collection.models.values().find(|model| model.is_restored() && model.state == ModelState::Validated)
+        self.models.values().find(|model| model.is_restored() && model.state == ModelState::Validated)
     }
 }

@@ -9,10 +9,10 @@ use super::{
 };
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
-use crate::backup::BackupState;
+use crate::backup::schedule::BackupActivity;
 use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
 use crate::experiment::{ExperimentId, ExperimentState};
-use crate::id::{NodeId, ReplicaId};
+use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::PendingDeletion;
 use crate::pseudonym::DataKeyFingerprint;
@@ -62,7 +62,18 @@ pub struct PackedMetadata {
     shard_splits: BTreeMap<ShardId, ShardSplit>,
     retired_shards: BTreeMap<ShardId, SlotRange>,
     purges: PurgeState,
-    backups: BackupState,
+    backups: PackedBackupState,
+}
+
+/// Release 0.1.0 encodes the state of backups and that of the restore together.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename = "BackupState")]
+struct PackedBackupState {
+    restored_lineage: Vec<ClusterId>,
+    list_writers: BTreeMap<NodeId, Option<String>>,
+    list_written_for_purge: u64,
+    is_restoring: bool,
+    activity: BackupActivity,
 }
 
 impl PackedMetadata {
@@ -75,15 +86,19 @@ impl PackedMetadata {
         swap(&mut self.coordinators, &mut metadata.coordinators);
         swap(&mut self.nodes, &mut metadata.nodes);
         swap(&mut self.admission, &mut metadata.admission);
-        swap(&mut self.jobs, &mut metadata.jobs);
         swap(&mut self.pending_deletions, &mut metadata.pending_deletions);
-        swap(&mut self.progress_history, &mut metadata.progress_history);
         swap(&mut self.api_keys, &mut metadata.api_keys);
-        swap(&mut self.last_experiment_id, &mut metadata.last_experiment_id);
         swap(&mut self.purges, &mut metadata.purges);
-        swap(&mut self.backups, &mut metadata.backups);
+        swap(&mut self.backups.list_writers, &mut metadata.backups.list_writers);
+        swap(&mut self.backups.list_written_for_purge, &mut metadata.backups.list_written_for_purge);
+        swap(&mut self.backups.activity, &mut metadata.backups.activity);
 
-        let collection = &mut metadata.collection;
+        let collection = metadata.collections.default_collection_mut();
+        swap(&mut self.jobs, &mut collection.jobs);
+        swap(&mut self.progress_history, &mut collection.progress_history);
+        swap(&mut self.last_experiment_id, &mut collection.last_experiment_id);
+        swap(&mut self.backups.restored_lineage, &mut collection.restore.lineage);
+        swap(&mut self.backups.is_restoring, &mut collection.restore.is_restoring);
         swap(&mut self.shards, &mut collection.shards);
         swap(&mut self.shard_splits, &mut collection.shard_splits);
         swap(&mut self.retired_shards, &mut collection.retired_shards);
@@ -165,23 +180,5 @@ impl<'de> Visitor<'de> for EitherLayoutVisitor {
         let mut metadata = ClusterMetadata::default();
         packed.swap_fields(&mut metadata);
         Ok(metadata)
-    }
-}
-
-/// Encodes the only collection as a list, so that the layout can hold several.
-pub(super) mod collection_list {
-    use crate::metadata::CollectionState;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(collection: &CollectionState, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq([collection])
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CollectionState, D::Error> {
-        match <[CollectionState; 1]>::try_from(Vec::deserialize(deserializer)?) {
-            Ok([collection]) => Ok(collection),
-            Err(collections) => Err(Error::invalid_length(collections.len(), &"one collection")),
-        }
     }
 }

@@ -83,13 +83,15 @@ impl ClusterMetadata {
     /// Returns true if this state proves that a replica's deletion was ordered, also after its node has confirmed the
     /// order. It is false for a replica that this state has never known.
     pub fn has_ordered_deletion(&self, shard: ShardId, replica: ReplicaId) -> bool {
-        if self.pending_deletions.contains_key(&replica) || self.collection.retired_shards.contains_key(&shard) {
+        let collection = self.collections.get(shard.collection);
+        let is_retired = collection.is_some_and(|collection| collection.retired_shards.contains_key(&shard));
+        if self.pending_deletions.contains_key(&replica) || is_retired {
             return true;
         }
         if self.is_replica_hosted(shard, replica) {
             return false;
         }
-        let placement = self.collection.shards.get(&shard);
+        let placement = self.shard(shard);
         let is_replaced = placement.is_some_and(|placement| placement.replicas.iter().any(|voter| voter.id > replica));
         // A replica that was placed once leaves the metadata only through a pending deletion.
         is_replaced || self.has_applied_entry(replica.0 >> REPLICA_ID_SHIFT)
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_absence_of_a_replica_that_the_metadata_never_knew_is_no_order_to_delete_it() {
-        let shard = ShardId { keyspace: Keyspace::Users, index: 1 };
+        let shard = ShardId::in_default_collection(Keyspace::Users, 1);
         let known = ReplicaId(9 << REPLICA_ID_SHIFT);
         let unknown = ReplicaId(11 << REPLICA_ID_SHIFT);
         let copy = continued(&ClusterMetadata::default(), 1, 10);

@@ -5,6 +5,7 @@
 
 use super::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::codec::NUMBERED_FIELDS_FORMAT;
+use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind};
 
 /// A rollback target whose parts are smaller than this always stays loaded. The coordinators' state depends on it.
@@ -25,47 +26,54 @@ pub fn reloading_version(error: &Error) -> Option<u64> {
     version.parse().ok()
 }
 
-impl ClusterMetadata {
+impl RegisteredModel {
+    /// Returns the size of the version's files, which a collection's `model_bytes` limits.
+    pub fn size_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.bytes).fold(self.global.bytes, u64::saturating_add)
+    }
+}
+
+impl CollectionState {
     /// Returns the rollback target if an operator has asked for it while it was unloaded.
     pub fn requested_rollback_target(&self) -> Option<u64> {
-        let target = self.collection.models.get(&self.collection.live?.previous?)?;
+        let target = self.models.get(&self.live?.previous?)?;
         (target.state == ModelState::Staged).then_some(target.version)
     }
 
     /// Returns the rollback target if it is one that nodes may unload.
-    fn large_rollback_target(&self) -> Option<&RegisteredModel> {
-        let model = self.collection.models.get(&self.collection.live?.previous?)?;
+    fn large_rollback_target(&self, cluster: &ClusterMetadata) -> Option<&RegisteredModel> {
+        let model = self.models.get(&self.live?.previous?)?;
         let bytes = model.parts.iter().map(|part| part.bytes).fold(0, u64::saturating_add);
         // A coordinator of 0.1.0 would activate the version without checking that it is loaded.
         let can_unload = bytes >= MIN_LARGE_MODEL_BYTES
-            && self.format() >= NUMBERED_FIELDS_FORMAT
+            && cluster.format() >= NUMBERED_FIELDS_FORMAT
             && !self.experiment_versions().contains(&model.version);
         can_unload.then_some(model)
     }
 
     /// Returns the rollback target if nodes are to unload it, because a new version is in training or waits to go live.
-    pub fn evicted_rollback_target(&self) -> Option<u64> {
-        let target = self.large_rollback_target()?;
-        let live_version = self.collection.live?.version;
+    pub fn evicted_rollback_target(&self, cluster: &ClusterMetadata) -> Option<u64> {
+        let target = self.large_rollback_target(cluster)?;
+        let live_version = self.live?.version;
         let is_training = self.jobs.values().any(|job| !job.state.is_finished());
-        let mut newer = self.collection.models.values().filter(|model| model.version > live_version);
+        let mut newer = self.models.values().filter(|model| model.version > live_version);
         let has_waiting_version = newer.any(|model| matches!(model.state, ModelState::Validated | ModelState::Staged));
         (target.state == ModelState::Retired && (is_training || has_waiting_version)).then_some(target.version)
     }
 
     /// Returns true if `version` is a rollback target that is evicted, or that some shard has not loaded again. As for a
     /// new version, two replicas of each shard are enough.
-    pub fn is_unloaded_rollback_target(&self, version: u64) -> bool {
-        let Some(target) = self.large_rollback_target().filter(|target| target.version == version) else {
+    pub fn is_unloaded_rollback_target(&self, cluster: &ClusterMetadata, version: u64) -> bool {
+        let Some(target) = self.large_rollback_target(cluster).filter(|target| target.version == version) else {
             return false;
         };
-        for shard in self.collection.shards.values() {
-            let alive = shard.replicas.iter().filter(|replica| self.is_node_alive(replica.node));
+        for shard in self.shards.values() {
+            let alive = shard.replicas.iter().filter(|replica| cluster.is_node_alive(replica.node));
             let staged = alive.clone().filter(|replica| target.staged.contains(&(shard.id, replica.node)));
             if staged.count() < alive.count().min(2) {
                 return true;
             }
         }
-        self.evicted_rollback_target().is_some()
+        self.evicted_rollback_target(cluster).is_some()
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{DAY_MS, FeedbackKind, MAX_TYPES, Schema, defaults};
 use crate::click_model::{EXPOSURE_DAYS, EXPOSURE_FORMAT};
+use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_STORED_DAYS, MAX_STORED_RECOMMENDATIONS};
@@ -69,17 +70,17 @@ impl Schema {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns the number of days for which recommendations are kept, or `None` if none are stored.
-    pub fn recommendation_keep_days(&self) -> Option<u32> {
-        let schema = &self.collection.schema;
-        let are_lists_stored = schema.recommendations.is_some() || self.format() >= EXPOSURE_FORMAT;
+    pub fn recommendation_keep_days(&self, cluster: &ClusterMetadata) -> Option<u32> {
+        let schema = &self.schema;
+        let are_lists_stored = schema.recommendations.is_some() || cluster.format() >= EXPOSURE_FORMAT;
         are_lists_stored.then(|| schema.recommendation_keep_days())
     }
 
     /// Returns the time before which stored recommendations have expired, or `None` if none are stored.
-    pub fn recommendation_retention_start_ms(&self, now_ms: i64) -> Option<i64> {
-        Some(now_ms.saturating_sub(i64::from(self.recommendation_keep_days()?) * DAY_MS))
+    pub fn recommendation_retention_start_ms(&self, cluster: &ClusterMetadata, now_ms: i64) -> Option<i64> {
+        Some(now_ms.saturating_sub(i64::from(self.recommendation_keep_days(cluster)?) * DAY_MS))
     }
 }
 

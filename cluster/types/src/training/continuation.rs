@@ -7,8 +7,9 @@
 
 use super::SettingDefault::Unset;
 use super::{AlgorithmSettings, SettingValue, SettingsTable, TrainSettings, integer, positive};
+use crate::collection::CollectionState;
 use crate::error::{Error, Result};
-use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel, TrainingJob};
+use crate::metadata::{ModelState, RegisteredModel, TrainingJob};
 
 /// The key of the number of epochs for which the final run continues from the parent.
 const WARM_EPOCHS: &str = "warm_epochs";
@@ -213,14 +214,14 @@ impl TrainingJob {
     }
 }
 
-impl ClusterMetadata {
+impl CollectionState {
     /// Returns a version that is on its way to becoming live, if there is one.
     pub fn version_going_live(&self) -> Option<u64> {
         let is_going_live = |model: &&RegisteredModel| {
             let is_new = matches!(model.state, ModelState::Validated | ModelState::Staged);
             is_new && model.activate && self.held_back_reason(model).is_none()
         };
-        self.collection.models.values().rfind(is_going_live).map(|model| model.version)
+        self.models.values().rfind(is_going_live).map(|model| model.version)
     }
 
     /// Returns the version for which a queued job waits in order to continue from it. If the job continued from the

@@ -142,7 +142,7 @@ fn an_incremental_job_takes_over_what_its_parent_derived_or_says_why_it_runs_in_
         let found = log.parent_at(settings, now_ms).unwrap_err();
         assert!(found.contains(reason), "{found}");
     }
-    let parent = log.state.metadata().live_model().unwrap();
+    let parent = log.collection().live_model().unwrap();
     let found = parent.reason_not_to_continue(&incremental(8), parent.schema_revision + 1, 0).unwrap();
     assert!(found.contains("different schema revision"), "{found}");
 }
@@ -156,9 +156,9 @@ fn an_incremental_job_waits_for_the_version_that_is_going_live_and_continues_fro
     let running = log.start_at(full, 1);
     let queued = log.queue_at(incremental(8), 2);
     let version = log.register(&running, trained_model());
-    assert_eq!(log.state.metadata().version_awaited_by(&queued), Some(version));
+    assert_eq!(log.collection().version_awaited_by(&queued), Some(version));
     log.activate(version);
-    assert_eq!(log.state.metadata().version_awaited_by(&queued), None);
+    assert_eq!(log.collection().version_awaited_by(&queued), None);
     assert_eq!(log.start_next_attempt(&queued).settings.algorithm.warm_from(), Some(version));
 }
 
@@ -181,7 +181,7 @@ fn a_retry_keeps_the_parent_but_the_last_attempt_runs_in_full() {
 fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse() {
     let mut log = MetadataFixture::with_nodes(2);
     log.go_live_at(incremental(8), 0);
-    assert!(expired_live_version(log.state.metadata(), 99 * HOUR_MS).is_none(), "a full run does not expire");
+    assert!(expired_live_version(log.collection(), 99 * HOUR_MS).is_none(), "a full run does not expire");
     log.go_live_at(incremental(8), 10 * HOUR_MS);
     log.go_live_at(incremental(8), 20 * HOUR_MS);
     let due_ms = 24 * HOUR_MS;
@@ -200,8 +200,20 @@ fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse()
     let metrics = LIVE_COMPARISON_METRICS.into_iter().map(str::to_owned).zip(lost_comparison).collect();
     let version = log.register(&job, TrainedModel { metrics, ..trained_model() });
     let metadata = log.state.metadata();
-    assert!(metadata.worse_than_live_reason(&metadata.collection.models[&version]).is_some());
-    assert_eq!(metadata.held_back_reason(&metadata.collection.models[&version]), None);
+    assert!(
+        metadata
+            .collections
+            .default_collection()
+            .worse_than_live_reason(&metadata.collections.default_collection().models[&version])
+            .is_some()
+    );
+    assert_eq!(
+        metadata
+            .collections
+            .default_collection()
+            .held_back_reason(&metadata.collections.default_collection().models[&version]),
+        None
+    );
     log.activate(version);
     assert_eq!(log.parent_at(incremental(8), retry_ms + HOUR_MS), Ok(version));
 }

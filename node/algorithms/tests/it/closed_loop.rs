@@ -11,7 +11,8 @@ use docent_train::{
     WorkerAssignment,
 };
 use docent_types::clicked_lists::{ClickedList, ListedItem};
-use docent_types::metadata::{ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel};
+use docent_types::collection::CollectionState;
+use docent_types::metadata::{ModelActivation, ModelPart, ModelState, RegisteredModel};
 use docent_types::quality::LIVE_COMPARISON_METRICS;
 use docent_types::{Keyspace, SLOTS, SlotRange};
 use std::sync::Arc;
@@ -74,16 +75,16 @@ async fn recommend_to_all(cluster: &TrainingFixture, data: &TestDataset, version
             history.likes.push(HistoryLike { item_id, confidence, last_ts_ms });
         }
         history.likes.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-        lists.push(cluster.served.top_items(version, history, 6).await.unwrap());
+        lists.push(cluster.served.top_items(1, version, history, 6).await.unwrap());
     }
     lists
 }
 
 /// Version n is trained on the dataset's state n.
-fn nightly_plan(job_epoch: u64, metadata: &ClusterMetadata) -> JobPlan {
+fn nightly_plan(job_epoch: u64, metadata: &CollectionState) -> JobPlan {
     let mut plan = with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0 time_context=false");
     plan.settings.evaluation.as_mut().unwrap().hold_out = HoldoutStrategy::Time(0.1);
-    let live_baseline = metadata.collection.live.map(|live| LiveBaseline {
+    let live_baseline = metadata.live.map(|live| LiveBaseline {
         version: live.version,
         algorithm: "hybrid".into(),
         snapshot_positions: vec![live.version; 64],
@@ -148,7 +149,7 @@ fn with_shuffled_job(cluster: TrainingFixture) -> TrainingFixture {
 async fn nine_nightly_versions_in_ten_go_live_but_not_one_with_shuffled_scores() {
     let mut data = editors_data();
     let cluster = with_shuffled_job(TrainingFixture::healthy(1, &Arc::new(data.clone())));
-    let mut metadata = ClusterMetadata::default();
+    let mut metadata = CollectionState::default();
     let mut reasons = Vec::new();
     for version in 1..=NIGHTS {
         let outcome = cluster.run(nightly_plan(version, &metadata)).await.unwrap();
@@ -157,11 +158,10 @@ async fn nine_nightly_versions_in_ten_go_live_but_not_one_with_shuffled_scores()
             reasons.push(reason);
         } else {
             cluster.serve(version, "hybrid", &outcome, &data);
-            metadata.collection.models.insert(version, RegisteredModel { state: ModelState::Live, ..model });
-            metadata.collection.live =
-                Some(ModelActivation { version, epoch: 1, previous: None, auto_activate_above: 0 });
+            metadata.models.insert(version, RegisteredModel { state: ModelState::Live, ..model });
+            metadata.live = Some(ModelActivation { version, epoch: 1, previous: None, auto_activate_above: 0 });
         }
-        let live = metadata.collection.live.unwrap_or_else(|| panic!("the first version was held back: {reasons:?}"));
+        let live = metadata.live.unwrap_or_else(|| panic!("the first version was held back: {reasons:?}"));
         let day = EDITOR_DAYS + version - 1;
         let proposed = recommend_to_all(&cluster, &data, live.version, day).await;
         play_day(&mut data, day, &proposed);
@@ -187,7 +187,7 @@ async fn lists_of_items_that_appeared_after_the_cut_teach_the_ranker_on_any_numb
         user.lists.retain(|list| list.time_ms >= EDITOR_DAYS as i64 * 86_400_000);
     }
     let data = Arc::new(data);
-    let mut plan = nightly_plan(1, &ClusterMetadata::default());
+    let mut plan = nightly_plan(1, &CollectionState::default());
     plan.settings.evaluation.as_mut().unwrap().hold_out = HoldoutStrategy::Time(0.35);
 
     let one = TrainingFixture::healthy(1, &data).run(plan.clone()).await.unwrap();

@@ -23,7 +23,7 @@ use docent_train::{
 };
 use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue};
 use docent_types::{
-    ItemId,
+    CollectionId, ItemId,
     clicked_lists::{ClickedList, ListedItem, ListedLike, TrainingExposure},
     context::{ContextFeature, EncodedContext, EventDetails, UserSideFeatures},
     item::Item,
@@ -314,6 +314,10 @@ impl UserInput for DatasetView {
         let clicks = user.lists.iter().flat_map(|list| &list.items).filter(|item| item.is_clicked);
         let likes = clicks.map(|item| ListedLike { item_id: item.item_id.clone(), is_recommended: true }).collect();
         Ok(TrainingExposure { lists: user.lists.clone(), likes })
+    }
+
+    fn collection(&self) -> CollectionId {
+        CollectionId::DEFAULT
     }
 
     fn schema_revision(&self) -> u64 {

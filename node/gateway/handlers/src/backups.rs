@@ -1,4 +1,5 @@
-//! Streams the encrypted state of an entire shard for a backup, and restores it into an empty shard of another cluster.
+//! Streams the encrypted state of an entire shard for a backup, and restores it into an empty shard of another
+//! cluster or collection.
 
 mod erasure_list;
 pub mod serving_state;
@@ -189,10 +190,10 @@ impl<'a> BackupHandlers<'a> {
         }
     }
 
-    /// Records that this cluster descends from `source`, so that its erasure lists apply to that cluster's backups.
+    /// Records that this collection descends from `source`, so that its erasure lists apply to that one's backups.
     async fn record_lineage(self, source: &ClusterLineage) -> Result<()> {
-        let metadata = self.gateway.routing_metadata();
-        let current = metadata.cluster.as_ref().map(|cluster| metadata.backups.lineage(cluster.id));
+        let view = self.gateway.metadata_view()?;
+        let current = view.cluster_metadata.cluster.as_ref().map(|cluster| view.collection.lineage(cluster.id));
         if current.is_some_and(|current| current == source.with_descendant(current.latest())) {
             return Ok(());
         }
@@ -240,7 +241,7 @@ impl<'a> BackupHandlers<'a> {
         if view.is_retired(shard) {
             return Err(Error::shard_retired(shard));
         }
-        let placement = view.cluster_metadata.hosted_shard(shard);
+        let placement = view.collection.hosted_shard(shard);
         let placement = placement.ok_or_else(|| Error::invalid("shard", format!("there is no shard {shard}")))?;
         Ok(placement.slots)
     }

@@ -7,24 +7,38 @@ mod overview;
 pub mod recovery;
 mod verify;
 
+use crate::purge_status::purge_status;
+use docent_api::backups::BackupStatus;
 use docent_api::operations::Operation;
+use docent_api::purges::PurgeStatus;
 use docent_gateway::Gateway;
 use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
+use docent_gateway::routing::concurrent::join_all;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
-use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel};
+use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, ShardPlacement};
 use docent_types::placement::{PlacementChange, PlacementPlan};
-use docent_types::split::SplitStatus;
-use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
+use docent_types::split::{SplitStatus, SplitTarget};
+use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The cluster as one node sees it.
+/// The most other collections whose unknown leaders one status searches for. Later ones continue with the rest.
+const MAX_PROBED_COLLECTIONS: usize = 64;
+
+/// The cluster as one node sees it, and as far as the caller may see it.
 #[derive(Clone, Debug)]
 pub struct ClusterStatus {
     /// The node's copy of the cluster metadata.
     pub cluster_metadata: Arc<ClusterMetadata>,
+    /// The request's collection.
+    pub collection: Arc<CollectionState>,
+    /// The shards of the collections that the request covers.
+    pub shards: Vec<ShardPlacement>,
+    pub purge: Option<PurgeStatus>,
+    pub backups: Option<BackupStatus>,
     /// The responding node.
     pub node_id: NodeId,
     /// The shard leaders that the node knows.
@@ -39,6 +53,14 @@ pub struct ClusterStatus {
     pub splits: BTreeMap<ShardId, SplitStatus>,
 }
 
+impl ClusterStatus {
+    /// Returns the name to show beside a shard or a problem, which is none while `default` is the only collection.
+    pub fn collection_label(&self, id: CollectionId) -> Option<String> {
+        let collections = &self.cluster_metadata.collections;
+        collections.get(id).filter(|_| !collections.has_only_default()).map(|collection| collection.name.to_string())
+    }
+}
+
 /// A model version with its evaluation against the live version.
 #[derive(Clone, Debug)]
 pub struct ModelListing {
@@ -50,10 +72,10 @@ pub struct ModelListing {
 }
 
 impl ModelListing {
-    pub(crate) fn new(metadata: &ClusterMetadata, model: &RegisteredModel) -> ModelListing {
+    pub(crate) fn new(collection: &CollectionState, model: &RegisteredModel) -> ModelListing {
         ModelListing {
-            held_back_reason: metadata.held_back_reason(model),
-            live_comparison: metadata.describe_comparison(model),
+            held_back_reason: collection.held_back_reason(model),
+            live_comparison: collection.describe_comparison(model),
             model: model.clone(),
         }
     }
@@ -82,24 +104,37 @@ impl<'a> ClusterHandlers<'a> {
     /// Returns the cluster as this node sees it, for an operation that has been admitted.
     async fn read_cluster_status(self) -> ClusterStatus {
         let index_before_report = self.gateway.newest_metadata().index;
-        let (not_ready_reason, mut health) = tokio::join!(self.gateway.not_ready_reason(), self.fetch_health_report());
+        let (has_leaders, (), mut health) = tokio::join!(
+            self.gateway.discover_all_leaders(),
+            self.discover_other_leaders(),
+            self.fetch_health_report()
+        );
         let cluster_metadata = self.gateway.newest_metadata();
         // The readiness check waits for a node that has just died, which may have been marked as down since the report.
         if health.problems.is_empty() && cluster_metadata.index != index_before_report {
             health = self.fetch_health_report().await;
         }
-        let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
-        let is_ready =
-            not_ready_reason.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
+        let HealthReport { mut problems, seconds_since_last_seen, split_progress } = health;
+        problems.retain(|problem| self.shows_problem(problem));
+        let is_ready = has_leaders
+            && self.gateway.not_ready_reason().await.is_none()
+            && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
+        let mut shards = Vec::new();
+        let mut splits = BTreeMap::new();
+        for collection in cluster_metadata.collections.iter().filter(|collection| self.gateway.covers(collection.id)) {
+            shards.extend(collection.shards.values().cloned());
+            for (parent, split) in &collection.shard_splits {
+                splits.insert(*parent, split.status(*parent, split_progress.get(parent).copied()));
+            }
+        }
         let mut leaders = self.gateway.router().leaders.all();
-        leaders.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
-        let splits = cluster_metadata
-            .collection
-            .shard_splits
-            .iter()
-            .map(|(parent, split)| (*parent, split.status(*parent, split_progress.get(parent).copied())))
-            .collect();
+        leaders.retain(|shard, _| cluster_metadata.shard(*shard).is_some());
+        let has_cluster_key = self.gateway.principal().own_collection().is_none();
         ClusterStatus {
+            collection: self.gateway.collection_in(&cluster_metadata),
+            shards,
+            purge: purge_status(self.gateway),
+            backups: BackupStatus::from_metadata(&cluster_metadata).filter(|_| has_cluster_key),
             splits,
             is_ready,
             cluster_metadata,
@@ -107,6 +142,32 @@ impl<'a> ClusterHandlers<'a> {
             leaders,
             problems,
             seconds_since_last_seen,
+        }
+    }
+
+    /// Searches for the unknown leaders of the other collections that the request covers.
+    async fn discover_other_leaders(self) {
+        let mut others = Vec::new();
+        for collection in self.gateway.newest_metadata().collections.iter() {
+            let is_other = collection.id != self.gateway.collection_id() && self.gateway.covers(collection.id);
+            if is_other
+                && others.len() < MAX_PROBED_COLLECTIONS
+                && collection.shards.keys().any(|shard| self.gateway.known_leader(*shard).is_none())
+            {
+                others.extend(self.gateway.in_collection(collection.id));
+            }
+        }
+        let searches: Vec<_> = others.iter().map(Gateway::discover_all_leaders).collect();
+        join_all(searches).await;
+    }
+
+    /// Returns true for a problem of a collection that the request covers. Of the cluster's problems, whose messages
+    /// may name any collection, the key of a collection sees only those that never do.
+    fn shows_problem(self, problem: &HealthProblem) -> bool {
+        match problem.collection.or(problem.shard.map(|shard| shard.collection)) {
+            Some(collection) => self.gateway.covers(collection),
+            None if self.gateway.principal().own_collection().is_none() => true,
+            None => matches!(problem.kind, HealthProblemKind::MemberDown | HealthProblemKind::CoordinatorsUnreachable),
         }
     }
 
@@ -133,8 +194,8 @@ impl<'a> ClusterHandlers<'a> {
     /// `Overloaded` if too many requests are in flight.
     pub fn list_models(self) -> BoxFuture<'a, Result<Vec<ModelListing>>> {
         let work = async move {
-            let metadata = self.gateway.newest_metadata();
-            Ok(metadata.collection.models.values().map(|model| ModelListing::new(&metadata, model)).collect())
+            let collection = self.gateway.collection();
+            Ok(collection.models.values().map(|model| ModelListing::new(&collection, model)).collect())
         };
         self.gateway.admit(Operation::ListModels, work)
     }
@@ -146,10 +207,10 @@ impl<'a> ClusterHandlers<'a> {
     /// an unknown version; `Unavailable` if the coordinators have no leader.
     pub fn activate_model(self, version: u64, is_forced: bool) -> BoxFuture<'a, Result<ModelActivation>> {
         let work = async move {
-            let metadata = self.gateway.newest_metadata();
+            let collection = self.gateway.collection();
             if !is_forced
-                && let Some(model) = metadata.collection.models.get(&version)
-                && let Some(reason) = metadata.worse_than_live_reason(model)
+                && let Some(model) = collection.models.get(&version)
+                && let Some(reason) = collection.worse_than_live_reason(model)
             {
                 let message = format!("version {version} is not made live: {reason}; use force to activate it anyway");
                 return Err(Error::new(ErrorKind::Conflict, message));
@@ -171,8 +232,8 @@ impl<'a> ClusterHandlers<'a> {
         match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
             CoordinatorResponse::Activated(activation) => {
                 self.gateway
-                    .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                        metadata.collection.live.is_some_and(|live| live.epoch >= activation.epoch)
+                    .wait_for_collection(METADATA_PROPAGATION_TIMEOUT, |collection| {
+                        collection.live.is_some_and(|live| live.epoch >= activation.epoch)
                     })
                     .await;
                 Ok(activation)
@@ -185,8 +246,18 @@ impl<'a> ClusterHandlers<'a> {
     ///
     /// # Errors
     /// `NotFound` for an unknown node or shard; `Conflict`, which says what has to be done first.
-    pub fn change_placement(self, change: PlacementChange, is_dry_run: bool) -> BoxFuture<'a, Result<PlacementPlan>> {
+    pub fn change_placement(
+        self,
+        mut change: PlacementChange,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<PlacementPlan>> {
         let work = async move {
+            if let PlacementChange::Move { shard, .. }
+            | PlacementChange::Cancel(shard)
+            | PlacementChange::Split(SplitTarget::Shard(shard)) = &mut change
+            {
+                *shard = self.gateway.resolve_shard(*shard)?;
+            }
             let request = CoordinatorRequest::ChangePlacement { change, is_dry_run };
             match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
                 CoordinatorResponse::Placement(plan) => {

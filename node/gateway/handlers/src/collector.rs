@@ -71,7 +71,7 @@ impl<'a> CollectorHandlers<'a> {
 
     async fn collect_admitted(self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
         let view = self.gateway.metadata_view()?;
-        let schema = &view.cluster_metadata.collection.schema;
+        let schema = &view.collection.schema;
         let caller = self.collector_caller();
         let now_ms = self.gateway.arrival_ms();
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;

@@ -56,7 +56,7 @@ impl<'a> EventDeleter<'a> {
     }
 
     async fn release_stubs(self, shard: ShardId, item_ids: Vec<ItemId>) -> Result<WrittenProposal<()>> {
-        let command = ItemCommand::ReleaseStubs { tenant: self.gateway.tenant(), item_ids };
+        let command = ItemCommand::ReleaseStubs { item_ids };
         ItemAccess::new(self.gateway).write_items_idempotently(shard, command, self.gateway.write_deadline()).await?;
         Ok(WrittenProposal::whole(()))
     }
@@ -85,7 +85,7 @@ impl<'a> EventDeleter<'a> {
                 }
                 events => events.clone(),
             };
-            Ok(UserCommand::DeleteEvents { tenant: self.gateway.tenant(), user_id: target.clone(), events, reason })
+            Ok(UserCommand::DeleteEvents { user_id: target.clone(), events, reason })
         };
         match protocol::write_to_person(&shards, &user_id, &command_for).await?.outcome {
             UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),

@@ -12,12 +12,15 @@ use docent_gateway::routing::splits::retry_after_splits;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
+use docent_types::collection::CollectionState;
 use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
 use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentState};
 use docent_types::schedule::check_name;
-use docent_types::{Error, ErrorKind, Keyspace, Result};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, Result};
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,8 +71,7 @@ impl<'a> ExperimentHandlers<'a> {
     /// `Overloaded` if too many requests are in flight.
     pub fn list_experiments(self) -> BoxFuture<'a, Result<Vec<Experiment>>> {
         let work = async move {
-            let mut experiments: Vec<_> =
-                self.gateway.newest_metadata().collection.experiments.values().cloned().collect();
+            let mut experiments: Vec<_> = self.gateway.collection().experiments.values().cloned().collect();
             experiments.sort_by_key(|experiment| Reverse(experiment.id));
             let reports = join_all(experiments.iter().map(|experiment| self.report(experiment))).await;
             Ok(reports.into_iter().map(|report| Experiment { history: Vec::new(), ..report }).collect())
@@ -130,7 +132,7 @@ impl<'a> ExperimentHandlers<'a> {
 
     fn find_experiment(self, name: &str) -> Result<Arc<ExperimentState>> {
         check_name(name)?;
-        let experiment = self.gateway.newest_metadata().collection.experiments.get(name).cloned();
+        let experiment = self.gateway.collection().experiments.get(name).cloned();
         experiment.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no experiment {name:?}")))
     }
 
@@ -153,16 +155,16 @@ impl<'a> ExperimentHandlers<'a> {
     }
 
     fn report_with(self, experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> Experiment {
-        Experiment::new(experiment, counts, self.gateway.newest_metadata().collection.live.map(|live| live.version))
+        Experiment::new(experiment, counts, self.gateway.collection().live.map(|live| live.version))
     }
 
     /// Sums the counts of all user shards, and caps outliers. Fails if any shard is missing.
     async fn count_experiment(self, experiment: &ExperimentState, timeout: Duration) -> Result<ExperimentCounts> {
         let deadline = Deadline::after(timeout);
-        let format = self.gateway.routing_metadata().format();
+        let format = self.gateway.newest_metadata().format();
         let count_shard = |shard| async move {
             let request = experiment.count_request(format);
-            let request = ShardRequest::CountExperiment { shard, tenant: self.gateway.tenant(), request };
+            let request = ShardRequest::CountExperiment { shard, request };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::ExperimentCounts(counts) => Ok(counts),
                 _ => Err(unexpected_shard_response(shard)),
@@ -181,17 +183,47 @@ impl<'a> ExperimentHandlers<'a> {
         Ok(total)
     }
 
-    /// Checks the experiments for the life of the node. Every node publishes their gauges, and one also records their
-    /// counts and applies their guardrails. It does no harm if two nodes do so for a while.
+    /// Checks the experiments of all collections for the life of the node. Every node publishes their gauges, and one
+    /// also records their counts and applies their guardrails. It does no harm if two nodes do so for a while.
     pub fn monitor_experiments(self) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            // Each collection with experiments gets its own monitor, so that a slow one delays no other's guardrail.
+            let mut monitored = BTreeSet::new();
+            let mut monitors = FuturesUnordered::new();
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(finished) = monitors.next() => {
+                        monitored.remove(&finished);
+                    }
+                    () = tokio::time::sleep(MONITOR_INTERVAL) => {} // New experiments are looked for periodically.
+                }
+                let metadata = self.gateway.newest_metadata();
+                for collection in metadata.collections.iter().filter(|collection| needs_monitor(collection)) {
+                    if let Ok(gateway) = self.gateway.in_collection(collection.id)
+                        && monitored.insert(collection.id)
+                    {
+                        monitors.push(async move { ExperimentHandlers::new(&gateway).monitor_collection().await });
+                    }
+                }
+            }
+        })
+    }
+
+    /// Checks the experiments of this collection for as long as it needs a monitor, and then returns its id.
+    fn monitor_collection(self) -> BoxFuture<'a, CollectionId> {
         Box::pin(async move {
             let mut published = BTreeSet::new();
             loop {
-                tokio::time::sleep(MONITOR_INTERVAL).await; // Experiments are checked periodically.
                 let metadata = self.gateway.newest_metadata();
+                let collection = self.gateway.collection_in(&metadata);
+                if !needs_monitor(&collection) {
+                    self.publish_running(&published, &BTreeSet::new());
+                    return collection.id;
+                }
                 let first_alive_node = metadata.nodes.values().find(|node| node.is_alive).map(|node| node.id);
                 let is_recorder = first_alive_node == Some(self.gateway.router().local_node_id);
-                let unsettled = metadata.collection.experiments.values().filter(|experiment| !experiment.is_final);
+                let unsettled = collection.experiments.values().filter(|experiment| !experiment.is_final);
                 for result in join_all(unsettled.map(|experiment| self.check_experiment(experiment, is_recorder))).await
                 {
                     if let Err(error) = result {
@@ -199,22 +231,35 @@ impl<'a> ExperimentHandlers<'a> {
                     }
                 }
 
-                // A gauge cannot be removed, so this one tells which of the others are current.
-                let running: BTreeSet<String> =
-                    metadata.running_experiments().map(|experiment| experiment.definition.name.clone()).collect();
-                for name in published.union(&running) {
-                    let is_running = running.contains(name);
-                    metrics::gauge!("docent_experiment_running", "experiment" => name.clone())
-                        .set(f64::from(is_running));
-                }
+                let running =
+                    collection.running_experiments().map(|experiment| experiment.definition.name.clone()).collect();
+                self.publish_running(&published, &running);
                 published = running;
+                tokio::time::sleep(MONITOR_INTERVAL).await; // Experiments are checked periodically.
             }
         })
     }
 
+    /// Tells which experiments' gauges are current, because a gauge cannot be removed.
+    fn publish_running(self, published: &BTreeSet<String>, running: &BTreeSet<String>) {
+        for name in published.union(running) {
+            metrics::gauge!("docent_experiment_running", &self.gauge_labels(name))
+                .set(f64::from(running.contains(name)));
+        }
+    }
+
+    /// Returns the labels of an experiment. The default collection has none of its own, so that its series continue.
+    fn gauge_labels(self, experiment: &str) -> Vec<(&'static str, String)> {
+        let mut labels = vec![("experiment", experiment.to_owned())];
+        if !self.gateway.collection_id().is_default() {
+            labels.push(("collection", self.gateway.collection_name().to_string()));
+        }
+        labels
+    }
+
     async fn check_experiment(self, experiment: &ExperimentState, is_recorder: bool) -> Result<()> {
         let counts = self.count_experiment(experiment, MONITOR_TIMEOUT).await?;
-        publish_gauges(&self.report_with(experiment, Some(&counts)));
+        publish_gauges(&self.report_with(experiment, Some(&counts)), &self.gauge_labels(&experiment.definition.name));
         if !is_recorder {
             return Ok(());
         }
@@ -242,6 +287,10 @@ impl<'a> ExperimentHandlers<'a> {
     }
 }
 
+fn needs_monitor(collection: &CollectionState) -> bool {
+    collection.dropped.is_none() && collection.experiments.values().any(|experiment| !experiment.is_final)
+}
+
 /// Returns true if counts are worth a change of the cluster metadata. Points become rarer as the experiment ages,
 /// because the history would drop them again.
 fn is_history_point_due(experiment: &ExperimentState, counts: &ExperimentCounts) -> bool {
@@ -256,16 +305,14 @@ fn not_seen_yet_error(name: &str, action: &str) -> Error {
 }
 
 /// Publishes the figures of the whole cluster.
-fn publish_gauges(experiment: &Experiment) {
+fn publish_gauges(experiment: &Experiment, labels: &[(&'static str, String)]) {
     if experiment.state == ExperimentPhase::Ended {
         return;
     }
-    let name = &experiment.name;
     let is_mismatch = experiment.sample_ratio.is_mismatch;
-    metrics::gauge!("docent_experiment_sample_ratio_mismatch", "experiment" => name.clone())
-        .set(f64::from(is_mismatch));
+    metrics::gauge!("docent_experiment_sample_ratio_mismatch", labels).set(f64::from(is_mismatch));
     for arm in &experiment.arms {
-        let arm_labels = [("experiment", name.clone()), ("arm", arm.name.clone())];
+        let arm_labels = [labels, &[("arm", arm.name.clone())]].concat();
         metrics::gauge!("docent_experiment_users", &arm_labels).set(arm.users as f64);
         for metric in ExperimentMetric::ALL {
             let labels = [&arm_labels[..], &[("metric", metric.name().to_owned())]].concat();

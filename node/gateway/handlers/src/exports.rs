@@ -195,7 +195,7 @@ impl<'a> ExportHandlers<'a> {
         Box::pin(async move {
             self.gateway.principal().authorize(Operation::ExportVectors)?;
             let version = if version == 0 { self.gateway.live_version()? } else { version };
-            check_version_is_loaded(&self.gateway.newest_metadata(), version)?;
+            check_version_is_loaded(&self.gateway.newest_metadata(), &self.gateway.collection(), version)?;
             let kind = ExportKind::Vectors { version };
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(Operation::ExportVectors, keyspace, kind, ExportReadPoint::Latest)
@@ -235,10 +235,10 @@ impl<'a> ExportHandlers<'a> {
     /// # Errors
     /// `PermissionDenied` without the permission to export.
     pub fn release_snapshot(self, snapshot_id: u64) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            self.gateway.principal().authorize(Operation::ReleaseSnapshot)?;
+        let work = async move {
             SnapshotAccess::new(self.gateway).clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
             Ok(())
-        })
+        };
+        self.gateway.admit(Operation::ReleaseSnapshot, work)
     }
 }

@@ -44,9 +44,7 @@ impl<'a> ImportHandlers<'a> {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub fn list_imports(self) -> BoxFuture<'a, Result<Vec<ImportEntry>>> {
-        let work = async move {
-            Ok(self.gateway.router().cluster_metadata.borrow().collection.imports.values().cloned().collect())
-        };
+        let work = async move { Ok(self.gateway.collection().imports.values().cloned().collect()) };
         self.gateway.admit(Operation::ListImports, work)
     }
 
@@ -68,8 +66,8 @@ impl<'a> ImportHandlers<'a> {
             };
             let import = ImportEntry { number, ..import };
             self.gateway
-                .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                    metadata.collection.imports.get(&number) == Some(&import)
+                .wait_for_collection(METADATA_PROPAGATION_TIMEOUT, |collection| {
+                    collection.imports.get(&number) == Some(&import)
                 })
                 .await;
             Ok(import)
@@ -93,20 +91,15 @@ impl<'a> ImportHandlers<'a> {
             let view = &self.gateway.metadata_view()?;
             let mut ids = self.gateway.id_translator();
             for (index, update) in updates.iter_mut().enumerate() {
-                ids.pseudonymize_item_change(
-                    &mut update.change,
-                    &view.cluster_metadata.collection.schema.attributes.items,
-                )
-                .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
+                ids.pseudonymize_item_change(&mut update.change, &view.collection.schema.attributes.items)
+                    .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
-            let tenant = &self.gateway.tenant();
             let deadline = self.gateway.write_deadline();
 
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
                 let tracks_listing = self.gateway.can_track_late_writes();
-                let command =
-                    ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import, tracks_listing };
+                let command = ItemCommand::ImportUpdates { updates, options, import, tracks_listing };
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {
@@ -141,10 +134,9 @@ impl<'a> ImportHandlers<'a> {
                         .and_then(|()| update.user.validate())
                         .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
                 }
-                let tenant = &self.gateway.tenant();
                 let deadline = self.gateway.write_deadline();
                 let write = |shard, updates| async move {
-                    let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
+                    let command = UserCommand::ImportUpdates { updates, options };
                     match UserAccess::new(self.gateway).write_user_shard(shard, command, deadline).await? {
                         UserOutcome::Updated(outcome) => Ok(outcome),
                         _ => Err(unexpected_shard_response(shard)),
@@ -201,7 +193,7 @@ impl<'a> ImportHandlers<'a> {
         let import = |target: &UserId| {
             let mut update = update.clone();
             update.user.user_id = target.clone();
-            Ok(UserCommand::ImportUpdates { tenant: self.gateway.tenant(), updates: vec![update], options })
+            Ok(UserCommand::ImportUpdates { updates: vec![update], options })
         };
         let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
         Ok(protocol::write_to_person(&shards, &update.user.user_id, &import).await?.outcome)
@@ -247,10 +239,9 @@ impl<'a> ImportHandlers<'a> {
                 let view = self.gateway.metadata_view()?;
                 let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
                 let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
-                let shard =
-                    view.cluster_metadata.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
+                let shard = view.collection.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
                 let slots = SlotRange { first, end: shard.slots.end };
-                let command = ItemCommand::UndoImport { tenant: self.gateway.tenant(), import, slots, is_dry_run };
+                let command = ItemCommand::UndoImport { import, slots, is_dry_run };
                 let deadline = self.gateway.write_deadline();
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard.id, command, deadline).await?;

@@ -11,6 +11,7 @@ use docent_gateway::identity::pseudonyms::IdTranslator;
 use docent_gateway::routing::batch;
 use docent_gateway::routing::metadata_view::MetadataView;
 use docent_gateway::routing::splits::WrittenProposal;
+use docent_gateway::state::freshness::SampledWrite;
 use docent_placement::hash::item_revision;
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
@@ -65,16 +66,11 @@ impl<'a> ItemHandlers<'a> {
         item: &mut Item,
         deadline: Deadline,
     ) -> Result<()> {
-        ids.pseudonymize_item(item, &view.cluster_metadata.collection.schema.attributes.items)?;
+        ids.pseudonymize_item(item, &view.collection.schema.attributes.items)?;
         item.validate()?;
         let read_stored =
             async { Ok(ItemAccess::new(self.gateway).find_item(&item.item_id, deadline).await?.item.attributes) };
-        check_changed_attributes(
-            &view.cluster_metadata.collection.schema.attributes.items,
-            &item.attributes,
-            read_stored,
-        )
-        .await
+        check_changed_attributes(&view.collection.schema.attributes.items, &item.attributes, read_stored).await
     }
 
     async fn put_items_in_shard(
@@ -84,9 +80,9 @@ impl<'a> ItemHandlers<'a> {
         deadline: Deadline,
     ) -> Result<WrittenProposal<()>> {
         let item_ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
-        let command = ItemCommand::Put { tenant: self.gateway.tenant(), items };
+        let command = ItemCommand::Put { items };
         let written = ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
-        self.gateway.freshness().items.offer((written.position, written.holders));
+        self.gateway.sample_freshness(SampledWrite::Items(written.position, written.holders));
         self.gateway.known_items().insert(&item_ids);
         Ok(WrittenProposal::whole(()))
     }
@@ -103,7 +99,7 @@ impl<'a> ItemHandlers<'a> {
             batch::check_size("items", changes.len())?;
             let view = self.gateway.metadata_view()?;
             let deadline = self.gateway.write_deadline();
-            let attribute_types = &view.cluster_metadata.collection.schema.attributes.items;
+            let attribute_types = &view.collection.schema.attributes.items;
             let mut ids = self.gateway.id_translator();
             for (index, (_, change)) in changes.iter_mut().enumerate() {
                 ids.pseudonymize_item_change(change, attribute_types)
@@ -130,7 +126,7 @@ impl<'a> ItemHandlers<'a> {
     ) -> Result<WrittenProposal<Vec<ItemId>>> {
         let item_ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
         loop {
-            let command = ItemCommand::Change { tenant: self.gateway.tenant(), changes: changes.clone() };
+            let command = ItemCommand::Change { changes: changes.clone() };
             let missing =
                 match ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?.outcome {
                     ItemOutcome::Skipped(indexes) => batch::select_by_index(&item_ids, &indexes),
@@ -197,12 +193,8 @@ impl<'a> ItemHandlers<'a> {
             deleted_ms: self.gateway.clock().now_ms(),
             dropped_attributes: user_attributes.map(|(name, _)| name.clone()).collect(),
         };
-        let is_supported = self.gateway.routing_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
-        ItemCommand::Delete {
-            tenant: self.gateway.tenant(),
-            item_id: item_id.clone(),
-            keep_labels: is_supported.then_some(retention),
-        }
+        let is_supported = self.gateway.newest_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
+        ItemCommand::Delete { item_id: item_id.clone(), keep_labels: is_supported.then_some(retention) }
     }
 
     /// Takes an item down or restores it. Once this returns, the change applies on every node.
@@ -213,14 +205,9 @@ impl<'a> ItemHandlers<'a> {
     pub fn set_taken_down(self, item_id: ItemId, is_taken_down: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             // A take-down must also work during an upgrade, so it goes without its time until that is finalized.
-            let has_time = is_taken_down && self.gateway.routing_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
+            let has_time = is_taken_down && self.gateway.newest_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
             let taken_down_ms = has_time.then(|| self.gateway.clock().now_ms());
-            let command = ItemCommand::SetTakenDown {
-                tenant: self.gateway.tenant(),
-                item_id: item_id.clone(),
-                is_taken_down,
-                taken_down_ms,
-            };
+            let command = ItemCommand::SetTakenDown { item_id: item_id.clone(), is_taken_down, taken_down_ms };
             self.gateway.admit(Operation::TakeDownItem, self.write_and_wait_for_replicas(&item_id, command)).await
         })
     }
@@ -228,7 +215,7 @@ impl<'a> ItemHandlers<'a> {
     /// Commits a command for one item, and then calls [`ItemAccess::wait_for_all_replicas`].
     async fn write_and_wait_for_replicas(self, item_id: &ItemId, command: ItemCommand) -> Result<()> {
         let view = self.gateway.metadata_view()?;
-        let shard = view.item_shard(&self.gateway.tenant(), item_id)?;
+        let shard = view.item_shard(item_id)?;
         let deadline = self.gateway.write_deadline();
         let inner_command = if let ItemCommand::IfRevision { command, .. } = &command { command } else { &command };
         let is_deletion = matches!(inner_command, ItemCommand::Delete { .. });

@@ -1,14 +1,16 @@
-//! Creates, lists and revokes API keys.
+//! Creates, lists and revokes API keys. In a collection that a key or a name has selected, they are that collection's.
 
 use docent_api::keys::{ApiKey, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
+use docent_gateway::identity::authenticator::CREATION_PROPAGATION_TIMEOUT;
 use docent_gateway::settings::validate_origin;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_security::api_key::ApiKeySecret;
 use docent_security::user_token::SigningRootKey;
-use docent_types::api_key::{ApiKeyId, ApiKeyKind, ApiKeySpec, ApiKeyState};
+use docent_types::api_key::{self, ApiKeyId, ApiKeyKind, ApiKeySpec, ApiKeyState, Role};
 use docent_types::codec::NUMBERED_FIELDS_FORMAT;
+use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
@@ -38,7 +40,12 @@ impl<'a> KeyHandlers<'a> {
         let work = async move {
             let secret = ApiKeySecret::generate()?;
             let now_ms = self.gateway.clock().now_ms();
-            let key = spec.into_key(secret.id(), secret.hash(), now_ms)?;
+            let collection = (!self.gateway.is_cluster_wide()).then_some(self.gateway.collection_id());
+            if collection.is_some() {
+                self.gateway.newest_metadata().require_format(COLLECTIONS_FORMAT, "a key of a collection")?;
+                refuse_cluster_roles(&spec)?;
+            }
+            let key = ApiKeySpec { collection, ..spec }.into_key(secret.id(), secret.hash(), now_ms)?;
             key.scope.origins.iter().try_for_each(|origin| validate_origin("origins", origin))?;
             if !key.scope.event_types.is_empty() {
                 self.gateway.newest_metadata().require_format(NUMBERED_FIELDS_FORMAT, "a key with event types")?;
@@ -52,7 +59,10 @@ impl<'a> KeyHandlers<'a> {
                 // The generated secret is discarded. Its hash serves as the record's random value.
                 ApiKeyKind::Signing => SigningRootKey::new(self.gateway.data_key()).signing_key(&key).reveal(),
             };
-            Ok(CreateKeyResponse { key: ApiKey::new(&key, now_ms), secret: text })
+            Ok(CreateKeyResponse {
+                key: ApiKey::new(&key, &self.gateway.newest_metadata().collections, now_ms),
+                secret: text,
+            })
         };
         self.gateway.admit(Operation::CreateKey, work)
     }
@@ -65,7 +75,8 @@ impl<'a> KeyHandlers<'a> {
         let work = async move {
             let metadata = self.gateway.newest_metadata();
             let now_ms = self.gateway.clock().now_ms();
-            let mut keys: Vec<ApiKey> = metadata.api_keys.values().map(|key| ApiKey::new(key, now_ms)).collect();
+            let managed = metadata.api_keys.values().filter(|key| self.manages(key));
+            let mut keys: Vec<ApiKey> = managed.map(|key| ApiKey::new(key, &metadata.collections, now_ms)).collect();
             keys.sort_by_key(|key| key.created_ms);
             Ok(ListKeysResponse { keys })
         };
@@ -80,6 +91,13 @@ impl<'a> KeyHandlers<'a> {
     pub fn revoke_key(self, id: ApiKeyId) -> BoxFuture<'a, Result<RevokeKeyResponse>> {
         let work = async move {
             self.gateway.principal().set_audited_target_key(id);
+            // Another's key gets the same response as an unknown one, and after the same time.
+            let is_managed = |metadata: &ClusterMetadata| {
+                self.gateway.is_cluster_wide() || metadata.api_keys.get(&id).is_some_and(|key| self.manages(key))
+            };
+            if !self.gateway.wait_for_metadata(CREATION_PROPAGATION_TIMEOUT, is_managed).await {
+                return Err(Error::new(ErrorKind::NotFound, format!("this collection has no API key {id}")));
+            }
             self.gateway.change_cluster_metadata(CoordinatorRequest::RevokeApiKey(id)).await?;
             let now_ms = self.gateway.clock().now_ms();
             self.wait_for_key_change(id, |metadata| {
@@ -94,6 +112,10 @@ impl<'a> KeyHandlers<'a> {
         self.gateway.admit(Operation::RevokeKey, work)
     }
 
+    fn manages(self, key: &api_key::ApiKey) -> bool {
+        self.gateway.is_cluster_wide() || key.collection == Some(self.gateway.collection_id())
+    }
+
     async fn wait_for_key_change(
         self,
         id: ApiKeyId,
@@ -106,4 +128,14 @@ impl<'a> KeyHandlers<'a> {
             format!("the coordinators stored the change of key {id}, but it has not reached this node; try again");
         Err(Error::new(ErrorKind::Unknown, message))
     }
+}
+
+/// Refuses the roles that manage the cluster, for a key of a collection.
+fn refuse_cluster_roles(spec: &ApiKeySpec) -> Result<()> {
+    let cluster_roles = [Role::Operate, Role::Metrics].map(Role::name);
+    let Some(role) = spec.roles.names().into_iter().find(|name| cluster_roles.contains(&name.as_str())) else {
+        return Ok(());
+    };
+    let message = format!("the role {role} is only for keys of the cluster; the role admin manages a collection");
+    Err(Error::invalid("roles", message))
 }

@@ -15,14 +15,16 @@
 //! | `collector` | the calls of Segment's and RudderStack's SDKs |
 //! | `quality` | warnings about a sample of the stored data |
 //! | `cluster` | status, placement, model versions, join tokens, verification and recovery |
+//! | `collections` | creating, describing, limiting and dropping collections |
 //! | `training` | jobs, schedules and studies |
 //! | `experiments` | experiments, their results and their guardrails |
 //! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
 //! | `backups` | backup and restore of shards, models and the erasure list |
-//! | `listing`, `schema_writer`, `event_deleter`, `event_mappings` | no groups, but code that several groups share |
+//! | `listing`, `schema_writer`, `statistics`, `event_deleter`, `event_mappings`, `purge_status` | shared code |
 
 pub mod backups;
 pub mod cluster;
+pub mod collections;
 pub mod collector;
 pub mod event_deleter;
 pub mod event_mappings;
@@ -32,9 +34,11 @@ pub mod imports;
 pub mod items;
 pub mod keys;
 mod listing;
+mod purge_status;
 pub mod quality;
 pub mod scenarios;
 pub mod schema;
 pub mod schema_writer;
+mod statistics;
 pub mod training;
 pub mod users;

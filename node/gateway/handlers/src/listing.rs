@@ -93,8 +93,7 @@ impl<'a> PageReader<'a> {
         // is the last.
         while position.slot.0 < SLOTS {
             let shard = view.shard_for_slot(listing.keyspace, position.slot)?;
-            let request =
-                (listing.build_request)(ListRequest { shard, tenant: self.gateway.tenant(), from: position, budget });
+            let request = (listing.build_request)(ListRequest { shard, from: position, budget });
             let response = self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
             let shard_page = (listing.extract_page)(response).ok_or_else(|| unexpected_shard_response(shard))?;
             for entry in shard_page.entries {

@@ -103,8 +103,8 @@ impl<'a> QualityHandlers<'a> {
 
     /// Names the items that the live version keeps out of lists, so that a wrong finding can be corrected.
     fn ancillary_items(self) -> Option<DataQualityWarning> {
-        let metadata = self.gateway.newest_metadata();
-        let message = metadata.describe_ancillary_items(metadata.live_model()?)?;
+        let collection = self.gateway.collection();
+        let message = collection.describe_ancillary_items(collection.live_model()?)?;
         let fix = "if one of them should be recommended, set it to false under [ancillary_items] in the schema";
         Some(warning("ancillary_items", message, fix))
     }

@@ -39,13 +39,13 @@ impl<'a> ScenarioHandlers<'a> {
     /// # Errors
     /// `NotFound` if there is no such scenario.
     pub fn get_scenario(self, name: &'a str) -> BoxFuture<'a, Result<Scenario>> {
-        let work = async move { find_scenario(&self.gateway.metadata_view()?.cluster_metadata, name).cloned() };
+        let work = async move { find_scenario(&self.gateway.metadata_view()?.collection, name).cloned() };
         self.gateway.admit(Operation::GetScenario, work)
     }
 
     fn current_scenarios(self) -> BTreeMap<String, Scenario> {
-        let metadata = self.gateway.newest_metadata();
-        metadata.collection.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
+        let collection = self.gateway.collection();
+        collection.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
     }
 
     /// Applies all `changes` atomically, and returns the resulting scenarios.
@@ -95,7 +95,7 @@ impl<'a> ScenarioHandlers<'a> {
                                from `docent export items --pseudonymous`, or send the filter with each request";
                 return Err(Error::invalid("filter", message));
             }
-            self.gateway.id_translator().pseudonymize_owner(named)
+            self.gateway.id_translator().pseudonymize_compared_owner(named)
         })
     }
 }

@@ -95,7 +95,7 @@ impl<'a> SchemaWriter<'a> {
 
     async fn wait_for_schema_revision(self, revision: u64) {
         self.gateway
-            .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.collection.schema.revision >= revision)
+            .wait_for_collection(METADATA_PROPAGATION_TIMEOUT, |collection| collection.schema.revision >= revision)
             .await;
     }
 }

@@ -7,6 +7,7 @@ use docent_gateway::Gateway;
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_types::collection::CollectionState;
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, Page, PageRequest};
 use docent_types::metadata::{ClusterMetadata, JobState, ProgressSample, TrainingJob};
 use docent_types::schedule::{ScheduleState, TrainingSchedule, check_name};
@@ -26,11 +27,11 @@ pub struct JobStatus {
 }
 
 impl JobStatus {
-    fn new(metadata: &ClusterMetadata, job: &TrainingJob) -> JobStatus {
+    fn new(metadata: &ClusterMetadata, collection: &CollectionState, job: &TrainingJob) -> JobStatus {
         JobStatus {
             job: job.clone(),
-            progress_history: metadata.progress_history.get(&job.id).cloned().unwrap_or_default(),
-            waiting_reason: metadata.waiting_reason(job),
+            progress_history: collection.progress_history.get(&job.id).cloned().unwrap_or_default(),
+            waiting_reason: collection.waiting_reason(metadata, job),
         }
     }
 }
@@ -60,13 +61,14 @@ impl<'a> TrainingHandlers<'a> {
                 None => 0,
             };
             let metadata = self.gateway.newest_metadata();
+            let collection = self.gateway.collection_in(&metadata);
             let mut page = Page { entries: Vec::new(), next_cursor: None };
-            for (id, job) in metadata.jobs.range(first_id..) {
+            for (id, job) in collection.jobs.range(first_id..) {
                 if budget.is_exhausted() {
                     page.next_cursor = Some(cursors.encode(id));
                     break;
                 }
-                let status = JobStatus::new(&metadata, job);
+                let status = JobStatus::new(&metadata, &collection, job);
                 budget.charge(&status);
                 page.entries.push(status);
             }
@@ -82,8 +84,9 @@ impl<'a> TrainingHandlers<'a> {
     pub fn get_job(self, id: u64) -> BoxFuture<'a, Result<JobStatus>> {
         let work = async move {
             let metadata = self.gateway.newest_metadata();
-            match metadata.jobs.get(&id) {
-                Some(job) => Ok(JobStatus::new(&metadata, job)),
+            let collection = self.gateway.collection_in(&metadata);
+            match collection.jobs.get(&id) {
+                Some(job) => Ok(JobStatus::new(&metadata, &collection, job)),
                 None => Err(Error::new(ErrorKind::NotFound, format!("the cluster does not know job {id}"))),
             }
         };
@@ -116,8 +119,8 @@ impl<'a> TrainingHandlers<'a> {
                 // A newly queued job may already be running when this node sees it. A cancelled job stays cancelled.
                 let is_seen = |local_job: &TrainingJob| job.state == JobState::Queued || local_job.state == job.state;
                 self.gateway
-                    .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                        metadata.jobs.get(&job.id).is_some_and(is_seen)
+                    .wait_for_collection(METADATA_PROPAGATION_TIMEOUT, |collection| {
+                        collection.jobs.get(&job.id).is_some_and(is_seen)
                     })
                     .await;
                 Ok(*job)
@@ -131,9 +134,7 @@ impl<'a> TrainingHandlers<'a> {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub fn list_schedules(self) -> BoxFuture<'a, Result<Vec<ScheduleState>>> {
-        let work = async move {
-            Ok(self.gateway.router().cluster_metadata.borrow().collection.schedules.values().cloned().collect())
-        };
+        let work = async move { Ok(self.gateway.collection().schedules.values().cloned().collect()) };
         self.gateway.admit(Operation::ListSchedules, work)
     }
 
@@ -145,12 +146,12 @@ impl<'a> TrainingHandlers<'a> {
     pub fn set_schedule(self, schedule: TrainingSchedule) -> BoxFuture<'a, Result<ScheduleState>> {
         let work = async move {
             schedule.validate()?;
-            if !could_complete_restore(&self.gateway.newest_metadata(), &schedule) {
+            if !could_complete_restore(&self.gateway.collection(), &schedule) {
                 self.gateway.principal().authorize(Operation::StartTraining)?;
             }
             let name = schedule.name.clone();
             self.gateway.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
-            let state = self.gateway.router().cluster_metadata.borrow().collection.schedules.get(&name).cloned();
+            let state = self.gateway.collection().schedules.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the schedule is set, but this node has not seen it yet")
             })
@@ -175,9 +176,7 @@ impl<'a> TrainingHandlers<'a> {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub fn list_studies(self) -> BoxFuture<'a, Result<Vec<StudyState>>> {
-        let work = async move {
-            Ok(self.gateway.router().cluster_metadata.borrow().collection.studies.values().cloned().collect())
-        };
+        let work = async move { Ok(self.gateway.collection().studies.values().cloned().collect()) };
         self.gateway.admit(Operation::ListStudies, work)
     }
 
@@ -190,7 +189,7 @@ impl<'a> TrainingHandlers<'a> {
             self.gateway.algorithms().check_study(&study)?;
             let name = study.name.clone();
             self.gateway.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
-            let state = self.gateway.router().cluster_metadata.borrow().collection.studies.get(&name).cloned();
+            let state = self.gateway.collection().studies.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the study has started, but this node has not seen it yet")
             })
@@ -212,10 +211,10 @@ impl<'a> TrainingHandlers<'a> {
 }
 
 /// Returns true if setting `schedule` can be the last step of a restore, which needs only the role `operate`: it
-/// replaces no other schedule, and the cluster was restored and has no version of its own yet.
-fn could_complete_restore(metadata: &ClusterMetadata, schedule: &TrainingSchedule) -> bool {
-    let existing = metadata.collection.schedules.get(&schedule.name);
-    metadata.backups.was_restored()
-        && metadata.collection.models.values().all(|model| model.is_restored())
+/// replaces no other schedule, and the collection was restored and has no version of its own yet.
+fn could_complete_restore(collection: &CollectionState, schedule: &TrainingSchedule) -> bool {
+    let existing = collection.schedules.get(&schedule.name);
+    collection.restore.was_restored()
+        && collection.models.values().all(|model| model.is_restored())
         && existing.is_none_or(|existing| existing.schedule == *schedule)
 }

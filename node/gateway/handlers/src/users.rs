@@ -103,7 +103,7 @@ impl<'a> UserHandlers<'a> {
         profiles: Vec<UserProfile>,
         deadline: Deadline,
     ) -> Result<WrittenProposal<()>> {
-        let command = UserCommand::PutProfiles { tenant: self.gateway.tenant(), profiles: profiles.clone() };
+        let command = UserCommand::PutProfiles { profiles: profiles.clone() };
         if let UserOutcome::Partial { redirected, .. } =
             UserAccess::new(self.gateway).write_user_shard(shard, command, deadline).await?
         {
@@ -117,7 +117,7 @@ impl<'a> UserHandlers<'a> {
     async fn put_redirected_profile(self, profile: &UserProfile) -> Result<()> {
         let put = |target: &UserId| {
             let profile = UserProfile { user_id: target.clone(), attributes: profile.attributes.clone() };
-            Ok(UserCommand::PutProfiles { tenant: self.gateway.tenant(), profiles: vec![profile] })
+            Ok(UserCommand::PutProfiles { profiles: vec![profile] })
         };
         self.write_person(&profile.user_id, &put).await
     }
@@ -205,9 +205,7 @@ impl<'a> UserHandlers<'a> {
     /// Any error from the shard.
     pub fn set_consent(self, user_id: UserId, consent: Consent) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let set = |target: &UserId| {
-                Ok(UserCommand::SetConsent { tenant: self.gateway.tenant(), user_id: target.clone(), consent })
-            };
+            let set = |target: &UserId| Ok(UserCommand::SetConsent { user_id: target.clone(), consent });
             let work = async { self.write_person(&self.gateway.identify_user(&user_id)?, &set).await };
             self.gateway.admit(Operation::SetConsent, work).await
         })
@@ -222,13 +220,7 @@ impl<'a> UserHandlers<'a> {
             validate_blocks(&blocks)?;
             blocks.sort();
             blocks.dedup();
-            let set = |target: &UserId| {
-                Ok(UserCommand::SetBlocks {
-                    tenant: self.gateway.tenant(),
-                    user_id: target.clone(),
-                    blocks: blocks.clone(),
-                })
-            };
+            let set = |target: &UserId| Ok(UserCommand::SetBlocks { user_id: target.clone(), blocks: blocks.clone() });
             self.write_person(&self.gateway.identify_user(&user_id)?, &set).await
         };
         self.gateway.admit(Operation::SetBlocks, work)
@@ -248,13 +240,8 @@ impl<'a> UserHandlers<'a> {
                     &self.gateway.current_schema().attributes.users,
                     assigned_attributes(&change.attributes),
                 )?;
-                let apply = |target: &UserId| {
-                    Ok(UserCommand::Change {
-                        tenant: self.gateway.tenant(),
-                        user_id: target.clone(),
-                        change: change.clone(),
-                    })
-                };
+                let apply =
+                    |target: &UserId| Ok(UserCommand::Change { user_id: target.clone(), change: change.clone() });
                 self.write_person(&self.gateway.identify_user(&user_id)?, &apply).await
             };
             self.gateway.admit(Operation::ChangeUser, work).await

@@ -211,7 +211,7 @@ impl<'a> RecommendHandlers<'a> {
         let shard = self.gateway.metadata_view()?.shard_for_slot(Keyspace::Users, state.position.slot)?;
         let budget = PageBudget { entries: USERS_PER_READ, bytes: PAGE_BYTES };
         let request = ShardRequest::ScanAudience(AudienceScanRequest {
-            page: ListRequest { shard, tenant: self.gateway.tenant(), from: state.position.clone(), budget },
+            page: ListRequest { shard, from: state.position.clone(), budget },
             item_id: item_id.clone(),
             version: state.version,
         });
@@ -259,21 +259,15 @@ impl<'a> RecommendHandlers<'a> {
     /// Returns those of `user_ids` who are eligible for the item's audience according to their shards' leaders.
     async fn eligible_users(self, item_id: &ItemId, user_ids: &[UserId]) -> Result<BTreeSet<UserId>> {
         let view = self.gateway.metadata_view()?;
-        let tenant = self.gateway.tenant();
         let mut ids_by_shard: ShardMap<Vec<UserId>> = ShardMap::default();
         for user_id in user_ids {
-            ids_by_shard.push(view.user_shard(&tenant, user_id)?, user_id.clone());
+            ids_by_shard.push(view.user_shard(user_id)?, user_id.clone());
         }
 
         let mut eligible_ids = BTreeSet::new();
         for (shard, shard_user_ids) in ids_by_shard {
             for chunk in shard_user_ids.chunks(USERS_PER_READ) {
-                let request = ShardRequest::CheckAudience {
-                    shard,
-                    tenant: tenant.clone(),
-                    item_id: item_id.clone(),
-                    user_ids: chunk.to_vec(),
-                };
+                let request = ShardRequest::CheckAudience { shard, item_id: item_id.clone(), user_ids: chunk.to_vec() };
                 match self
                     .gateway
                     .router()
@@ -290,10 +284,11 @@ impl<'a> RecommendHandlers<'a> {
 
     /// Tells the client whether a failed scan can be continued. Nodes keep the live version and the one before it.
     fn describe_scan_error(self, error: Error, version: u64) -> Error {
-        let metadata = self.gateway.routing_metadata();
+        let metadata = self.gateway.newest_metadata();
+        let collection = self.gateway.collection_in(&metadata);
         let is_superseded =
-            metadata.collection.live.is_some_and(|live| live.version != version && live.previous != Some(version));
-        if is_superseded || metadata.is_unloaded_rollback_target(version) {
+            collection.live.is_some_and(|live| live.version != version && live.previous != Some(version));
+        if is_superseded || collection.is_unloaded_rollback_target(&metadata, version) {
             let message = format!("model version {version} was unloaded during the scan; start again without a cursor");
             return Error::new(ErrorKind::Conflict, message);
         }

@@ -15,6 +15,7 @@ use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardRep
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
 use docent_security::cursor_key::CursorKey;
+use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
@@ -22,7 +23,7 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
-use docent_types::{ItemId, Result, ShardId, TenantId, UserId};
+use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -30,14 +31,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct GatewayBackend<'a> {
     gateway: &'a Gateway,
     view: MetadataView,
-    tenant: TenantId,
     /// Whether a read has found that an item shard of `view` has been split.
     has_met_split: AtomicBool,
 }
 
 impl<'a> GatewayBackend<'a> {
     pub(crate) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
-        GatewayBackend { gateway, view, tenant: gateway.tenant(), has_met_split: AtomicBool::new(false) }
+        GatewayBackend { gateway, view, has_met_split: AtomicBool::new(false) }
     }
 
     /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request
@@ -49,10 +49,6 @@ impl<'a> GatewayBackend<'a> {
 
 impl PipelineBackend for GatewayBackend<'_> {
     type Reservation = MemoryReservation;
-
-    fn tenant(&self) -> TenantId {
-        self.tenant.clone()
-    }
 
     fn follows_merges(&self) -> bool {
         self.gateway.principal().follows_merges()
@@ -73,7 +69,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String {
         let id = self.gateway.id_generator().next_id();
         match experiment {
-            Some(experiment) => self.view.experiment_hasher(experiment).mark(&id),
+            Some(experiment) => self.view.mark_recommendation_id(experiment, id),
             None => id,
         }
     }
@@ -87,31 +83,35 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
-        self.gateway.id_translator().pseudonymize_owner(named)
+        self.gateway.id_translator().pseudonymize_compared_owner(named)
     }
 
     fn seal_cursor(&self, plain: &[u8]) -> Vec<u8> {
-        CursorKey::new(self.gateway.data_key()).seal(plain)
+        CursorKey::new(self.gateway.data_key(), self.view.collection.id).seal(plain)
     }
 
     fn open_cursor(&self, sealed: &[u8]) -> Option<Vec<u8>> {
-        CursorKey::new(self.gateway.data_key()).open(sealed)
+        CursorKey::new(self.gateway.data_key(), self.view.collection.id).open(sealed)
     }
 
     fn metadata(&self) -> &ClusterMetadata {
         &self.view.cluster_metadata
     }
 
+    fn collection(&self) -> &CollectionState {
+        &self.view.collection
+    }
+
     fn find_scenario(&self, name: &str) -> Result<&Scenario> {
-        find_scenario(&self.view.cluster_metadata, name)
+        find_scenario(&self.view.collection, name)
     }
 
     fn user_shard(&self, user_id: &UserId) -> Result<ShardId> {
-        self.view.user_shard(&self.tenant, user_id)
+        self.view.user_shard(user_id)
     }
 
     fn item_shard(&self, item_id: &ItemId) -> Result<ShardId> {
-        self.view.item_shard(&self.tenant, item_id)
+        self.view.item_shard(item_id)
     }
 
     fn hashed_arm(&self, experiment: &ExperimentState, user_id: &UserId) -> usize {
@@ -181,7 +181,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     async fn enroll(&self, shard: ShardId, user_id: UserId, enrollment: Enrollment, deadline: Deadline) -> Result<()> {
-        let command = UserCommand::Enroll { tenant: self.tenant(), user_id, enrollment };
+        let command = UserCommand::Enroll { user_id, enrollment };
         let request = ShardRequest::WriteUsers { shard, command };
         let result = self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await;
         let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
@@ -194,11 +194,16 @@ impl PipelineBackend for GatewayBackend<'_> {
         if self.has_met_split() {
             return true;
         }
-        self.gateway.enqueue_recommendation((self.tenant(), shard), user_id, recommendation)
+        self.gateway.enqueue_recommendation(shard, user_id, recommendation)
     }
 
     fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation) {
-        self.gateway.held_lists().insert(self.tenant(), user_id, recommendation, self.gateway.clock().monotonic());
+        self.gateway.held_lists().insert(
+            self.view.collection.id,
+            user_id,
+            recommendation,
+            self.gateway.clock().monotonic(),
+        );
     }
 
     fn count_dropped_recommendation(&self, reason: &'static str) {

@@ -32,7 +32,7 @@ use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::traces::{self, Attribute};
-use docent_types::metadata::ClusterMetadata;
+use docent_types::collection::CollectionState;
 use docent_types::query::{ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::{Error, ErrorKind, ItemId, Result, UserId, limits};
 use futures::StreamExt;
@@ -295,23 +295,20 @@ impl<'a> RecommendHandlers<'a> {
         let session_epoch = requests
             .iter()
             .filter_map(|request| SessionToken::parse(request.session.as_deref()).ok())
-            .map(|session| session.reset_if_foreign(&view.cluster_metadata).activation_epoch())
+            .map(|session| session.reset_if_foreign(&view.cluster_metadata, view.collection.id).activation_epoch())
             .max()
             .unwrap_or(0);
         if session_epoch > view.activation_epoch() {
             let has_activation =
-                |metadata: &ClusterMetadata| metadata.collection.live.is_some_and(|live| live.epoch >= session_epoch);
-            self.gateway.wait_for_metadata(session_wait(deadline), has_activation).await;
+                |collection: &CollectionState| collection.live.is_some_and(|live| live.epoch >= session_epoch);
+            self.gateway.wait_for_collection(session_wait(deadline), has_activation).await;
         }
 
-        let has_scenarios = |metadata: &ClusterMetadata| {
-            requests
-                .iter()
-                .flat_map(|request| &request.scenario)
-                .all(|name| metadata.collection.scenarios.contains_key(name))
+        let has_scenarios = |collection: &CollectionState| {
+            requests.iter().flat_map(|request| &request.scenario).all(|name| collection.scenarios.contains_key(name))
         };
-        if !has_scenarios(&view.cluster_metadata) {
-            self.gateway.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
+        if !has_scenarios(&view.collection) {
+            self.gateway.wait_for_collection(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
         }
     }
 }

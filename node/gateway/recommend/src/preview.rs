@@ -87,11 +87,10 @@ fn preview_context<'a, 'g>(
     version: Option<u64>,
     deadline: Deadline,
 ) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
-    let metadata = backend.metadata();
     if let Some(version) = version {
-        check_version_is_loaded(metadata, version)?;
+        check_version_is_loaded(backend.metadata(), backend.collection(), version)?;
     }
-    let live_version = metadata.collection.live.map_or(0, |live| live.version);
+    let live_version = backend.collection().live.map_or(0, |live| live.version);
     let context = QueryContext::new(backend, request, ResponseDetail::Full, deadline)?;
     context.into_preview(version.unwrap_or(live_version))
 }

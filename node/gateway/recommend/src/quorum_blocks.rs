@@ -43,10 +43,9 @@ impl RecommendHandlers<'_> {
     /// Reads from a quorum of the user's shard. If that shard may have retired, also reads from the child for the user.
     async fn fetch_across_split(self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
         let view = self.gateway.metadata_view()?;
-        let metadata = &view.cluster_metadata;
-        let shard = view.user_shard(&self.gateway.tenant(), &user_id)?;
+        let shard = view.user_shard(&user_id)?;
         let unknown_split = || Error::new(ErrorKind::Unavailable, format!("shard {shard} is being split"));
-        let placement = metadata.collection.shards.get(&shard).ok_or_else(unknown_split)?;
+        let placement = view.collection.shards.get(&shard).ok_or_else(unknown_split)?;
         let mut replies = self.fetch_from_read_quorum(placement, &user_id, deadline).await?;
         let pending_splits: BTreeSet<_> =
             replies.iter().flat_map(|reply| reply.pending_splits.iter().copied()).collect();
@@ -55,8 +54,8 @@ impl RecommendHandlers<'_> {
         }
 
         let split =
-            metadata.collection.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
-        let slot = view.slot(&self.gateway.tenant(), user_id.as_str());
+            view.collection.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
+        let slot = view.slot(user_id.as_str());
         let child = split.and_then(|split| split.children.iter().find(|child| child.slots.contains(slot)));
         let child_replies = self.fetch_from_read_quorum(child.ok_or_else(unknown_split)?, &user_id, deadline).await?;
         if child_replies.iter().any(|reply| !reply.pending_splits.is_empty()) {
@@ -74,7 +73,7 @@ impl RecommendHandlers<'_> {
         deadline: Deadline,
     ) -> Result<Vec<ReplicaBlocks>> {
         let shard = placement.id;
-        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.gateway.tenant(), user_id: user_id.clone() };
+        let request = ShardRequest::ReplicaBlocks { shard, user_id: user_id.clone() };
         let mut calls = FuturesUnordered::new();
         // A replica that is being added by a move may become a voter before this node's cluster metadata lists it as
         // one.

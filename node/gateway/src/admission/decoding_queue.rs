@@ -2,37 +2,39 @@
 //!
 //! A few kilobytes of gzip can expand to megabytes of JSON, and each such request gets a thread of its own.
 
+use docent_runtime::{FairPermit, FairSemaphore};
+use docent_types::collection::CollectionId;
 use docent_types::{Error, Result};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The longest wait for a turn.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// A queue that is served first in, first out. Clones share it.
+/// A queue that is served first in, first out within each collection. Clones share it.
 #[derive(Clone)]
 pub struct DecodingQueue {
-    permits: Arc<Semaphore>,
+    permits: Arc<FairSemaphore>,
     retry_after_ms: u32,
 }
 
 impl DecodingQueue {
     pub(crate) fn new(thread_count: usize, retry_after_ms: u32) -> DecodingQueue {
-        DecodingQueue { permits: Arc::new(Semaphore::new(thread_count)), retry_after_ms }
+        DecodingQueue { permits: Arc::new(FairSemaphore::new(thread_count)), retry_after_ms }
     }
 }
 
 /// One request's access to a [`DecodingQueue`].
 pub struct DecodingTicket {
     queue: DecodingQueue,
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
+    collection: CollectionId,
+    permit: Mutex<Option<FairPermit>>,
 }
 
 impl DecodingTicket {
-    pub fn new(queue: DecodingQueue) -> DecodingTicket {
-        DecodingTicket { queue, permit: Mutex::default() }
+    pub fn new(queue: DecodingQueue, collection: CollectionId) -> DecodingTicket {
+        DecodingTicket { queue, collection, permit: Mutex::default() }
     }
 
     /// Waits for the request's turn, unless it has one already.
@@ -44,11 +46,11 @@ impl DecodingTicket {
         if has_turn {
             return Ok(());
         }
-        let Ok(permit) = tokio::time::timeout(MAX_WAIT, self.queue.permits.clone().acquire_owned()).await else {
+        let Ok(permit) = tokio::time::timeout(MAX_WAIT, self.queue.permits.acquire(self.collection)).await else {
             let message = "this node is busy with large or compressed requests without a secret key; try again";
             return Err(Error::overloaded(message, self.queue.retry_after_ms));
         };
-        *self.permit.lock() = permit.ok();
+        *self.permit.lock() = Some(permit);
         Ok(())
     }
 
@@ -66,8 +68,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_the_turn_of_another_but_not_for_its_own() {
         let queue = DecodingQueue::new(1, 100);
-        let first = DecodingTicket::new(queue.clone());
-        let second = DecodingTicket::new(queue);
+        let first = DecodingTicket::new(queue.clone(), CollectionId::DEFAULT);
+        let second = DecodingTicket::new(queue, CollectionId::DEFAULT);
         first.start_turn().await.unwrap();
         first.start_turn().await.unwrap();
         assert_eq!(second.start_turn().await.unwrap_err().kind, ErrorKind::Overloaded);

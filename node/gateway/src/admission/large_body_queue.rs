@@ -3,41 +3,47 @@
 //! However many clients upload at once, only one large body at a time occupies the async threads, so small requests are
 //! not starved.
 
+use docent_runtime::{FairPermit, FairSemaphore};
+use docent_types::collection::CollectionId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 /// The queue that all requests of one class of callers share.
 #[derive(Clone, Debug)]
-pub struct LargeBodyQueue(Arc<Semaphore>);
+pub struct LargeBodyQueue(Arc<FairSemaphore>);
 
 impl Default for LargeBodyQueue {
     fn default() -> Self {
-        LargeBodyQueue(Arc::new(Semaphore::new(1)))
+        LargeBodyQueue(Arc::new(FairSemaphore::new(1)))
     }
 }
 
-/// One body's place in the queue, which is served first in, first out.
+/// One body's place in the queue, which is served first in, first out within each collection.
 pub struct BodyQueueTicket {
     queue: LargeBodyQueue,
-    pending_permit: Option<BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
+    collection: CollectionId,
+    pending_permit: Option<BoxFuture<'static, FairPermit>>,
 }
 
 impl BodyQueueTicket {
-    pub fn new(queue: LargeBodyQueue) -> BodyQueueTicket {
-        BodyQueueTicket { queue, pending_permit: None }
+    pub fn new(queue: LargeBodyQueue, collection: CollectionId) -> BodyQueueTicket {
+        BodyQueueTicket { queue, collection, pending_permit: None }
     }
 
     /// Polls for the permit to read the next chunk. The caller must drop it before waiting for anything else.
-    pub fn poll_permit(&mut self, context: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
-        let acquire = self.pending_permit.get_or_insert_with(|| self.queue.0.clone().acquire_owned().boxed());
+    pub fn poll_permit(&mut self, context: &mut Context<'_>) -> Poll<FairPermit> {
+        let acquire = self.pending_permit.get_or_insert_with(|| {
+            let permits = self.queue.0.clone();
+            let collection = self.collection;
+            async move { permits.acquire(collection).await }.boxed()
+        });
         let permit = acquire.poll_unpin(context);
         if permit.is_ready() {
             self.pending_permit = None;
         }
-        permit.map(Result::ok)
+        permit
     }
 }
 
@@ -49,7 +55,7 @@ mod tests {
     #[tokio::test]
     async fn a_body_that_had_its_turn_queues_behind_all_waiting_bodies() {
         let queue = LargeBodyQueue::default();
-        let [mut a, mut b, mut c] = [0; 3].map(|_| BodyQueueTicket::new(queue.clone()));
+        let [mut a, mut b, mut c] = [0; 3].map(|_| BodyQueueTicket::new(queue.clone(), CollectionId::DEFAULT));
         let first = poll_fn(|context| a.poll_permit(context)).await;
         assert!(poll_fn(|context| b.poll_permit(context)).now_or_never().is_none());
         assert!(poll_fn(|context| c.poll_permit(context)).now_or_never().is_none());

@@ -4,11 +4,11 @@
 //! so long lists that had to queue are also paced: while short lists are slow, each waits as long as a short one takes.
 
 use super::slot_queue::end_active_period;
-use docent_runtime::Deadline;
-use docent_types::{Error, ErrorKind, Result};
+use docent_runtime::{Deadline, FairPermit, FairSemaphore};
+use docent_types::Result;
+use docent_types::collection::CollectionId;
 use parking_lot::Mutex;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// Lists of up to this many items are cheap enough to be computed without waiting.
@@ -26,7 +26,7 @@ const LATENCY_SMOOTHING: u32 = 8;
 
 /// The permits for long lists, and the latency of short lists that paces them.
 pub(crate) struct LongListQueue {
-    permits: Semaphore,
+    permits: FairSemaphore,
     short_list_latency: Mutex<ExpiringLatencyAverage>,
 }
 
@@ -42,24 +42,29 @@ pub struct ListPermit<'a> {
     queue: &'a LongListQueue,
     started_at: Instant,
     /// `None` for a short list.
-    long_list_permit: Option<SemaphorePermit<'a>>,
+    long_list_permit: Option<FairPermit>,
 }
 
 impl LongListQueue {
-    pub(crate) fn new(permits: Semaphore) -> LongListQueue {
-        LongListQueue { permits, short_list_latency: Mutex::default() }
+    pub(crate) fn new(permit_count: usize) -> LongListQueue {
+        LongListQueue { permits: FairSemaphore::new(permit_count), short_list_latency: Mutex::default() }
     }
 
     /// Waits until a list of `item_count` items may be computed. A short list never waits.
-    pub(crate) async fn acquire(&self, item_count: u32, deadline: Deadline) -> Result<ListPermit<'_>> {
+    pub(crate) async fn acquire(
+        &self,
+        collection: CollectionId,
+        item_count: u32,
+        deadline: Deadline,
+    ) -> Result<ListPermit<'_>> {
         if item_count <= MAX_SHORT_LIST_ITEMS {
             return Ok(ListPermit { queue: self, started_at: Instant::now(), long_list_permit: None });
         }
         // Otherwise the long lists that wait here would keep short ones from starting.
         end_active_period();
-        let permit = match self.permits.try_acquire() {
-            Ok(permit) => permit,
-            Err(_) => self.wait_for_permit(deadline).await?,
+        let permit = match self.permits.try_acquire(collection) {
+            Some(permit) => permit,
+            None => self.wait_for_permit(collection, deadline).await?,
         };
         // A list of local replicas may never wait, and would return its permit before the next one asks. All of them
         // would then queue in the runtime, ahead of short lists.
@@ -67,13 +72,11 @@ impl LongListQueue {
         Ok(ListPermit { queue: self, started_at: Instant::now(), long_list_permit: Some(permit) })
     }
 
-    async fn wait_for_permit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>> {
+    async fn wait_for_permit(&self, collection: CollectionId, deadline: Deadline) -> Result<FairPermit> {
         // Short lists may be slow for other reasons than busy processors. Pacing therefore ends once the queue is this
         // long, so that it costs long lists latency and not throughput.
         let pacing_end = deadline.at_most(MAX_PACED_WAIT.min(deadline.remaining() / 4));
-        let acquire = async {
-            self.permits.acquire().await.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
-        };
+        let acquire = async { Ok(self.permits.acquire(collection).await) };
         let permit = deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await?;
         let latency = self.short_list_latency.lock().current();
         let delay = latency.min(pacing_end.remaining());
@@ -116,7 +119,7 @@ mod tests {
 
     async fn serve_short_lists(queue: &LongListQueue, latency: Duration) {
         for _ in 0..40 {
-            let _permit = queue.acquire(10, deadline()).await.unwrap();
+            let _permit = queue.acquire(CollectionId::DEFAULT, 10, deadline()).await.unwrap();
             tokio::time::advance(latency).await;
         }
     }
@@ -124,13 +127,16 @@ mod tests {
     /// Returns how far the paused clock moves until `count` concurrent long lists have had their permits.
     async fn delay_of_long_lists(queue: &LongListQueue, count: usize) -> Duration {
         let started_at = Instant::now();
-        join_all((0..count).map(|_| async { drop(queue.acquire(100, deadline()).await.unwrap()) })).await;
+        join_all(
+            (0..count).map(|_| async { drop(queue.acquire(CollectionId::DEFAULT, 100, deadline()).await.unwrap()) }),
+        )
+        .await;
         started_at.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
     async fn queued_long_lists_are_paced_only_while_short_lists_are_slow() {
-        let queue = LongListQueue::new(Semaphore::new(1));
+        let queue = LongListQueue::new(1);
         serve_short_lists(&queue, Duration::from_millis(2)).await;
         assert_eq!(delay_of_long_lists(&queue, 2).await, Duration::ZERO);
 
@@ -148,10 +154,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pacing_takes_at_most_a_quarter_of_the_deadline() {
-        let queue = LongListQueue::new(Semaphore::new(1));
+        let queue = LongListQueue::new(1);
         serve_short_lists(&queue, Duration::from_millis(50)).await;
         let deadline = Deadline::after(Duration::from_secs(1));
-        join_all((0..100).map(|_| async { drop(queue.acquire(100, deadline).await.unwrap()) })).await;
+        join_all((0..100).map(|_| async { drop(queue.acquire(CollectionId::DEFAULT, 100, deadline).await.unwrap()) }))
+            .await;
         assert_eq!(deadline.remaining(), Duration::from_millis(750));
     }
 }

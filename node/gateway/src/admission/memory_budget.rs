@@ -3,16 +3,19 @@
 //!
 //! Memory that is held while the server waits for a client, for an unfinished body or an unread response, can be
 //! reclaimed. The client is disconnected when its stall timeout expires, or earlier if other requests need the memory.
-//! Part of the budget is reserved for small requests, so they succeed when large ones are rejected.
+//! Part of the budget is reserved for small requests, so they succeed when large ones are rejected. Collections
+//! divide the budget as [`super::shares`] describes.
 
-use docent_runtime::{ConnectionHandle, Deadline, RecentAlerts};
+use super::shares::{CollectionShares, SharedPermits};
+use docent_runtime::{ConnectionHandle, Deadline, FairPermit, FairSemaphore, RecentAlerts};
+use docent_types::collection::CollectionId;
 use docent_types::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// A request that holds at most this many bytes is small. A quarter of the budget is reserved for small requests.
@@ -42,9 +45,12 @@ const NO_RESERVATION_ID: u64 = 0;
 /// Ids are unique across budgets, because a request whose key is in its body has reservations in two of them.
 static NEXT_RESERVATION_ID: AtomicU64 = AtomicU64::new(1);
 
-/// The memory budget of one class of callers. Clones share it.
+/// The memory budget of one class of callers, as one collection uses it. Clones share it.
 #[derive(Clone)]
-pub struct MemoryBudget(Arc<MemoryBudgetInner>);
+pub struct MemoryBudget {
+    inner: Arc<MemoryBudgetInner>,
+    collection: CollectionId,
+}
 
 struct MemoryBudgetInner {
     max_bytes: usize,
@@ -55,18 +61,19 @@ struct MemoryBudgetInner {
     limit_name: &'static str,
     table: Mutex<ReservationTable>,
     freed: Notify,
-    waiter_permits: Semaphore,
+    waiter_permits: SharedPermits,
     /// A single permit, which lets one request at a time be decoded although it does not fit into the budget.
-    overdraft: Arc<Semaphore>,
+    overdraft: FairSemaphore,
 }
 
 #[derive(Default)]
 struct ReservationTable {
-    used_bytes: usize,
+    used_bytes: CollectionShares,
     entries: BTreeMap<u64, ReservationEntry>,
 }
 
 struct ReservationEntry {
+    collection: CollectionId,
     bytes: usize,
     since: Instant,
     /// The client's connection, if the server is waiting on the client.
@@ -134,7 +141,7 @@ impl MemoryBudget {
         recent_alerts: RecentAlerts,
         limit_name: &'static str,
     ) -> MemoryBudget {
-        MemoryBudget(Arc::new(MemoryBudgetInner {
+        let inner = Arc::new(MemoryBudgetInner {
             max_bytes,
             stall_timeout,
             retry_after_ms,
@@ -142,20 +149,28 @@ impl MemoryBudget {
             limit_name,
             table: Mutex::default(),
             freed: Notify::new(),
-            waiter_permits: Semaphore::new(MAX_WAITERS),
-            overdraft: Arc::new(Semaphore::new(1)),
-        }))
+            waiter_permits: SharedPermits::new(MAX_WAITERS),
+            overdraft: FairSemaphore::new(1),
+        });
+        MemoryBudget { inner, collection: CollectionId::DEFAULT }
+    }
+
+    /// Returns a handle to the same budget whose reservations count towards the share of `collection`.
+    pub fn for_collection(&self, collection: CollectionId) -> MemoryBudget {
+        MemoryBudget { inner: self.inner.clone(), collection }
     }
 
     fn lock_table(&self) -> MutexGuard<'_, ReservationTable> {
-        self.0.table.lock()
+        self.inner.table.lock()
     }
 
     fn insert_reservation(&self, bytes: usize, client: Option<ConnectionHandle>) -> MemoryReservation {
         let mut table = self.lock_table();
-        table.used_bytes += bytes;
+        table.used_bytes.add(self.collection, bytes);
         let id = NEXT_RESERVATION_ID.fetch_add(1, Ordering::Relaxed);
-        table.entries.insert(id, ReservationEntry { bytes, since: Instant::now(), client });
+        table
+            .entries
+            .insert(id, ReservationEntry { collection: self.collection, bytes, since: Instant::now(), client });
         MemoryReservation { budget: self.clone(), id }
     }
 
@@ -167,7 +182,7 @@ impl MemoryBudget {
     /// Charges `bytes` of a response that `client` has yet to read. The bytes already exist, so this never fails, but
     /// it may evict stalled clients.
     pub fn reserve_for_response_body(&self, bytes: usize, client: &ConnectionHandle) -> MemoryReservation {
-        self.lock_table().evict_until_fits(bytes, self.0.max_bytes, NO_RESERVATION_ID);
+        self.lock_table().evict_until_fits(self.collection, bytes, self.inner.max_bytes, NO_RESERVATION_ID);
         self.insert_reservation(bytes, Some(client.clone()))
     }
 
@@ -180,14 +195,14 @@ impl MemoryBudget {
     /// `Overloaded` if the deadline passes or too many requests are waiting; `Invalid` if the request already holds all
     /// that it may have.
     pub async fn reserve(&self, bytes: usize, deadline: Deadline) -> Result<MemoryReservation> {
-        let is_small = bytes <= self.0.max_bytes / SMALL_RESPONSE_BUDGET_DIVISOR;
+        let is_small = bytes <= self.inner.max_bytes / SMALL_RESPONSE_BUDGET_DIVISOR;
         let max_bytes = self.limit_for_size(if is_small { 0 } else { usize::MAX });
         let mut bytes = bytes.min(max_bytes);
         let mut waiter_permit = None;
-        while !self.lock_table().evict_until_fits(bytes, max_bytes, NO_RESERVATION_ID) {
+        while !self.lock_table().evict_until_fits(self.collection, bytes, max_bytes, NO_RESERVATION_ID) {
             let attainable = max_bytes.saturating_sub(self.held_by_current_request());
             if attainable == 0 {
-                self.0.recent_alerts.record_limit_reached(self.0.limit_name);
+                self.inner.recent_alerts.record_limit_reached(self.inner.limit_name);
                 let message = "the response is larger than this node's memory limit allows (gateway.memory_bytes_max); \
                                ask for fewer items or send smaller batches";
                 return Err(Error::invalid("n", message));
@@ -197,13 +212,14 @@ impl MemoryBudget {
                 continue;
             }
             if waiter_permit.is_none() {
-                waiter_permit = Some(self.0.waiter_permits.try_acquire().map_err(|_| self.exhausted_error())?);
+                waiter_permit =
+                    Some(self.inner.waiter_permits.try_acquire(self.collection).ok_or_else(|| self.exhausted_error())?);
             }
             if deadline.has_passed() {
                 return Err(self.exhausted_error());
             }
             let _timed_out =
-                tokio::time::timeout(POLL_INTERVAL.min(deadline.remaining()), self.0.freed.notified()).await;
+                tokio::time::timeout(POLL_INTERVAL.min(deadline.remaining()), self.inner.freed.notified()).await;
         }
         Ok(self.insert_reservation(bytes, None))
     }
@@ -211,8 +227,8 @@ impl MemoryBudget {
     /// Returns true if the current task's request may keep its memory while it waits for a slot. Otherwise the waiting
     /// requests of one key could fill the budget, and leave nothing for running requests or for other keys.
     pub(crate) fn can_current_request_wait(&self) -> bool {
-        self.used_bytes() <= self.0.max_bytes / 2
-            || self.held_by_current_request() <= self.0.max_bytes / QUEUED_REQUEST_BUDGET_DIVISOR
+        let has_room = self.lock_table().used_bytes.fits(self.collection, 0, self.inner.max_bytes / 2);
+        has_room || self.held_by_current_request() <= self.inner.max_bytes / QUEUED_REQUEST_BUDGET_DIVISOR
     }
 
     /// Returns the bytes that the current task's request holds until its response is sent.
@@ -226,14 +242,14 @@ impl MemoryBudget {
 
     /// Returns the limit on total memory use that applies to a request of size `bytes`.
     fn limit_for_size(&self, bytes: usize) -> usize {
-        if bytes <= SMALL_REQUEST_BYTES { self.0.max_bytes } else { self.0.max_bytes / 4 * 3 }
+        if bytes <= SMALL_REQUEST_BYTES { self.inner.max_bytes } else { self.inner.max_bytes / 4 * 3 }
     }
 
     fn exhausted_error(&self) -> Error {
-        self.0.recent_alerts.record_limit_reached(self.0.limit_name);
+        self.inner.recent_alerts.record_limit_reached(self.inner.limit_name);
         let message = "this node has reached its memory limit for requests and responses (gateway.memory_bytes_max); \
                        try again, ask another node or send smaller batches";
-        Error::overloaded(message, self.0.retry_after_ms)
+        Error::overloaded(message, self.inner.retry_after_ms)
     }
 
     /// Disconnects the clients that have kept the server waiting for too long.
@@ -242,7 +258,7 @@ impl MemoryBudget {
         let stalled_ids: Vec<u64> = table
             .entries
             .iter()
-            .filter(|(_, entry)| entry.is_stalled(self.0.stall_timeout))
+            .filter(|(_, entry)| entry.is_stalled(self.inner.stall_timeout))
             .map(|(id, _)| *id)
             .collect();
         for id in stalled_ids {
@@ -252,7 +268,7 @@ impl MemoryBudget {
 
     /// Returns the bytes that are reserved now.
     pub fn used_bytes(&self) -> usize {
-        self.lock_table().used_bytes
+        self.lock_table().used_bytes.total()
     }
 }
 
@@ -274,10 +290,12 @@ impl ReservationEntry {
 
 impl ReservationTable {
     /// Evicts the largest evictable reservations, other than `own_id`, until `bytes` more fit within `max_bytes`.
-    /// Returns whether they fit.
-    fn evict_until_fits(&mut self, bytes: usize, max_bytes: usize, own_id: u64) -> bool {
-        while self.used_bytes.saturating_add(bytes) > max_bytes {
+    /// Returns whether they fit. Collections that hold less than `collection` lose nothing.
+    fn evict_until_fits(&mut self, collection: CollectionId, bytes: usize, max_bytes: usize, own_id: u64) -> bool {
+        while !self.used_bytes.fits(collection, bytes, max_bytes) {
             let evictable = self.entries.iter().filter(|(id, entry)| **id != own_id && entry.is_evictable());
+            let own_bytes = self.used_bytes.held_by(collection);
+            let evictable = evictable.filter(|(_, entry)| self.used_bytes.held_by(entry.collection) >= own_bytes);
             let Some((&largest_id, _)) = evictable.max_by_key(|(_, entry)| entry.bytes) else { return false };
             self.evict(largest_id, "memory");
         }
@@ -287,7 +305,7 @@ impl ReservationTable {
     /// Closes a reservation's connection. Its bytes count as free immediately, because closing will drop them.
     fn evict(&mut self, id: u64, reason: &'static str) {
         let Some(entry) = self.entries.remove(&id) else { return };
-        self.used_bytes -= entry.bytes;
+        self.used_bytes.remove(entry.collection, entry.bytes);
         if let Some(client) = entry.client {
             metrics::counter!("docent_connections_evicted_total", "port" => "query", "reason" => reason).increment(1);
             client.close();
@@ -319,18 +337,18 @@ impl MemoryReservation {
     ///
     /// # Errors
     /// `Overloaded` after waiting for `gateway.stall_timeout_ms`.
-    pub async fn grow_for_decoding(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>> {
+    pub async fn grow_for_decoding(&self, bytes: usize) -> Result<Option<FairPermit>> {
         if bytes <= SMALL_DECODED_BYTES {
             self.try_grow(bytes, usize::MAX);
             return Ok(None);
         }
-        let budget = &self.budget.0;
+        let budget = &self.budget.inner;
         let deadline = Deadline::after(budget.stall_timeout);
-        let mut overdraft = std::pin::pin!(budget.overdraft.clone().acquire_owned());
+        let mut overdraft = std::pin::pin!(budget.overdraft.acquire(self.budget.collection));
         while !self.try_grow(bytes, budget.max_bytes / 2) {
             tokio::select! {
                 biased;
-                permit = &mut overdraft => return Ok(permit.ok()),
+                permit = &mut overdraft => return Ok(Some(permit)),
                 _ = tokio::time::timeout(POLL_INTERVAL, budget.freed.notified()) => {}
             }
             if deadline.has_passed() {
@@ -350,13 +368,13 @@ impl MemoryReservation {
             limit = limit.min(max_used_bytes);
         }
         // No client is evicted for a request that would not fit anyway.
-        if total > limit || !table.evict_until_fits(bytes, limit, self.id) {
+        if total > limit || !table.evict_until_fits(self.budget.collection, bytes, limit, self.id) {
             return false;
         }
         // The entry is missing if this client was evicted meanwhile. Its memory is then freed with its connection.
         if let Some(entry) = table.entries.get_mut(&self.id) {
             entry.bytes += bytes;
-            table.used_bytes += bytes;
+            table.used_bytes.add(self.budget.collection, bytes);
         }
         true
     }
@@ -367,16 +385,16 @@ impl MemoryReservation {
         let Some(entry) = table.entries.get_mut(&self.id) else { return };
         let excess = entry.bytes.saturating_sub(bytes);
         entry.bytes -= excess;
-        table.used_bytes -= excess;
+        table.used_bytes.remove(self.budget.collection, excess);
         drop(table);
-        self.budget.0.freed.notify_one();
+        self.budget.inner.freed.notify_one();
     }
 
     /// Releases all bytes but keeps the entry, so that the client's stall timeout still applies.
     pub fn release(&self) {
         let mut table = self.budget.lock_table();
         let released_bytes = table.entries.get_mut(&self.id).map_or(0, |entry| std::mem::take(&mut entry.bytes));
-        table.used_bytes -= released_bytes;
+        table.used_bytes.remove(self.budget.collection, released_bytes);
     }
 
     fn mark_waiting_for_client(&self, client: &ConnectionHandle) {
@@ -398,9 +416,9 @@ impl Drop for MemoryReservation {
     fn drop(&mut self) {
         let mut table = self.budget.lock_table();
         if let Some(entry) = table.entries.remove(&self.id) {
-            table.used_bytes -= entry.bytes;
+            table.used_bytes.remove(self.budget.collection, entry.bytes);
             drop(table);
-            self.budget.0.freed.notify_one();
+            self.budget.inner.freed.notify_one();
         }
     }
 }
@@ -429,6 +447,18 @@ mod tests {
         );
         let (accepted, _socket) = tokio::join!(port.accept(), TcpNetwork.connect(&addr));
         accepted.connection().clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_collection_that_fills_the_budget_neither_refuses_nor_evicts_another() {
+        let flooded = memory();
+        let client = connection().await;
+        let _all = flooded.insert_reservation(4 << 20, None);
+        let upload = flooded.for_collection(CollectionId(1)).reserve_for_request_body(&client);
+        upload.grow(1_000).unwrap();
+        tokio::time::advance(GRACE_PERIOD).await;
+        assert!(flooded.reserve_for_request_body(&client).grow(1).is_err());
+        assert_eq!(flooded.used_bytes(), (4 << 20) + 1_000);
     }
 
     #[tokio::test]
@@ -462,9 +492,9 @@ mod tests {
         tokio::time::advance(GRACE_PERIOD).await;
         assert!(body.grow(1 << 20).is_ok());
         drop(unread);
-        assert_eq!(memory.lock_table().used_bytes, (1 << 20) + SMALL_REQUEST_BYTES);
+        assert_eq!(memory.used_bytes(), (1 << 20) + SMALL_REQUEST_BYTES);
         drop(body);
-        assert_eq!(memory.lock_table().used_bytes, 0);
+        assert_eq!(memory.used_bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -481,7 +511,7 @@ mod tests {
         }
         known.mark_response_ready(&memory, 1 << 19, &client);
         unknown.mark_response_ready(&memory, 0, &client);
-        assert_eq!(memory.lock_table().used_bytes, (1 << 20) + (1 << 19));
+        assert_eq!(memory.used_bytes(), (1 << 20) + (1 << 19));
         tokio::time::advance(GRACE_PERIOD).await;
         assert!(memory.reserve(3 << 20, deadline).await.is_ok(), "both unread responses should be evicted");
     }
@@ -497,10 +527,10 @@ mod tests {
         whole.mark_body_received();
         tokio::time::advance(Duration::from_secs(9)).await;
         memory.evict_stalled_clients();
-        assert_eq!(memory.lock_table().used_bytes, 2_000);
+        assert_eq!(memory.used_bytes(), 2_000);
         tokio::time::advance(Duration::from_secs(1)).await;
         memory.evict_stalled_clients();
-        assert_eq!(memory.lock_table().used_bytes, 1_000, "time spent in the server must not count as a client stall");
+        assert_eq!(memory.used_bytes(), 1_000, "time spent in the server must not count as a client stall");
     }
 
     #[tokio::test(start_paused = true)]
@@ -513,11 +543,7 @@ mod tests {
         let request = async {
             memory.reserve(2 << 20, deadline).await.unwrap().hold_until_response_is_sent();
             memory.reserve(2 << 20, deadline).await.unwrap().hold_until_response_is_sent();
-            assert_eq!(
-                memory.lock_table().used_bytes,
-                3 << 20,
-                "the second reservation should get the remaining memory"
-            );
+            assert_eq!(memory.used_bytes(), 3 << 20, "the second reservation should get the remaining memory");
             memory.reserve(2 << 20, deadline).await.err().unwrap()
         };
         let error = ResponseReservation::for_request(&body)
@@ -533,7 +559,7 @@ mod tests {
         let client = connection().await;
         let [fitting, first, second, small] = [(); 4].map(|()| memory.reserve_for_request_body(&client));
         assert!(fitting.grow_for_decoding(1 << 20).await.unwrap().is_none());
-        assert_eq!(memory.lock_table().used_bytes, 1 << 20);
+        assert_eq!(memory.used_bytes(), 1 << 20);
 
         let overdraft = first.grow_for_decoding(100 << 20).await.unwrap();
         let mut waiting = Box::pin(second.grow_for_decoding(100 << 20));

@@ -1,5 +1,6 @@
 //! Counts requests in `docent_requests_total`, and lets the transport find those that no operation has counted.
 
+use docent_types::{Error, ErrorKind};
 use std::cell::Cell;
 
 pub const UNPARSED_METHOD: &str = "unparsed";
@@ -24,4 +25,13 @@ pub fn scope_request<F: Future>(serve: F) -> impl Future<Output = F::Output> {
 /// Returns whether the request that this task is serving has been counted.
 pub fn is_request_counted() -> bool {
     IS_COUNTED.try_with(Cell::get).unwrap_or(false)
+}
+
+/// Returns the label `code` of a failed request. A collection at its own limit is no failure of the cluster, and must
+/// not raise the alert for those.
+pub fn metric_code(error: &Error) -> &'static str {
+    match (error.kind, error.field.as_deref()) {
+        (ErrorKind::Overloaded, Some("requests_per_second" | "stored_bytes")) => "collection_limit",
+        (kind, _) => kind.name(),
+    }
 }

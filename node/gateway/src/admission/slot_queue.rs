@@ -1,10 +1,13 @@
 //! Limits the number of running requests, and makes the others wait briefly (decision 0118).
 //!
-//! A free slot goes to the key that holds the fewest. A key's requests start in order, or newest first once the oldest
+//! A free slot goes to the collection that holds the fewest, and there to the key that holds the fewest. Collections
+//! that hold few also have a [reserve](super::shares). A key's requests start in order, or newest first once the oldest
 //! has used half of its wait: "adaptive LIFO" in Maurer, "Fail at Scale", ACM Queue 2015. A request is refused only at
 //! the end of its wait, so clients that retry at once cannot keep the node busy with refusals.
 
+use super::shares::CollectionShares;
 use docent_types::api_key::ApiKeyId;
+use docent_types::collection::CollectionId;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -18,6 +21,9 @@ use tokio::time::Instant;
 /// A request is *active* for this long after its start. One that takes longer is probably waiting for another node, and
 /// must not keep the processors idle.
 const ACTIVE_PERIOD: Duration = Duration::from_millis(200);
+/// The same for a throttled request. However small its window is, and even if its requests wait for a failed node, a
+/// collection can thus start thirty of them in a second.
+const THROTTLED_ACTIVE_PERIOD: Duration = Duration::from_millis(33);
 
 tokio::task_local! {
     /// True once the current request has called [`end_active_period`].
@@ -29,8 +35,13 @@ pub(crate) fn end_active_period() {
     let _outside_of_request = HAS_ACTIVE_PERIOD_ENDED.try_with(|has_ended| has_ended.set(true));
 }
 
-/// Callers without a key share `None`.
-type CallerKey = Option<ApiKeyId>;
+/// Identifies the callers who share one queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallerKey {
+    pub(crate) collection: CollectionId,
+    /// Callers without a key share `None`.
+    pub(crate) key_id: Option<ApiKeyId>,
+}
 
 /// The sizes of a [`SlotQueue`], in requests.
 #[derive(Clone, Copy)]
@@ -47,12 +58,12 @@ pub(crate) struct SlotQueue {
     state: Mutex<SlotQueueState>,
 }
 
-/// Whenever the lock is released, either no slot is free or no request waits.
+/// Whenever the lock is released, no waiting request could start.
 #[derive(Default)]
 struct SlotQueueState {
-    running_count: usize,
-    active_count: usize,
-    waiting_count: usize,
+    running: CollectionShares,
+    active: CollectionShares,
+    waiting: CollectionShares,
     /// Orders all arrivals and starts.
     sequence: u64,
     /// The callers that have a running or a waiting request.
@@ -64,6 +75,8 @@ struct CallerState {
     running_count: usize,
     /// The sequence number of the caller's last start, or else of its arrival. It breaks ties in rotation.
     last_turn: u64,
+    /// The [window](super::flood_throttle) with which the caller's latest request arrived.
+    window: f64,
     /// The waiting requests by their sequence numbers.
     waiters: BTreeMap<u64, SlotWaiter>,
 }
@@ -80,6 +93,7 @@ pub(crate) struct RequestSlot<'a> {
     queue: &'a SlotQueue,
     key: CallerKey,
     is_active: bool,
+    window: f64,
     /// Zero if a slot was free.
     pub(crate) waited: Duration,
 }
@@ -97,33 +111,41 @@ impl SlotQueue {
         SlotQueue { limits, state: Mutex::default() }
     }
 
-    /// Returns a slot, or `None` if the request gets none within `max_wait` or is displaced from a full queue.
-    pub(crate) async fn acquire(&self, key: CallerKey, max_wait: Duration) -> Option<RequestSlot<'_>> {
+    /// Returns a slot, or `None` if the request gets none within `max_wait` or is displaced from a full queue. It
+    /// waits while its collection has `window` active requests.
+    pub(crate) async fn acquire(&self, key: CallerKey, window: f64, max_wait: Duration) -> Option<RequestSlot<'_>> {
         let mut waited = Duration::ZERO;
-        if let Some(mut place) = self.start_or_enqueue(key, max_wait) {
+        if let Some(mut place) = self.start_or_enqueue(key, window, max_wait) {
             let enqueued_at = Instant::now();
             tokio::time::timeout(max_wait, &mut place.granted).await.ok()?.ok()?;
             waited = enqueued_at.elapsed();
         }
-        Some(RequestSlot { queue: self, key, is_active: true, waited })
+        Some(RequestSlot { queue: self, key, is_active: true, window, waited })
     }
 
     /// Returns true if requests wait for `max_active` alone, so that a higher `max_running` would not help.
     pub(crate) fn is_limited_by_active_requests(&self) -> bool {
         let state = self.state.lock();
-        state.active_count >= self.limits.max_active && state.running_count < self.limits.max_running
+        state.active.total() >= self.limits.max_active && state.running.total() < self.limits.max_running
     }
 
     /// Returns `None` if the request has taken a free slot.
-    fn start_or_enqueue(&self, key: CallerKey, max_wait: Duration) -> Option<SlotWaitGuard<'_>> {
+    fn start_or_enqueue(&self, key: CallerKey, window: f64, max_wait: Duration) -> Option<SlotWaitGuard<'_>> {
         let mut state = self.state.lock();
-        if state.has_free_slot(self.limits) {
+        if let Some(caller) = state.callers.get_mut(&key)
+            && caller.window != window
+        {
+            caller.window = window;
+            state.grant_free_slots(self.limits);
+        }
+        if state.has_free_slot(key.collection, window, self.limits) {
             state.record_start(key);
             return None;
         }
         let (grant, granted) = oneshot::channel();
-        let sequence = state.insert_waiter(key, SlotWaiter { overdue_at: Instant::now() + max_wait / 2, grant });
-        if state.waiting_count > self.limits.max_waiting {
+        let sequence =
+            state.insert_waiter(key, window, SlotWaiter { overdue_at: Instant::now() + max_wait / 2, grant });
+        if state.waiting.total() > self.limits.max_waiting {
             state.refuse_oldest_of_longest_queue();
         }
         Some(SlotWaitGuard { queue: self, key, sequence, granted })
@@ -131,8 +153,8 @@ impl SlotQueue {
 
     fn release(&self, key: CallerKey, is_active: bool) {
         let mut state = self.state.lock();
-        state.running_count -= 1;
-        state.active_count -= usize::from(is_active);
+        state.running.remove(key.collection, 1);
+        state.active.remove(key.collection, usize::from(is_active));
         if let Some(caller) = state.callers.get_mut(&key) {
             caller.running_count -= 1;
         }
@@ -142,31 +164,33 @@ impl SlotQueue {
 }
 
 impl SlotQueueState {
-    fn has_free_slot(&self, limits: SlotLimits) -> bool {
-        self.running_count < limits.max_running && self.active_count < limits.max_active
+    fn has_free_slot(&self, collection: CollectionId, window: f64, limits: SlotLimits) -> bool {
+        self.running.fits(collection, 1, limits.max_running)
+            && self.active.fits(collection, 1, limits.max_active)
+            && (self.active.held_by(collection) as f64) < window
     }
 
     fn record_start(&mut self, key: CallerKey) {
         self.sequence += 1;
-        self.running_count += 1;
-        self.active_count += 1;
+        self.running.add(key.collection, 1);
+        self.active.add(key.collection, 1);
         let caller = self.callers.entry(key).or_default();
         caller.running_count += 1;
         caller.last_turn = self.sequence;
     }
 
     /// Returns the waiter's sequence number.
-    fn insert_waiter(&mut self, key: CallerKey, waiter: SlotWaiter) -> u64 {
+    fn insert_waiter(&mut self, key: CallerKey, window: f64, waiter: SlotWaiter) -> u64 {
         self.sequence += 1;
-        self.waiting_count += 1;
-        let new_caller = CallerState { last_turn: self.sequence, ..CallerState::default() };
+        self.waiting.add(key.collection, 1);
+        let new_caller = CallerState { last_turn: self.sequence, window, ..CallerState::default() };
         self.callers.entry(key).or_insert(new_caller).waiters.insert(self.sequence, waiter);
         self.sequence
     }
 
     fn remove_waiter(&mut self, key: CallerKey, sequence: u64) -> Option<SlotWaiter> {
         let waiter = self.callers.get_mut(&key)?.waiters.remove(&sequence)?;
-        self.waiting_count -= 1;
+        self.waiting.remove(key.collection, 1);
         self.remove_if_idle(key);
         Some(waiter)
     }
@@ -178,7 +202,11 @@ impl SlotQueueState {
     }
 
     fn refuse_oldest_of_longest_queue(&mut self) {
-        if let Some((&key, caller)) = self.callers.iter().max_by_key(|(_, caller)| caller.waiters.len())
+        let longest = self
+            .callers
+            .iter()
+            .max_by_key(|(key, caller)| (self.waiting.held_by(key.collection), caller.waiters.len()));
+        if let Some((&key, caller)) = longest
             && let Some((&oldest, _)) = caller.waiters.first_key_value()
         {
             self.remove_waiter(key, oldest);
@@ -186,18 +214,20 @@ impl SlotQueueState {
     }
 
     fn grant_free_slots(&mut self, limits: SlotLimits) {
-        while self.has_free_slot(limits)
-            && let Some((key, waiter)) = self.take_next_waiter()
-        {
+        while let Some((key, waiter)) = self.take_next_waiter(limits) {
             if waiter.grant.send(()).is_ok() {
                 self.record_start(key);
             }
         }
     }
 
-    fn take_next_waiter(&mut self) -> Option<(CallerKey, SlotWaiter)> {
-        let waiting_callers = self.callers.iter().filter(|(_, caller)| !caller.waiters.is_empty());
-        let (&key, caller) = waiting_callers.min_by_key(|(_, caller)| (caller.running_count, caller.last_turn))?;
+    fn take_next_waiter(&mut self, limits: SlotLimits) -> Option<(CallerKey, SlotWaiter)> {
+        let ready_callers = self.callers.iter().filter(|(key, caller)| {
+            !caller.waiters.is_empty() && self.has_free_slot(key.collection, caller.window, limits)
+        });
+        let (&key, caller) = ready_callers.min_by_key(|(key, caller)| {
+            (self.running.held_by(key.collection), caller.running_count, caller.last_turn)
+        })?;
         let (&oldest, oldest_waiter) = caller.waiters.first_key_value()?;
         let (&newest, _) = caller.waiters.last_key_value()?;
         let next = if oldest_waiter.overdue_at <= Instant::now() { newest } else { oldest };
@@ -208,7 +238,10 @@ impl SlotQueueState {
 impl RequestSlot<'_> {
     /// Runs a request, and then releases the slot.
     pub(crate) async fn run<T>(mut self, mut work: BoxFuture<'_, T>) -> T {
-        let mut timer = pin!(tokio::time::sleep(ACTIVE_PERIOD)); // Only its age shows that a request is stuck.
+        let started_at = Instant::now();
+        let is_throttled = self.window < self.queue.limits.max_active as f64;
+        let active_period = if is_throttled { THROTTLED_ACTIVE_PERIOD } else { ACTIVE_PERIOD };
+        let mut timer = pin!(tokio::time::sleep(active_period)); // Only its age shows that a request is stuck.
         let request = poll_fn(|context| {
             let polled = work.as_mut().poll(context);
             let is_still_active = self.is_active && polled.is_pending();
@@ -217,13 +250,19 @@ impl RequestSlot<'_> {
             }
             polled
         });
-        HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await
+        let output = HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await;
+        if self.is_active && self.window < 1.0 {
+            let paced_duration = started_at.elapsed().div_f64(self.window).min(active_period);
+            timer.as_mut().reset(started_at + paced_duration);
+            timer.await; // The slot stays taken, which leaves its processor to other collections.
+        }
+        output
     }
 
     fn deactivate(&mut self) {
         self.is_active = false;
         let mut state = self.queue.state.lock();
-        state.active_count -= 1;
+        state.active.remove(self.key.collection, 1);
         state.grant_free_slots(self.queue.limits);
     }
 }
@@ -251,22 +290,28 @@ mod tests {
     use futures::future::join_all;
 
     const WAIT: Duration = Duration::from_secs(1);
-    const NOISY_KEY: CallerKey = Some(ApiKeyId(1));
-    const QUIET_KEY: CallerKey = Some(ApiKeyId(2));
+    const UNTHROTTLED: f64 = f64::INFINITY;
+    const NO_KEY: CallerKey = CallerKey { collection: CollectionId::DEFAULT, key_id: None };
+    const OTHER_COLLECTION: CallerKey = CallerKey { collection: CollectionId(1), key_id: None };
+    const NOISY_KEY: CallerKey = CallerKey { key_id: Some(ApiKeyId(1)), ..NO_KEY };
+    const QUIET_KEY: CallerKey = CallerKey { key_id: Some(ApiKeyId(2)), ..NO_KEY };
 
     fn queue(max_running: usize, max_waiting: usize) -> SlotQueue {
         SlotQueue::new(SlotLimits { max_running, max_active: max_running, max_waiting })
     }
 
     fn enqueue(queue: &SlotQueue, key: CallerKey) -> BoxFuture<'_, Option<RequestSlot<'_>>> {
-        let mut waiting = queue.acquire(key, WAIT).boxed();
+        let mut waiting = queue.acquire(key, UNTHROTTLED, WAIT).boxed();
         assert!((&mut waiting).now_or_never().is_none(), "the request should wait");
         waiting
     }
 
     fn assert_idle(queue: &SlotQueue) {
         let state = queue.state.lock();
-        assert_eq!((state.running_count, state.active_count, state.waiting_count, state.callers.len()), (0, 0, 0, 0));
+        assert_eq!(
+            (state.running.total(), state.active.total(), state.waiting.total(), state.callers.len()),
+            (0, 0, 0, 0)
+        );
     }
 
     /// Lets each client send requests of 20 ms without a pause for three seconds. Returns the numbers of served and of
@@ -275,7 +320,7 @@ mod tests {
         let end = Instant::now() + Duration::from_secs(3);
         let clients = (0..client_count).map(|_| async move {
             let mut outcomes = Vec::new();
-            while let Ok(slot) = tokio::time::timeout_at(end, queue.acquire(key, WAIT)).await
+            while let Ok(slot) = tokio::time::timeout_at(end, queue.acquire(key, UNTHROTTLED, WAIT)).await
                 && Instant::now() < end
             {
                 outcomes.push(slot.is_some());
@@ -291,8 +336,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn goodput_stays_level_and_a_client_is_refused_at_most_once_in_each_wait() {
         let queue = queue(4, 1_000);
-        assert_eq!(run_clients(&queue, None, 16).await, (600, 0));
-        let (served_count, refused_count) = run_clients(&queue, None, 1_000).await;
+        assert_eq!(run_clients(&queue, NO_KEY, 16).await, (600, 0));
+        let (served_count, refused_count) = run_clients(&queue, NO_KEY, 1_000).await;
         assert_eq!(served_count, 600);
         assert!((1..=3_000).contains(&refused_count), "{refused_count}");
         assert_idle(&queue);
@@ -309,10 +354,51 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_collection_with_many_keys_gets_no_more_slots_than_another() {
+        let queue = queue(4, 100);
+        let keys = (0..30).map(|id| CallerKey { key_id: Some(ApiKeyId(id)), ..NO_KEY });
+        let flood = join_all(keys.map(|key| run_clients(&queue, key, 5)));
+        let (_, (served_count, refused_count)) = tokio::join!(flood, run_clients(&queue, OTHER_COLLECTION, 8));
+        assert!((290..=310).contains(&served_count), "{served_count} of 600");
+        assert_eq!(refused_count, 0);
+        assert_idle(&queue);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_collection_starts_at_once_while_another_holds_all_slots() {
+        let queue = queue(1, 9);
+        let _running = queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await;
+        let _waiting = enqueue(&queue, NO_KEY);
+        assert_eq!(queue.acquire(OTHER_COLLECTION, UNTHROTTLED, WAIT).await.unwrap().waited, Duration::ZERO);
+    }
+
+    /// Returns the waits in milliseconds of three simultaneous requests with a window of a quarter.
+    async fn throttled_waits_ms(duration: Duration) -> Vec<u128> {
+        let queue = &queue(9, 9);
+        let requests = (0..3).map(|_| async move {
+            let slot = queue.acquire(NO_KEY, 0.25, WAIT).await.unwrap();
+            let waited_ms = slot.waited.as_millis();
+            slot.run(tokio::time::sleep(duration).boxed()).await; // the request, on a paused clock
+            waited_ms
+        });
+        join_all(requests).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_window_of_a_quarter_runs_requests_for_a_quarter_of_the_time() {
+        assert_eq!(throttled_waits_ms(Duration::from_millis(2)).await, [0, 8, 16]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_wait_for_a_failed_node_do_not_block_the_window() {
+        assert_eq!(throttled_waits_ms(3 * WAIT).await, [0, 33, 66]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn requests_start_in_order_until_the_oldest_is_overdue() {
         let queue = queue(1, 9);
-        let running = queue.acquire(None, WAIT).await;
-        let [first, second, third] = [(); 3].map(|()| enqueue(&queue, None));
+        let running = queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await;
+        let [first, second, third] = [(); 3].map(|()| enqueue(&queue, NO_KEY));
         drop(running);
         let running = first.await.unwrap();
         tokio::time::advance(WAIT / 2).await;
@@ -325,16 +411,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_refuses_its_oldest_request_at_once() {
         let queue = queue(1, 2);
-        let _running = queue.acquire(None, WAIT).await;
-        let [oldest, _second, _third] = [(); 3].map(|()| enqueue(&queue, None));
+        let _running = queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await;
+        let [oldest, _second, _third] = [(); 3].map(|()| enqueue(&queue, NO_KEY));
         assert!(matches!(oldest.now_or_never(), Some(None)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_request_passes_on_its_place_or_its_slot() {
         let queue = queue(1, 9);
-        let running = queue.acquire(None, WAIT).await;
-        let [granted, waiting, last] = [(); 3].map(|()| enqueue(&queue, None));
+        let running = queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await;
+        let [granted, waiting, last] = [(); 3].map(|()| enqueue(&queue, NO_KEY));
         drop(running);
         drop(waiting);
         drop(granted);
@@ -346,7 +432,7 @@ mod tests {
     async fn stuck_requests_let_others_start_up_to_the_limit_on_running_ones() {
         let queue = &SlotQueue::new(SlotLimits { max_running: 3, max_active: 1, max_waiting: 9 });
         let requests = (0..4).map(|_| async move {
-            let slot = queue.acquire(None, WAIT).await?;
+            let slot = queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await?;
             let waited = slot.waited;
             slot.run(tokio::time::sleep(2 * WAIT).boxed()).await; // an election, on a paused clock
             Some(waited)

@@ -231,7 +231,14 @@ mod tests {
     const SETTINGS: AuditSettings = AuditSettings { dir: None, file_bytes_max: MIN_FILE_BYTES, files_max: 2 };
 
     fn record() -> AuditRecord {
-        AuditRecord { key: None, operation: Some(Operation::RevokeKey), result: "ok", peer: None, target_key: None }
+        AuditRecord {
+            key: None,
+            collection: None,
+            operation: Some(Operation::RevokeKey),
+            result: "ok",
+            peer: None,
+            target_key: None,
+        }
     }
 
     fn read_lines(disk: &MemDisk, name: &str) -> Vec<String> {

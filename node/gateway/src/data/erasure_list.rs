@@ -128,7 +128,7 @@ impl<'a> ErasureListExporter<'a> {
             let id = entropy::bytes().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
             let summary = ErasureListSummary {
                 id: u64::from_be_bytes(id),
-                lineage: metadata.backups.lineage(cluster.id),
+                lineage: self.gateway.collection().lineage(cluster.id),
                 data_key_fingerprint: self.gateway.data_key().fingerprint().to_string(),
                 placement_key_fingerprint: placement_key_fingerprint(&cluster.placement_key),
                 created_ms,

@@ -17,9 +17,11 @@ use crate::id_generator::IdGenerator;
 use crate::identity::pseudonyms::IdTranslator;
 use crate::routing::batch;
 use crate::routing::concurrent::join_all;
+use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::RetryPolicy;
 use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::WrittenProposal;
+use crate::state::freshness::SampledWrite;
 use docent_api::operations::Operation;
 use docent_proto::convert::absent_if_empty;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -33,7 +35,7 @@ use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -170,6 +172,7 @@ impl From<EventOutcome> for IngestOutcome {
 /// Neighbours in a batch often have the same user, type or session. They then share the text, which saves an
 /// encryption, an allocation, and a cache miss in each later pass over the batch.
 struct EventConverter<'a> {
+    view: &'a MetadataView,
     ids: IdTranslator,
     id_generator: &'a IdGenerator,
     /// The limits of the caller, if that is a browser.
@@ -201,9 +204,10 @@ impl<T: Clone> LastConversion<T> {
     }
 }
 
-impl EventConverter<'_> {
-    fn new(gateway: &Gateway, now_ms: i64) -> EventConverter<'_> {
+impl<'a> EventConverter<'a> {
+    fn new(gateway: &'a Gateway, view: &'a MetadataView, now_ms: i64) -> EventConverter<'a> {
         EventConverter {
+            view,
             ids: gateway.id_translator(),
             id_generator: gateway.id_generator(),
             browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
@@ -239,7 +243,7 @@ impl EventConverter<'_> {
             value: input.value,
             timestamp_ms: input.timestamp_ms.unwrap_or(self.now_ms),
             session_id,
-            recommendation_id: input.recommendation_id.map(Into::into),
+            recommendation_id: input.recommendation_id.filter(|id| !self.view.has_foreign_mark(id)).map(Into::into),
             position: input.position,
             context: input.context,
             import: input.import,
@@ -377,14 +381,14 @@ impl<'a> EventIngester<'a> {
     async fn ingest_admitted(self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
         batch::check_size("events", inputs.len())?;
         let view = self.gateway.metadata_view()?;
-        let schema = &view.cluster_metadata.collection.schema;
+        let schema = &view.collection.schema;
         let deadline = self.gateway.write_deadline();
         let now_ms = self.gateway.arrival_ms();
 
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
         let retention = EventRetention::from_schema(schema);
-        let mut converter = EventConverter::new(self.gateway, now_ms);
+        let mut converter = EventConverter::new(self.gateway, &view, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
                 Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
@@ -397,7 +401,7 @@ impl<'a> EventIngester<'a> {
 
         let flagged_events = FlaggedEvents::from_events(schema, &valid_events);
         for event_type in flagged_events.undeclared_types() {
-            self.gateway.recent_alerts().record_undeclared_type(event_type);
+            self.gateway.record_undeclared_type(event_type);
         }
 
         if let Some(import) = valid_events.first().and_then(|(_, event)| event.import) {
@@ -408,7 +412,7 @@ impl<'a> EventIngester<'a> {
             // An item that has events but is missing from the export was deleted in the source cluster. Its tombstone
             // must be written first, or counting these events would recreate it as a stub.
             let item_ids = unknown_items.values().cloned().collect();
-            let create_tombstones = |tenant, item_ids| ItemCommand::CreateTombstones { tenant, item_ids };
+            let create_tombstones = |item_ids| ItemCommand::CreateTombstones { item_ids };
             self.register_items(item_ids, deadline, create_tombstones).await?;
         }
 
@@ -436,7 +440,7 @@ impl<'a> EventIngester<'a> {
         if let Some((batch_index, user_id)) = freshness_sample
             && results[batch_index].outcome == IngestOutcome::Accepted
         {
-            self.gateway.freshness().events.offer(user_id);
+            self.gateway.sample_freshness(SampledWrite::Event(user_id));
         }
 
         if let Some(error) = whole_batch_error(&results) {
@@ -462,7 +466,7 @@ impl<'a> EventIngester<'a> {
     /// A failure is only logged, because events must not fail when an item shard has no leader. The item then gets its
     /// stub when its events are first counted.
     async fn create_stubs(self, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
-        let create_stubs = |tenant, item_ids| ItemCommand::CreateStubs { tenant, item_ids };
+        let create_stubs = |item_ids| ItemCommand::CreateStubs { item_ids };
         if let Err(error) = self.register_items(item_ids, deadline, create_stubs).await {
             tracing::debug!(%error, "could not create stubs for new items; they will be created when their events are counted");
         }
@@ -473,11 +477,10 @@ impl<'a> EventIngester<'a> {
         self,
         item_ids: BTreeSet<ItemId>,
         deadline: Deadline,
-        build_command: fn(TenantId, Vec<ItemId>) -> ItemCommand,
+        build_command: fn(Vec<ItemId>) -> ItemCommand,
     ) -> Result<()> {
         let write = |shard, item_ids: Vec<ItemId>| async move {
-            let request =
-                ShardRequest::WriteItems { shard, command: build_command(self.gateway.tenant(), item_ids.clone()) };
+            let request = ShardRequest::WriteItems { shard, command: build_command(item_ids.clone()) };
             self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
             self.gateway.known_items().insert(&item_ids);
             Ok(WrittenProposal::whole(()))
@@ -571,18 +574,17 @@ impl<'a> EventIngester<'a> {
         round: usize,
         deadline: Deadline,
     ) -> Result<AppendRoundResult> {
-        let tenant = self.gateway.tenant();
         let view = self.gateway.metadata_view()?;
         let mut direct_by_shard: ShardMap<IndexedEvents> = ShardMap::default();
         for (batch_index, event) in direct {
-            direct_by_shard.push(view.user_shard(&tenant, &event.user_id)?, (batch_index, event));
+            direct_by_shard.push(view.user_shard(&event.user_id)?, (batch_index, event));
         }
         let mut forwarded_by_shard: ShardMap<Vec<ForwardedEvent>> = ShardMap::default();
         for PendingEvent { batch_index, event, route } in forwarded {
             let EventRoute::Forwarded(link) = route else { continue };
             let moved =
                 protocol::moved_event(&ClusterUserShards::new(self.gateway, deadline), event.clone(), &link.account)?;
-            let shard = view.user_shard(&tenant, &link.account)?;
+            let shard = view.user_shard(&link.account)?;
             forwarded_by_shard.push(shard, ForwardedEvent { batch_index, original: event, moved, link });
         }
 
@@ -737,21 +739,20 @@ impl<'a> EventIngester<'a> {
         events: Vec<Event>,
         links: Vec<MergeLink>,
     ) -> UserCommand {
-        let tenant = self.gateway.tenant();
         let is_correction = params.mode == IngestMode::Replace && !is_first_round;
         // An event without a time has got that of its receipt, which after a pause may be later than an erasure that
         // the client asked for afterwards. Only such appends pay for the shard's check.
         let may_be_postdated = self.gateway.request_timing().is_late()
             && events.iter().any(|event| event.timestamp_ms == params.received_ms);
         let mut command = if is_correction {
-            UserCommand::ReplaceEvents { tenant, events }
+            UserCommand::ReplaceEvents { events }
         } else if params.mode == IngestMode::FromExport {
-            UserCommand::ImportEvents { tenant, events }
+            UserCommand::ImportEvents { events }
         } else {
-            UserCommand::Append { tenant, events, received_ms: params.received_ms }
+            UserCommand::Append { events, received_ms: params.received_ms }
         };
         if !links.is_empty() {
-            command = UserCommand::Forwarded { tenant: self.gateway.tenant(), links, command: Box::new(command) };
+            command = UserCommand::Forwarded { links, command: Box::new(command) };
         }
         if is_correction || may_be_postdated {
             command = UserCommand::Idempotent {

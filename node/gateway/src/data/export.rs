@@ -2,6 +2,7 @@
 //!
 //! An error ends the stream, so a client can never mistake a partial export for a complete one.
 
+use crate::admission::shares::SharedPermit;
 use crate::data::snapshot::{SnapshotAccess, UserSnapshot};
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
@@ -13,7 +14,6 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// A stream of pages.
 pub type PageStream<T> = BoxStream<'static, Result<T>>;
@@ -92,7 +92,7 @@ impl<'a> ShardExporter<'a> {
         async move {
             match ShardExporter::new(&gateway).export_shard(shard, kind, snapshot.clone(), deadline).await {
                 Err(error) if error.is_shard_retired() => {
-                    let children = futures::stream::iter(gateway.routing_metadata().successors(shard));
+                    let children = futures::stream::iter(gateway.routing_collection().successors(shard));
                     let streams = children.then(move |child| {
                         ShardExporter::new(&gateway).export_slots_of(child, kind, snapshot.clone(), deadline)
                     });
@@ -136,7 +136,7 @@ impl<'a> ShardExporter<'a> {
 }
 
 /// Keeps the permit until the stream is dropped.
-fn attach_permit<T: Send + 'static>(permit: OwnedSemaphorePermit, pages: PageStream<T>) -> PageStream<T> {
+fn attach_permit<T: Send + 'static>(permit: SharedPermit, pages: PageStream<T>) -> PageStream<T> {
     pages
         .map(move |page| {
             let _permit = &permit;

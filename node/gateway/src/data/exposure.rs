@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 
 pub use daily_figures::CORE_PERCENT;
 
-/// What the lists of the whole cluster have shown.
+/// What the lists of a collection have shown.
 #[derive(Clone, Debug)]
 pub struct ExposureReport {
     /// True if there are enough showings and clicks for lists to learn from them.
@@ -34,11 +34,11 @@ impl ExposureReport {
     /// Asks the leader of each item shard. Returns `None` while the cluster's format is too old to count exposure.
     pub fn gather(gateway: &Gateway, with_bursts: bool) -> BoxFuture<'_, Option<ExposureReport>> {
         Box::pin(async move {
-            let metadata = gateway.routing_metadata();
-            if metadata.format() < EXPOSURE_FORMAT {
+            if gateway.newest_metadata().format() < EXPOSURE_FORMAT {
                 return None;
             }
-            let shards: Vec<ShardId> = metadata.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
+            let shards: Vec<ShardId> =
+                gateway.routing_collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
             let deadline = gateway.write_deadline();
             let mut fetches = Vec::new();
             for shard in &shards {

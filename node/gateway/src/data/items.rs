@@ -71,7 +71,6 @@ impl<'a> ItemAccess<'a> {
     /// Builds the request for one item's metadata.
     fn metadata_request(self, view: &MetadataView, shard: ShardId, item_id: &ItemId) -> ShardRequest {
         ShardRequest::ReadItems(ItemReadRequest {
-            tenant: self.gateway.tenant(),
             kind: metadata_read(view, self.store_code),
             shards: vec![(shard, vec![item_id.clone()])],
         })
@@ -83,8 +82,7 @@ impl<'a> ItemAccess<'a> {
 
     async fn find_item_in_current_shard(self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
         let view = &self.gateway.metadata_view()?;
-        let tenant = self.gateway.tenant();
-        let shard = view.item_shard(&tenant, item_id)?;
+        let shard = view.item_shard(item_id)?;
         let leader = self.gateway.router().leaders.get(shard);
         let request = ScatterRequest {
             shards: vec![shard],
@@ -175,9 +173,10 @@ impl<'a> ItemAccess<'a> {
     /// Returns the ancestors of a shard of which some node may still have a replica.
     fn undeleted_ancestors(self, shard: ShardId) -> Vec<ShardId> {
         let metadata = self.gateway.newest_metadata();
-        let mut ancestors = metadata.ancestors(shard);
+        let collection = self.gateway.collection_in(&metadata);
+        let mut ancestors = collection.ancestors(shard);
         ancestors.retain(|ancestor| {
-            metadata.collection.shards.contains_key(ancestor)
+            collection.shards.contains_key(ancestor)
                 || metadata.pending_deletions.values().any(|deletion| deletion.shard == *ancestor)
         });
         ancestors
@@ -315,14 +314,12 @@ pub fn read_item_states<'a>(
 ) -> BoxFuture<'a, Result<BTreeMap<ItemId, Option<ItemState>>>> {
     Box::pin(async move {
         let view = gateway.metadata_view()?;
-        let tenant = gateway.tenant();
-        let ids_by_shard = view.group_by_item_shard(&tenant, item_ids.iter().cloned(), |item_id| item_id)?;
+        let ids_by_shard = view.group_by_item_shard(item_ids.iter().cloned(), |item_id| item_id)?;
         let request = ScatterRequest {
             shards: ids_by_shard.keys().copied().collect(),
             build_request: &|shards| {
                 let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
                 ShardRequest::ReadItems(ItemReadRequest {
-                    tenant: tenant.clone(),
                     kind: metadata_read(&view, store_code),
                     shards: shards.collect(),
                 })

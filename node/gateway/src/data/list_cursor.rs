@@ -1,7 +1,7 @@
 //! The opaque cursors of listings.
 //!
 //! A cursor holds a position and a message authentication code, in URL-safe Base64. The code covers the listing and the
-//! tenant, and its key is derived from the cluster's placement key. Any node of the cluster therefore accepts the
+//! collection, and its key is derived from the cluster's placement key. Any node of the cluster therefore accepts the
 //! cursor, whereas a damaged one, or one from elsewhere, is rejected instead of silently skipping entries.
 
 use crate::gateway::Gateway;
@@ -17,7 +17,7 @@ const CODE_BYTES: usize = 12;
 /// The maximum length of a cursor that is decoded. A cursor with the longest id has about 510 bytes.
 const MAX_CURSOR_BYTES: usize = 640;
 
-/// Encodes and decodes the cursors of one listing for one tenant.
+/// Encodes and decodes the cursors of one listing for one collection.
 pub struct ListCursorCodec {
     key: [u8; 32],
     max_cursor_bytes: usize,
@@ -28,7 +28,9 @@ impl ListCursorCodec {
     pub fn new(gateway: &Gateway, operation: Operation) -> ListCursorCodec {
         let placement_key =
             gateway.router().cluster_metadata.borrow().cluster.as_ref().map(|cluster| cluster.placement_key);
-        let key_material = codec::encode(&(placement_key, operation.name(), gateway.tenant()));
+        let collection = gateway.collection_id();
+        let namespace = if collection.is_default() { codec::NAMESPACE.to_owned() } else { collection.to_string() };
+        let key_material = codec::encode(&(placement_key, operation.name(), namespace));
         ListCursorCodec {
             key: blake3::derive_key("docent list cursor", &key_material),
             max_cursor_bytes: MAX_CURSOR_BYTES,

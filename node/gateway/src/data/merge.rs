@@ -14,7 +14,7 @@ use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
-use docent_types::{EventId, Keyspace, Result, ShardId, TenantId, UserId};
+use docent_types::{EventId, Keyspace, Result, ShardId, UserId};
 use protocol::UserShards;
 
 /// Maximum number of events that are copied in one log entry. A page is also limited to 1 MiB.
@@ -34,7 +34,7 @@ impl ClusterUserShards<'_> {
     }
 
     fn shard_for_user(&self, user_id: &UserId) -> Result<ShardId> {
-        self.gateway.metadata_view()?.user_shard(&self.tenant(), user_id)
+        self.gateway.metadata_view()?.user_shard(user_id)
     }
 
     async fn call_leader(
@@ -48,10 +48,6 @@ impl ClusterUserShards<'_> {
 }
 
 impl UserShards for ClusterUserShards<'_> {
-    fn tenant(&self) -> TenantId {
-        self.gateway.tenant()
-    }
-
     fn all_shards(&self) -> Result<Vec<ShardId>> {
         Ok(self.gateway.metadata_view()?.shards(Keyspace::Users))
     }
@@ -83,7 +79,7 @@ impl UserShards for ClusterUserShards<'_> {
 
     async fn merge_state(&self, user_id: &UserId) -> Result<MergeState> {
         let shard = self.shard_for_user(user_id)?;
-        let request = ShardRequest::MergeState { shard, tenant: self.tenant(), user_id: user_id.clone() };
+        let request = ShardRequest::MergeState { shard, user_id: user_id.clone() };
         match self.call_leader(shard, request, RetryPolicy::Read).await? {
             ShardResponse::MergeState(state) => Ok(state),
             _ => Err(unexpected_shard_response(shard)),

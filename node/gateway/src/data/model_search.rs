@@ -63,7 +63,7 @@ impl<'a> ModelSearcher<'a> {
             let single_item = candidates.filter(|ids| ids.len() == 1).map(|ids| &ids[0]);
             let view = self.gateway.metadata_view()?;
             let shards = match single_item {
-                Some(item_id) => vec![view.item_shard(&self.gateway.tenant(), item_id)?],
+                Some(item_id) => vec![view.item_shard(item_id)?],
                 None => view.shards(Keyspace::Items),
             };
             // A follower may not have applied the creation of an item that has just been acknowledged.
@@ -72,17 +72,16 @@ impl<'a> ModelSearcher<'a> {
                 EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids(ids)))
             });
             let all_excluded = || Fingerprints::for_slots(excluded, SlotRange { first: 0, end: SLOTS });
-            let products = ProductGrouping::for_search(&view.cluster_metadata, Some(version), all_excluded);
+            let products = ProductGrouping::for_search(&view.collection, Some(version), all_excluded);
             let request = ScatterRequest {
                 shards,
                 build_request: &|shards| {
                     let shards = shards.iter().map(|&shard| ShardExclusions {
                         shard,
                         exclude: Vec::new(),
-                        seen: Fingerprints::for_slots(excluded, view.cluster_metadata.collection.shards[&shard].slots),
+                        seen: Fingerprints::for_slots(excluded, view.collection.shards[&shard].slots),
                     });
                     ShardRequest::Search(SearchRequest {
-                        tenant: self.gateway.tenant(),
                         source: RetrievalSource::Model { version, query: query.clone() },
                         n: limit,
                         products: products.clone(),

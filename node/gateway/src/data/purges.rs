@@ -38,14 +38,10 @@ impl<'a> PurgeAccess<'a> {
                 Error::new(ErrorKind::Unknown, message)
             };
             let id = ReceiptId(entropy::u128().map_err(|error| no_receipt_error(error.to_string()))?);
-            let command = UserCommand::StoreReceipt {
-                tenant: self.gateway.tenant(),
-                id,
-                erased_ms: self.gateway.clock().now_ms(),
-            };
+            let command = UserCommand::StoreReceipt { id, erased_ms: self.gateway.clock().now_ms() };
             let deadline = self.gateway.write_deadline();
             let stored = retry_after_splits(|| async {
-                let shard = self.gateway.metadata_view()?.user_shard(&self.gateway.tenant(), user_id)?;
+                let shard = self.gateway.metadata_view()?.user_shard(user_id)?;
                 self.write_repeatable(shard, command.clone(), deadline).await
             });
             stored.await.map_err(|error| no_receipt_error(error.message))?;
@@ -65,8 +61,7 @@ impl<'a> PurgeAccess<'a> {
 
             let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
             let activities = protocol::on_all_shards(&shards, 0, SnapshotStep::ReadActivity).await?;
-            let pending: Vec<&UserId> =
-                activities.values().flat_map(|activity| &activity.pending).map(|(_, id)| id).collect();
+            let pending: Vec<&UserId> = activities.values().flat_map(|activity| &activity.pending).collect();
             for user_ids in pending.chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(
                     user_ids.iter().map(|user_id| UserAccess::new(self.gateway).finish_pending_merge(user_id)),

@@ -7,7 +7,7 @@ use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
 use crate::state::held_lists;
-use crate::state::outbox::{OutboxDestination, RecommendationBatch, size_in_items};
+use crate::state::outbox::{RecommendationBatch, size_in_items};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::click_model::EXPOSURE_FORMAT;
@@ -16,7 +16,7 @@ use docent_types::event::Event;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
 use docent_types::recommendation_store::RecommendationWithEvents;
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
@@ -42,7 +42,8 @@ impl<'a> RecommendationStore<'a> {
     }
 
     /// Writes queued recommendations for the life of the node. Batches are written concurrently, so a shard without a
-    /// leader delays no other. Also drops the held lists that no event has referred to.
+    /// leader delays no other. Also drops the held lists that no event has referred to, and the state of deleted
+    /// collections.
     pub fn run_recommendation_writer(self) -> BoxFuture<'a, Result<()>> {
         let batches = stream::repeat(())
             .then(move |()| self.gateway.recommendation_outbox().take_batches())
@@ -60,6 +61,7 @@ impl<'a> RecommendationStore<'a> {
     async fn expire_held_lists(self) {
         loop {
             tokio::time::sleep(held_lists::EXPIRY_INTERVAL).await; // An idle gateway must forget its lists too.
+            self.gateway.forget_deleted_collections();
             for pool in self.gateway.pools() {
                 pool.held_lists.expire(self.gateway.clock().monotonic());
             }
@@ -70,21 +72,24 @@ impl<'a> RecommendationStore<'a> {
     /// user. It checks consent and erasure again when the list arrives.
     pub(super) fn store_held_list(self, shard: ShardId, event: &Event) {
         let Some(recommendation_id) = &event.recommendation_id else { return };
-        let tenant = self.gateway.tenant();
         // A page may report the click on a list that the backend requested, and the other way round.
         let pools = self.gateway.pools();
-        let held_list = pools.iter().find_map(|pool| pool.held_lists.take(&tenant, &event.user_id, recommendation_id));
+        let held_list =
+            pools.iter().find_map(|pool| pool.held_lists.take(shard.collection, &event.user_id, recommendation_id));
         let Some(list) = held_list else { return };
-        if !self.gateway.enqueue_recommendation((tenant, shard), event.user_id.clone(), list) {
+        if !self.gateway.enqueue_recommendation(shard, event.user_id.clone(), list) {
             count_dropped("queue_full", 1);
         }
     }
 
-    async fn write_recommendation_batch(self, destination: OutboxDestination, recommendations: RecommendationBatch) {
+    async fn write_recommendation_batch(self, destination: ShardId, recommendations: RecommendationBatch) {
         let count = recommendations.len() as u64;
         let item_count: usize = recommendations.iter().map(|(_, recommendation)| size_in_items(recommendation)).sum();
-        let (tenant, _) = &destination;
-        match self.store_recommendations(tenant, recommendations, self.gateway.write_deadline()).await {
+        let write = async {
+            let gateway = self.gateway.in_collection(destination.collection)?;
+            RecommendationStore::new(&gateway).store_recommendations(recommendations, gateway.write_deadline()).await
+        };
+        match write.await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
             Err(error) => {
                 tracing::debug!(%error, "could not store recommendations");
@@ -94,23 +99,13 @@ impl<'a> RecommendationStore<'a> {
         self.gateway.recommendation_outbox().release(destination, item_count);
     }
 
-    async fn store_recommendations(
-        self,
-        tenant: &TenantId,
-        recommendations: RecommendationBatch,
-        deadline: Deadline,
-    ) -> Result<()> {
+    async fn store_recommendations(self, recommendations: RecommendationBatch, deadline: Deadline) -> Result<()> {
         let metadata = self.gateway.newest_metadata();
-        let schema = &metadata.collection.schema;
+        let schema = self.gateway.current_schema();
         let schema_revision = schema.revision;
         let needs_train_consent = schema.recommendations.is_none() && metadata.format() >= EXPOSURE_FORMAT;
         let write = |shard, recommendations| async move {
-            let command = UserCommand::StoreRecommendations {
-                tenant: tenant.clone(),
-                recommendations,
-                schema_revision,
-                needs_train_consent,
-            };
+            let command = UserCommand::StoreRecommendations { recommendations, schema_revision, needs_train_consent };
             let request = ShardRequest::WriteUsers { shard, command };
             self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
             Ok(WrittenProposal::whole(()))
@@ -124,7 +119,7 @@ impl<'a> RecommendationStore<'a> {
     /// Returns the time before which stored recommendations have expired, or `None` if the store is off.
     pub fn retention_horizon_ms(self) -> Option<i64> {
         let now_ms = self.gateway.clock().now_ms();
-        self.gateway.newest_metadata().recommendation_retention_start_ms(now_ms)
+        self.gateway.collection().recommendation_retention_start_ms(&self.gateway.newest_metadata(), now_ms)
     }
 
     pub fn read_stored_recommendations(
@@ -135,14 +130,8 @@ impl<'a> RecommendationStore<'a> {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Vec<RecommendationWithEvents>>> {
         Box::pin(async move {
-            let shard = self.gateway.metadata_view()?.user_shard(&self.gateway.tenant(), user_id)?;
-            let request = ShardRequest::ListStoredRecommendations {
-                shard,
-                tenant: self.gateway.tenant(),
-                user_id: user_id.clone(),
-                since_ms,
-                n,
-            };
+            let shard = self.gateway.metadata_view()?.user_shard(user_id)?;
+            let request = ShardRequest::ListStoredRecommendations { shard, user_id: user_id.clone(), since_ms, n };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::StoredRecommendations(recommendations) => Ok(recommendations),
                 _ => Err(unexpected_shard_response(shard)),
@@ -158,6 +147,6 @@ impl<'a> RecommendationStore<'a> {
             self.read_stored_recommendations(&link.visitor, since_ms, MAX_STORED_RECOMMENDATIONS, deadline).await?;
         let recommendations =
             history.into_iter().rev().map(|entry| (link.account.clone(), entry.recommendation)).collect();
-        self.store_recommendations(&self.gateway.tenant(), recommendations, deadline).await
+        self.store_recommendations(recommendations, deadline).await
     }
 }

@@ -37,8 +37,7 @@ impl<'a> RetentionCheck<'a> {
     pub fn agreed_time_ms(self, shard: ShardId) -> BoxFuture<'a, Result<i64>> {
         Box::pin(async move {
             let view = self.gateway.metadata_view()?;
-            let replicas =
-                view.cluster_metadata.collection.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
+            let replicas = view.collection.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
             let deadline = Deadline::after(CONFIRMATION_TIMEOUT);
             let calls =
                 replicas.iter().map(|replica| self.gateway.call_node(replica.node, &ShardRequest::GetTime, deadline));

@@ -97,7 +97,7 @@ impl<'a> SnapshotAccess<'a> {
         shard: ShardId,
         deadline: Deadline,
     ) -> Result<u64> {
-        let mut lineage = self.gateway.routing_metadata().ancestors(shard);
+        let mut lineage = self.gateway.routing_collection().ancestors(shard);
         lineage.push(shard);
         if let Some(version) = lineage.iter().find_map(|shard| snapshot.merge_versions.get(shard)) {
             return Ok(*version);
@@ -128,7 +128,7 @@ impl<'a> SnapshotAccess<'a> {
                 }
                 _ => None,
             };
-            let body = codec::encode(&ExportShardRequest { shard, tenant: self.gateway.tenant(), kind, snapshot });
+            let body = codec::encode(&ExportShardRequest { shard, kind, snapshot });
             let router = self.gateway.router();
             let leader_error = match router.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
                 Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,

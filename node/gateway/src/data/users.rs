@@ -58,9 +58,8 @@ impl<'a> UserAccess<'a> {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<StoredUserPage>> {
         Box::pin(async move {
-            let tenant = self.gateway.tenant();
-            let shard = self.gateway.metadata_view()?.user_shard(&tenant, user_id)?;
-            let request = ShardRequest::ExportUser { shard, tenant, user_id: user_id.clone(), after };
+            let shard = self.gateway.metadata_view()?.user_shard(user_id)?;
+            let request = ShardRequest::ExportUser { shard, user_id: user_id.clone(), after };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::StoredUserPage(page) => Ok(*page),
                 _ => Err(unexpected_shard_response(shard)),
@@ -72,9 +71,8 @@ impl<'a> UserAccess<'a> {
     pub fn read_user(self, user_id: &'a UserId, deadline: Deadline) -> BoxFuture<'a, Result<Option<User>>> {
         Box::pin(async move {
             let view = self.gateway.metadata_view()?;
-            let tenant = self.gateway.tenant();
-            let shard = view.user_shard(&tenant, user_id)?;
-            let request = ShardRequest::GetUser { shard, tenant, user_id: user_id.clone() };
+            let shard = view.user_shard(user_id)?;
+            let request = ShardRequest::GetUser { shard, user_id: user_id.clone() };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::User(user) => Ok(user),
                 _ => Err(unexpected_shard_response(shard)),
@@ -110,9 +108,8 @@ impl<'a> UserAccess<'a> {
     ) -> BoxFuture<'a, Result<EventsPage>> {
         Box::pin(async move {
             let view = self.gateway.metadata_view()?;
-            let tenant = self.gateway.tenant();
-            let shard = view.user_shard(&tenant, user_id)?;
-            let request = ShardRequest::UserEvents { shard, tenant, user_id: user_id.clone(), after, n };
+            let shard = view.user_shard(user_id)?;
+            let request = ShardRequest::UserEvents { shard, user_id: user_id.clone(), after, n };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::UserEvents(events, next) => Ok((events, next)),
                 _ => Err(unexpected_shard_response(shard)),

@@ -140,7 +140,7 @@ impl<'a> ShardVerifier<'a> {
         let replicas = self
             .gateway
             .metadata_view()?
-            .cluster_metadata
+            .collection
             .hosted_shard(shard)
             .map(|shard| shard.replicas.clone())
             .ok_or_else(|| Error::shard_retired(shard))?;
@@ -180,7 +180,7 @@ mod tests {
     fn verdict(digests: Vec<Result<StateDigest>>) -> ShardVerification {
         let replica = |node| ReplicaPlacement { id: ReplicaId(node + 10), node: NodeId(node) };
         let replicas = (1..).map(replica).zip(digests).collect();
-        ShardVerification { shard: ShardId { keyspace: Keyspace::Users, index: 0 }, log_index: 7, replicas }
+        ShardVerification { shard: ShardId::in_default_collection(Keyspace::Users, 0), log_index: 7, replicas }
     }
 
     fn unreachable_replica() -> Result<StateDigest> {

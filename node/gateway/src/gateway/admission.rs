@@ -3,15 +3,15 @@
 use super::Gateway;
 use super::pool::PUBLIC_LIMIT_NAME;
 use crate::admission::long_list_queue::ListPermit;
-use crate::admission::request_count::count_request;
-use crate::admission::slot_queue::RequestSlot;
+use crate::admission::request_count::{count_request, metric_code};
+use crate::admission::shares::SharedPermit;
+use crate::admission::slot_queue::{CallerKey, RequestSlot};
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The longest wait for a slot. A request also keeps half of its time for its work.
 const MAX_SLOT_WAIT: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ impl Gateway {
     /// # Errors
     /// `PermissionDenied` without the permission, `Unauthenticated` if the caller's key is no longer active,
     /// `Overloaded` without a slot, or the error of `work`.
-    pub fn admit<'a, T: 'a>(
+    pub fn admit<'a, T: Send + 'a>(
         &'a self,
         operation: Operation,
         work: impl Future<Output = Result<T>> + Send + 'a,
@@ -72,7 +72,7 @@ impl Gateway {
     }
 
     /// Works like [`Gateway::admit`], for a request that has a deadline of its own.
-    pub fn admit_within<'a, T: 'a>(
+    pub fn admit_within<'a, T: Send + 'a>(
         &'a self,
         operation: Operation,
         deadline: Deadline,
@@ -81,7 +81,7 @@ impl Gateway {
         self.admit_boxed(operation, Some(deadline), Box::pin(work))
     }
 
-    fn admit_boxed<'a, T: 'a>(
+    fn admit_boxed<'a, T: Send + 'a>(
         &'a self,
         operation: Operation,
         deadline: Option<Deadline>,
@@ -89,7 +89,11 @@ impl Gateway {
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
             let started_at = self.inner.clock.monotonic();
-            let slot = self.acquire_slot(operation, deadline, started_at).await?;
+            let unfinished = self
+                .is_collection_traffic(operation)
+                .then(|| self.flood_throttle().start_request(self.collection_id(), self.caller_class()));
+            let window = unfinished.as_ref().map_or(f64::INFINITY, |request| request.window);
+            let slot = self.acquire_slot(operation, window, deadline, started_at).await?;
             let result = SLOT_WAIT.scope(slot.waited, slot.run(work)).await;
             self.record_request_metrics(operation, started_at, result.as_ref().err());
             result
@@ -100,10 +104,12 @@ impl Gateway {
     async fn acquire_slot(
         &self,
         operation: Operation,
+        window: f64,
         deadline: Option<Deadline>,
         started_at: Duration,
     ) -> Result<RequestSlot<'_>> {
         self.principal.authorize(operation)?;
+        self.check_not_dropped(operation)?;
         let is_write = operation.permission().kind == AccessKind::Write;
         let pool = self.caller_pool();
         let slots = if is_write { &pool.write_slots } else { &pool.query_slots };
@@ -112,11 +118,11 @@ impl Gateway {
             None if is_write => self.write_deadline(),
             None => self.query_deadline(0),
         };
-        let can_wait = pool.memory_budget.can_current_request_wait();
+        let can_wait = self.memory_budget().can_current_request_wait();
         let max_wait = if can_wait { (deadline.remaining() / 2).min(MAX_SLOT_WAIT) } else { Duration::ZERO };
-        let key_id = self.principal.key().map(|key| key.id);
+        let caller = CallerKey { collection: self.collection_id(), key_id: self.principal.key().map(|key| key.id) };
 
-        let Some(slot) = slots.acquire(key_id, max_wait).await else {
+        let Some(slot) = slots.acquire(caller, window, max_wait).await else {
             let limit_setting = if is_write {
                 "gateway.writes_in_flight_max"
             } else if slots.is_limited_by_active_requests() {
@@ -124,7 +130,7 @@ impl Gateway {
             } else {
                 "gateway.in_flight_max"
             };
-            let error = self.overloaded_error(limit_setting);
+            let error = if window.is_finite() { self.throttled_error() } else { self.overloaded_error(limit_setting) };
             self.record_request_metrics(operation, started_at, Some(&error));
             return Err(error);
         };
@@ -138,6 +144,7 @@ impl Gateway {
             metrics::histogram!("docent_admission_wait_seconds", "kind" => kind).record(slot.waited);
             // The key may have been revoked meanwhile.
             self.principal.authorize(operation)?;
+            self.check_not_dropped(operation)?;
         }
         self.reject_late_administration(operation)?;
         Ok(slot)
@@ -150,7 +157,7 @@ impl Gateway {
     /// # Errors
     /// `DeadlineExceeded` if no permit becomes free in time.
     pub async fn acquire_list_permit(&self, n: u32, deadline: Deadline) -> Result<ListPermit<'_>> {
-        self.caller_pool().long_lists.acquire(n, deadline).await
+        self.caller_pool().long_lists.acquire(self.collection_id(), n, deadline).await
     }
 
     /// Admits an operation that returns a stream or scans a keyspace, like [`Gateway::admit`]. The caller must keep the
@@ -159,15 +166,25 @@ impl Gateway {
         &self,
         operation: Operation,
         open: impl Future<Output = Result<T>>,
-    ) -> Result<(T, OwnedSemaphorePermit)> {
+    ) -> Result<(T, SharedPermit)> {
         self.principal.authorize(operation)?;
+        self.check_not_dropped(operation)?;
         let started_at = self.inner.clock.monotonic();
-        let result = match self.inner.export_permits.clone().try_acquire_owned() {
-            Ok(permit) => open.await.map(|opened| (opened, permit)),
-            Err(_) => Err(self.overloaded_error("gateway.exports_max")),
+        let result = match self.inner.export_permits.try_acquire(self.collection_id()) {
+            Some(permit) => open.await.map(|opened| (opened, permit)),
+            None => Err(self.overloaded_error("gateway.exports_max")),
         };
         self.record_request_metrics(operation, started_at, result.as_ref().err());
         result
+    }
+
+    fn throttled_error(&self) -> Error {
+        self.inner.recent_alerts.record_limit_reached("the fair share of a collection");
+        let message = format!(
+            "collection {} is using more than its share of this busy node; send fewer requests at once, or add nodes",
+            self.collection_name()
+        );
+        Error::overloaded(message, self.settings().retry_after_ms)
     }
 
     fn overloaded_error(&self, setting: &'static str) -> Error {
@@ -181,13 +198,24 @@ impl Gateway {
         )
     }
 
+    /// Counts a request that was refused before its handler ran.
+    pub fn count_refusal(&self, operation: Operation, error: &Error) {
+        count_request(operation.name(), metric_code(error));
+        if let Some(collection) = self.collection_label() {
+            self.inner.collection_metrics.record(collection, operation, metric_code(error), Duration::ZERO);
+        }
+    }
+
     fn record_request_metrics(&self, operation: Operation, started_at: Duration, error: Option<&Error>) {
         let method = operation.name();
-        let code = error.map_or("ok", |error| error.kind.name());
+        let code = error.map_or("ok", metric_code);
         let duration = self.inner.clock.monotonic().saturating_sub(started_at);
         count_request(method, code);
+        if let Some(collection) = self.collection_label() {
+            self.inner.collection_metrics.record(collection, operation, code, duration);
+        }
         metrics::histogram!("docent_request_seconds", "method" => method).record(duration);
-        self.inner.traffic.record_request(operation, duration, error.map(|error| error.kind));
+        self.context.traffic.record_request(operation, duration, error.map(|error| error.kind));
         if let Some(error) = error
             && matches!(error.kind, ErrorKind::Internal | ErrorKind::Corrupt)
         {

@@ -8,7 +8,7 @@ use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::ItemCommand;
 use docent_types::placement::NodeState;
-use docent_types::{Error, Keyspace, Result, ShardId, UserId};
+use docent_types::{Error, Keyspace, NodeId, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub enum GatewayServingState {
 
 impl Gateway {
     /// Returns why this node should get no requests, or `None` if it is ready. A ready node is not draining, its
-    /// replicas take part in their groups, and it knows a leader for every shard.
+    /// replicas take part in their groups, and it knows a leader for every shard. The last does not apply among several
+    /// collections, where one that is new or broken would take all nodes from the others.
     pub fn not_ready_reason(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             if self.is_draining() {
@@ -37,41 +38,45 @@ impl Gateway {
             if let Some(reason) = self.local_not_ready_reason() {
                 return Some(format!("not ready: {reason}"));
             }
-            if !self.discover_all_leaders().await {
+            if self.newest_metadata().collections.has_only_default() && !self.discover_all_leaders().await {
                 return Some("not ready: some shard has no leader yet".to_owned());
             }
             None
         })
     }
 
-    /// Searches for all unknown leaders, and returns whether every shard has one.
-    async fn discover_all_leaders(&self) -> bool {
-        let Ok(view) = self.metadata_view() else { return false };
-        let mut leaders = self.inner.router.leaders.all();
-        // A cached leader on a node that is down is stale, even if no call has failed yet.
-        leaders.retain(|_, leader| view.is_alive(*leader));
-        let leaderless_shards =
-            view.cluster_metadata.collection.shards.keys().filter(|shard| !leaders.contains_key(shard));
-        let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
-        results.iter().all(|result| result.as_ref().err().is_none_or(Error::is_shard_retired))
+    /// Searches for all unknown leaders of the collection, and returns whether every shard has one.
+    pub fn discover_all_leaders(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Ok(view) = self.metadata_view() else { return false };
+            let leaderless_shards = view.collection.shards.keys().filter(|shard| self.known_leader(**shard).is_none());
+            let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
+            results.iter().all(|result| result.as_ref().err().is_none_or(Error::is_shard_retired))
+        })
+    }
+
+    /// Returns the cached leader of any collection's shard. One on a node that is down is stale, even if no call has
+    /// failed yet.
+    pub fn known_leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.router().leaders.get(shard).filter(|leader| self.newest_metadata().is_node_alive(*leader))
     }
 
     /// Fills the leader cache by sending a request that only a leader serves. Item shards have no such read, so they
     /// get an empty write.
     async fn find_leader(&self, shard: ShardId) -> Result<()> {
-        let tenant = self.tenant();
         let request = match shard.keyspace {
             Keyspace::Users => {
-                let user_id =
-                    UserId::new(self.inner.pseudonym_key.cipher().pseudonymize(IdKind::User, "docent-probe")?)?;
-                ShardRequest::GetUser { shard, tenant, user_id }
+                let user_id = UserId::new(
+                    self.context.pseudonym_keys.stored.cipher().pseudonymize(IdKind::User, "docent-probe")?,
+                )?;
+                ShardRequest::GetUser { shard, user_id }
             }
             Keyspace::Items => {
-                ShardRequest::WriteItems { shard, command: ItemCommand::CreateStubs { tenant, item_ids: Vec::new() } }
+                ShardRequest::WriteItems { shard, command: ItemCommand::CreateStubs { item_ids: Vec::new() } }
             }
         };
         let deadline = Deadline::after(LEADER_PROBE_TIMEOUT);
-        self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+        self.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
         Ok(())
     }
 
@@ -115,7 +120,7 @@ impl Gateway {
 
     fn is_serving(&self) -> bool {
         let Ok(view) = self.metadata_view() else { return false };
-        let local_node = view.cluster_metadata.nodes.get(&self.inner.router.local_node_id);
+        let local_node = view.cluster_metadata.nodes.get(&self.router().local_node_id);
         local_node.is_none_or(|node| node.state == NodeState::Active)
             && !self.is_draining()
             && self.local_not_ready_reason().is_none()

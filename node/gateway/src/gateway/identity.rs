@@ -6,12 +6,13 @@ use crate::identity::pseudonyms::IdTranslator;
 use docent_security::backup_key::BackupKey;
 use docent_security::data_key::DataKey;
 use docent_types::api_key::{ApiKeyId, Role, RoleSet};
-use docent_types::{Result, TenantId, UserId};
+use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::{Result, UserId};
 use std::sync::Arc;
 
 impl Gateway {
     pub fn backup_key(&self) -> BackupKey {
-        BackupKey::new(self.data_key())
+        BackupKey::new(self.data_key(), &self.collection().pseudonym_scope)
     }
 
     /// Returns the last uses of keys on this node that its next heartbeat should report.
@@ -28,11 +29,7 @@ impl Gateway {
     /// Returns a handle with only `role`, for a step of an authorized operation that reads more than its caller may.
     /// The caller must not get to see what the handle returns.
     pub fn for_internal_read(&self, role: Role) -> Gateway {
-        self.with_principal(Principal::new(self.tenant(), RoleSet::of(&[role])))
-    }
-
-    pub fn tenant(&self) -> TenantId {
-        self.principal.tenant.clone()
+        self.with_principal(Principal::new(RoleSet::of(&[role])))
     }
 
     /// Returns a handle for the same caller. With `is_pseudonymous`, its responses hold pseudonyms even if the caller
@@ -54,13 +51,12 @@ impl Gateway {
 
     /// Returns a translator for this handle's caller. A batch should use one for all of its entries.
     pub fn id_translator(&self) -> IdTranslator {
-        let fingerprint = self.inner.data_key.fingerprint();
-        IdTranslator::new(
-            self.inner.pseudonym_key.cipher(),
-            fingerprint,
-            self.principal.clone(),
-            self.is_pseudonymous(),
-        )
+        IdTranslator::new(&self.context.pseudonym_keys, self.principal.clone(), self.is_pseudonymous())
+    }
+
+    /// Names the key of the collection's stored pseudonyms. For `default`, it is the fingerprint of the data key.
+    pub fn pseudonym_fingerprint(&self) -> DataKeyFingerprint {
+        self.context.pseudonym_keys.stored.fingerprint()
     }
 
     /// Calls [`IdTranslator::identify_user`] for a single user.

@@ -6,6 +6,7 @@ use crate::state::metadata_age::LeaderReport;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::BackupActivityChange;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::rules::Scenario;
 use docent_types::schema::Schema;
@@ -21,7 +22,7 @@ impl Gateway {
     /// Sends a change to the coordinators, and waits until this node's copy of the cluster metadata reflects it.
     pub fn change_cluster_metadata(&self, request: CoordinatorRequest) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            match self.inner.coordinators.call(request, self.write_deadline()).await? {
+            match self.coordinators().call(request, self.write_deadline()).await? {
                 CoordinatorResponse::MetadataIndex(index) => {
                     self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.index >= index).await;
                     Ok(())
@@ -40,12 +41,24 @@ impl Gateway {
         self.wait_for_boxed_condition(timeout, Box::new(condition))
     }
 
+    /// Like [`Gateway::wait_for_metadata`], for a condition on this handle's collection.
+    pub fn wait_for_collection<'a>(
+        &self,
+        timeout: Duration,
+        condition: impl Fn(&CollectionState) -> bool + Send + 'a,
+    ) -> BoxFuture<'a, bool> {
+        let id = self.collection_id();
+        self.wait_for_metadata(timeout, move |metadata| {
+            metadata.collections.get(id).is_some_and(|state| condition(state))
+        })
+    }
+
     fn wait_for_boxed_condition<'a>(
         &self,
         timeout: Duration,
         condition: Box<dyn Fn(&ClusterMetadata) -> bool + Send + 'a>,
     ) -> BoxFuture<'a, bool> {
-        let mut updates = self.inner.router.cluster_metadata.clone();
+        let mut updates = self.router().cluster_metadata.clone();
         Box::pin(async move {
             let result = tokio::time::timeout(timeout, updates.wait_for(move |metadata| condition(metadata))).await;
             matches!(result, Ok(Ok(_)))
@@ -55,20 +68,20 @@ impl Gateway {
     /// Records the metadata index with which the coordinators' leader has just responded to a heartbeat.
     pub fn record_leader_metadata_index(&self, index: u64) {
         let report = LeaderReport { index, received_at: self.inner.clock.monotonic() };
-        let local_index = self.inner.router.cluster_metadata.borrow().index;
+        let local_index = self.router().cluster_metadata.borrow().index;
         self.inner.metadata_confirmations.lock().record(report, local_index);
     }
 
     /// Returns the milliseconds since this node's copy was last known to be current, or `None` if it has not been since
     /// the node started.
     pub fn metadata_age_ms(&self) -> Option<u64> {
-        let local_index = self.inner.router.cluster_metadata.borrow().index;
+        let local_index = self.router().cluster_metadata.borrow().index;
         let confirmed_at = self.inner.metadata_confirmations.lock().confirm(local_index)?;
         Some(self.inner.clock.monotonic().saturating_sub(confirmed_at).as_millis() as u64)
     }
 
     pub fn current_schema(&self) -> Arc<Schema> {
-        self.inner.router.cluster_metadata.borrow().collection.schema.clone()
+        self.collection().schema.clone()
     }
 
     /// Ends this node's attempt at a scheduled backup, with the reason if it has failed.
@@ -96,18 +109,18 @@ impl Gateway {
     }
 
     pub fn metadata_view(&self) -> Result<MetadataView> {
-        self.inner.router.metadata_view()
+        self.router().metadata_view()
     }
 
     /// Returns this node's copy of the cluster metadata.
     pub fn newest_metadata(&self) -> Arc<ClusterMetadata> {
-        self.inner.router.cluster_metadata.borrow().clone()
+        self.router().cluster_metadata.borrow().clone()
     }
 
-    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every
+    /// Returns the collection as this gateway routes by it. Unlike the coordinators' copy, it reflects every
     /// split that this gateway has met.
-    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
-        self.inner.router.routing_metadata()
+    pub fn routing_collection(&self) -> Arc<CollectionState> {
+        self.router().retired_shards.apply_to(self.collection())
     }
 }
 
@@ -117,15 +130,17 @@ pub fn unexpected_coordinator_response() -> Error {
 
 /// Checks that the nodes have loaded a version, as they do with the live one, its rollback target, staged ones and
 /// those of experiments.
-pub fn check_version_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
+pub fn check_version_is_loaded(cluster: &ClusterMetadata, collection: &CollectionState, version: u64) -> Result<()> {
     let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
-    let Some(model) = metadata.collection.models.get(&version) else {
+    let Some(model) = collection.models.get(&version) else {
         return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
     };
     let reason = match model.state {
-        ModelState::Staged if !metadata.is_version_loaded(version) => "is being reloaded; try again in a minute",
+        ModelState::Staged if !collection.is_version_loaded(cluster, version) => {
+            "is being reloaded; try again in a minute"
+        }
         ModelState::Live | ModelState::Staged => return Ok(()),
-        ModelState::Retired if metadata.is_version_loaded(version) => return Ok(()),
+        ModelState::Retired if collection.is_version_loaded(cluster, version) => return Ok(()),
         ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",
         ModelState::Validated => "is still being loaded; try again when it is staged",
         ModelState::Failed => "could not be loaded; choose another one",
@@ -134,8 +149,8 @@ pub fn check_version_is_loaded(metadata: &ClusterMetadata, version: u64) -> Resu
 }
 
 /// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.
-pub fn find_scenario<'a>(metadata: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
-    let Some(scenario) = metadata.collection.scenarios.get(name) else {
+pub fn find_scenario<'a>(collection: &'a CollectionState, name: &str) -> Result<&'a Scenario> {
+    let Some(scenario) = collection.scenarios.get(name) else {
         let message = format!("there is no scenario {name:.64}; `docent scenario show` lists them");
         return Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("scenario"));
     };

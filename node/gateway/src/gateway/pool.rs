@@ -3,6 +3,7 @@
 //! Anybody can get a page's credentials, so nothing that such a request holds may be missing for the backend's.
 
 use super::Gateway;
+pub use crate::admission::CallerClass;
 use crate::admission::decoding_queue::DecodingQueue;
 use crate::admission::large_body_queue::LargeBodyQueue;
 use crate::admission::long_list_queue::LongListQueue;
@@ -10,7 +11,6 @@ use crate::admission::memory_budget::MemoryBudget;
 use crate::admission::slot_queue::{SlotLimits, SlotQueue};
 use crate::settings::GatewaySettings;
 use crate::state::held_lists::HeldLists;
-use crate::state::outbox::OutboxDestination;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::recommendation_store::StoredRecommendation;
@@ -29,15 +29,6 @@ const MIN_PUBLIC_MEMORY_BYTES: usize = 2 * MAX_REQUEST_BYTES;
 const MAX_PUBLIC_EVENTS_IN_FLIGHT: usize = 1_000;
 /// The most queries, and the most writes, that wait for a slot: one for each connection of a default port.
 const MAX_WAITING_REQUESTS: usize = 4_096;
-
-/// The callers who share an [`AdmissionPool`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallerClass {
-    /// Callers with a secret key, the node itself, and callers without a key on a port that needs none.
-    Backend,
-    /// Publishable keys, user tokens, and callers who have not proved who they are.
-    Public,
-}
 
 /// The resources of one class of callers.
 pub struct AdmissionPool {
@@ -65,7 +56,7 @@ impl AdmissionPool {
             decoding_queue: (class == CallerClass::Public).then_some(decoding_queue),
             held_lists: HeldLists::default(),
             query_slots: new_slot_queue(settings.in_flight_max, settings.active_queries_max),
-            long_lists: LongListQueue::new(new_semaphore(settings.large_queries_in_flight_max)),
+            long_lists: LongListQueue::new(settings.large_queries_in_flight_max),
             // Concurrent writes share messages and syncs, so all of them may be active.
             write_slots: new_slot_queue(settings.writes_in_flight_max, settings.writes_in_flight_max),
         }
@@ -135,7 +126,11 @@ impl Gateway {
     }
 
     pub(super) fn caller_pool(&self) -> &AdmissionPool {
-        self.pool(if self.principal.is_browser() { CallerClass::Public } else { CallerClass::Backend })
+        self.pool(self.caller_class())
+    }
+
+    pub(super) fn caller_class(&self) -> CallerClass {
+        if self.principal.is_browser() { CallerClass::Public } else { CallerClass::Backend }
     }
 
     /// Waits until the caller may hand `work` to the shards. The backend needs no permit, and never waits.
@@ -151,7 +146,7 @@ impl Gateway {
             return Ok(None);
         }
         // The future is boxed, so that it does not enlarge those of the backend's requests.
-        let permit = Box::pin(self.inner.public_shard_work.acquire(work, deadline)).await;
+        let permit = Box::pin(self.context.public_shard_work.acquire(work, deadline)).await;
         if permit.is_none() {
             self.inner.recent_alerts.record_limit_reached(PUBLIC_LIMIT_NAME);
             return Err(Error::new(ErrorKind::DeadlineExceeded, "timed out behind other requests of browsers"));
@@ -162,7 +157,7 @@ impl Gateway {
     /// Queues a served list for storage, and returns false if the queue is full. Browsers may fill only half of it.
     pub fn enqueue_recommendation(
         &self,
-        destination: OutboxDestination,
+        destination: ShardId,
         user_id: UserId,
         recommendation: StoredRecommendation,
     ) -> bool {
@@ -186,10 +181,6 @@ fn new_slot_queue(max_running: usize, max_active: usize) -> SlotQueue {
     SlotQueue::new(SlotLimits { max_running, max_active, max_waiting: MAX_WAITING_REQUESTS })
 }
 
-pub(super) fn new_semaphore(max: usize) -> Semaphore {
-    Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,7 +190,7 @@ mod tests {
     async fn reads_that_wait_for_one_shard_delay_no_other_work() {
         let limiter = ShardWorkLimiter::new(&GatewaySettings::default());
         let acquire = |work| limiter.acquire(work, Deadline::after(Duration::from_secs(1)));
-        let read = |index| ShardWork::LeaderRead(ShardId { keyspace: Keyspace::Users, index });
+        let read = |index| ShardWork::LeaderRead(ShardId::in_default_collection(Keyspace::Users, index));
         let mut permits = Vec::new();
         while let Some(permit) = acquire(read(0)).await {
             permits.push(permit);

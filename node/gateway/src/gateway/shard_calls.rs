@@ -31,14 +31,14 @@ impl Gateway {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<ShardResponse>> {
         Box::pin(async move {
-            let call = self.inner.router.peer_client.call(node, ServiceId::Shard, request.encode(), deadline);
+            let call = self.router().peer_client.call(node, ServiceId::Shard, request.encode(), deadline);
             ShardResponse::decode(&deadline.run_with_timeout("the replica", call).await?)
         })
     }
 
     /// Records a shard's leader that was learned outside of any request, from the Raft status of a local replica.
     pub fn record_leader(&self, shard: ShardId, leader: NodeId) {
-        self.inner.router.leaders.confirm(shard, leader, false);
+        self.router().leaders.confirm(shard, leader, false);
     }
 
     /// Groups the entries of a batch by shard and into proposals, and calls `write` for each proposal. Returns the
@@ -60,13 +60,12 @@ impl Gateway {
         id: fn(&T) -> &str,
         write: impl Fn(ShardId, Vec<T>) -> F + Sync,
     ) -> Result<Vec<R>> {
-        let tenant = self.tenant();
         let mut results = Vec::new();
         while !entries.is_empty() {
             let view = self.metadata_view()?;
             let mut entries_by_shard: ShardMap<Vec<T>> = ShardMap::default();
             for entry in std::mem::take(&mut entries) {
-                entries_by_shard.push(view.shard_for_id(keyspace, &tenant, id(&entry))?, entry);
+                entries_by_shard.push(view.shard_for_id(keyspace, id(&entry))?, entry);
             }
             let mut writes = Vec::new();
             for (shard, shard_entries) in entries_by_shard {
@@ -96,7 +95,8 @@ impl Gateway {
                 Keyspace::Users => ShardRequest::WriteUsers { shard: child, command: UserCommand::Split(step) },
                 Keyspace::Items => ShardRequest::WriteItems { shard: child, command: ItemCommand::Split(step) },
             };
-            match self.inner.router.call_leader(child, &request, RetryPolicy::Deduplicated, deadline).await? {
+            let router = self.router().for_collection(child.collection);
+            match router.call_leader(child, &request, RetryPolicy::Deduplicated, deadline).await? {
                 ShardResponse::WroteUsers { outcome: UserOutcome::Split(outcome), .. }
                 | ShardResponse::WroteItems { outcome: ItemOutcome::Split(outcome), .. } => Ok(outcome),
                 _ => Err(unexpected_shard_response(child)),
@@ -114,7 +114,7 @@ impl Gateway {
     ) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let body = ShardRequest::IsReadyToServe { shard: child, versions }.encode();
-            let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, deadline);
+            let call = self.router().peer_client.call(node, ServiceId::Shard, body, deadline);
             let response = deadline.run_with_timeout("the readiness of a replica", call).await;
             let response = response.and_then(|bytes| ShardResponse::decode(&bytes));
             matches!(response, Ok(ShardResponse::IsReadyToServe(true)))

@@ -4,17 +4,23 @@
 
 use super::principal::Principal;
 use super::rate_limiter::RateLimiter;
-use docent_runtime::Clock;
+use docent_runtime::{Clock, Deadline};
 use docent_security::api_key::{self, KeyRejection};
 use docent_security::data_key::DataKey;
 use docent_security::user_token::{self, SigningRootKey, UserToken};
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, Result, TenantId};
+use docent_types::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// The longest wait for a key or a collection that may just have been created through another node.
+pub const CREATION_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(500);
+/// After a wait in vain, unknown keys are refused at once for this long, so that strangers cannot park requests.
+const NEW_KEY_WAIT_PAUSE: Duration = Duration::from_secs(5);
 
 /// Authenticates the clients of one node.
 pub struct KeyAuthenticator {
@@ -23,6 +29,8 @@ pub struct KeyAuthenticator {
     signing_root_key: SigningRootKey,
     /// Only authenticated keys have an entry, so strangers cannot make it grow.
     usage: Mutex<BTreeMap<ApiKeyId, KeyUsage>>,
+    /// The monotonic time from which a request may wait for a new key again.
+    waits_resume_at: Mutex<Duration>,
 }
 
 /// The use of one key on this node.
@@ -43,24 +51,39 @@ impl KeyAuthenticator {
             clock,
             signing_root_key: SigningRootKey::new(data_key),
             usage: Mutex::default(),
+            waits_resume_at: Mutex::default(),
         }
     }
 
     /// Returns the caller whom the value of an `Authorization` header proves.
-    pub fn authenticate(
-        self: &Arc<Self>,
-        tenant: TenantId,
-        authorization: Option<&[u8]>,
-    ) -> Result<Principal, KeyRejection> {
+    pub fn authenticate(self: &Arc<Self>, authorization: Option<&[u8]>) -> Result<Principal, KeyRejection> {
         let metadata = self.cluster_metadata.borrow();
         let now_ms = self.clock.now_ms();
         if authorization.and_then(api_key::presented_kind) == Some(ApiKeyKind::Signing) {
             let text = authorization.and_then(api_key::bearer_token).ok_or(KeyRejection::Malformed)?;
             let (signing_key, token) = user_token::verify(&metadata, &self.signing_root_key, text, now_ms)?;
-            return Ok(Principal::for_token(tenant, signing_key, token, self.clone()));
+            return Ok(Principal::for_token(signing_key, token, self.clone()));
         }
         let key = api_key::authenticate(&metadata, authorization, now_ms)?;
-        Ok(Principal::for_key(tenant, key, self.clone()))
+        Ok(Principal::for_key(key, self.clone()))
+    }
+
+    /// Like [`KeyAuthenticator::authenticate`], but waits briefly for an unknown key to reach this node.
+    pub async fn wait_for_new_key(self: &Arc<Self>, authorization: Option<&[u8]>) -> Result<Principal, KeyRejection> {
+        let may_wait = self.clock.monotonic() >= *self.waits_resume_at.lock();
+        let deadline = Deadline::after(CREATION_PROPAGATION_TIMEOUT);
+        let mut updates = self.cluster_metadata.clone();
+        loop {
+            updates.mark_unchanged();
+            let result = self.authenticate(authorization);
+            if !may_wait || !result.as_ref().is_err_and(KeyRejection::may_be_new_key) {
+                return result;
+            }
+            if !matches!(tokio::time::timeout(deadline.remaining(), updates.changed()).await, Ok(Ok(()))) {
+                *self.waits_resume_at.lock() = self.clock.monotonic() + NEW_KEY_WAIT_PAUSE;
+                return result;
+            }
+        }
     }
 
     /// Checks a token that was verified earlier.

@@ -8,7 +8,7 @@ use docent_security::user_token::UserToken;
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, Role, RoleSet, VISITOR_ID_PREFIX};
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::pseudonym::parse_exported;
-use docent_types::{Error, ErrorKind, Result, TenantId};
+use docent_types::{CollectionId, CollectionName, Error, ErrorKind, Result};
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
@@ -17,8 +17,6 @@ const ROLES_WITH_PLAIN_IDS: [Role; 3] = [Role::Ingest, Role::Query, Role::Person
 
 /// The identity and roles of a caller. The query port creates one for each request.
 pub struct Principal {
-    /// The tenant whose users and items the caller reads and writes.
-    pub tenant: TenantId,
     pub roles: RoleSet,
     credential: Credential,
     /// The first operation of the request that was refused or is audited. It can be more specific than the operation of
@@ -26,6 +24,8 @@ pub struct Principal {
     audited_operation: OnceLock<Operation>,
     /// The key that the request created or revoked.
     audited_target_key: OnceLock<ApiKeyId>,
+    /// The collection that the request changed, if it may be another than the one in which it acts.
+    audited_collection: OnceLock<CollectionName>,
 }
 
 /// How a caller has proved its roles.
@@ -40,36 +40,41 @@ enum Credential {
 
 impl Principal {
     /// Creates a caller that has `roles` without presenting a key.
-    pub fn new(tenant: TenantId, roles: RoleSet) -> Principal {
+    pub fn new(roles: RoleSet) -> Principal {
         Principal {
-            tenant,
             roles,
             credential: Credential::None,
             audited_operation: OnceLock::new(),
             audited_target_key: OnceLock::new(),
+            audited_collection: OnceLock::new(),
         }
     }
 
-    /// Creates a caller in the default tenant that has `roles` without presenting a key.
+    /// Creates a caller that has `roles` without presenting a key.
     pub fn with_roles(roles: &[Role]) -> Principal {
-        Principal::new(TenantId::default(), RoleSet::of(roles))
+        Principal::new(RoleSet::of(roles))
     }
 
     /// Creates the caller that has presented `key`.
-    pub(crate) fn for_key(tenant: TenantId, key: Arc<ApiKey>, authenticator: Arc<KeyAuthenticator>) -> Principal {
-        let principal = Principal::new(tenant, key.roles);
+    pub(crate) fn for_key(key: Arc<ApiKey>, authenticator: Arc<KeyAuthenticator>) -> Principal {
+        let principal = Principal::new(key.roles);
         Principal { credential: Credential::ApiKey(key, authenticator), ..principal }
     }
 
     /// Creates the caller that has presented `token`. It has no roles.
     pub(crate) fn for_token(
-        tenant: TenantId,
         signing_key: Arc<ApiKey>,
         token: UserToken,
         authenticator: Arc<KeyAuthenticator>,
     ) -> Principal {
-        let principal = Principal::new(tenant, RoleSet::default());
+        let principal = Principal::new(RoleSet::default());
         Principal { credential: Credential::UserToken(signing_key, token, authenticator), ..principal }
+    }
+
+    /// Returns the only collection that the caller reaches, or `None` if it may name any. A browser never chooses, so a
+    /// publishable or signing key that was created without a collection reaches only `default`.
+    pub fn own_collection(&self) -> Option<CollectionId> {
+        self.key()?.collection.or(self.is_browser().then_some(CollectionId::DEFAULT))
     }
 
     /// Returns true if the caller presented a publishable key or a user token.
@@ -182,9 +187,14 @@ impl Principal {
     }
 
     /// Checks that the caller has one of the roles that the table of operations lists for `operation`, or that the
-    /// table opens it to browsers.
+    /// table opens it to browsers. No role lets the key of a collection manage the cluster.
     pub fn check_roles(&self, operation: Operation) -> Result<()> {
         let permission = operation.permission();
+        if permission.needs_cluster_key() && self.own_collection().is_some() && !self.is_browser() {
+            let message =
+                format!("{} needs a key of the cluster, but this key belongs to a collection", operation.name());
+            return Err(Error::new(ErrorKind::PermissionDenied, message));
+        }
         if permission.allows(self.roles) {
             return Ok(());
         }
@@ -215,6 +225,15 @@ impl Principal {
     /// Records the id of the API key that this request creates or revokes, so that the audit log can name it.
     pub fn set_audited_target_key(&self, id: ApiKeyId) {
         self.audited_target_key.get_or_init(|| id);
+    }
+
+    /// Records the collection that this request creates, changes or drops, so that the audit log can name it.
+    pub fn set_audited_collection(&self, name: CollectionName) {
+        self.audited_collection.get_or_init(|| name);
+    }
+
+    pub fn audited_collection(&self) -> Option<&CollectionName> {
+        self.audited_collection.get()
     }
 
     /// Returns the key that the request created or revoked.

@@ -7,10 +7,12 @@
 //! not read personal data therefore learns nothing by storing a pseudonym and reading it back.
 
 use super::principal::Principal;
-use docent_security::pseudonym::{IdCipher, IdKind};
+use docent_security::data_key::DataKey;
+use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
+use docent_types::collection::CollectionState;
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
-use docent_types::pseudonym::{DataKeyFingerprint, STORED_PREFIX, format_exported, parse_exported, parse_stored};
+use docent_types::pseudonym::{STORED_PREFIX, format_exported, parse_exported, parse_stored};
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::AttributeTypes;
@@ -19,23 +21,54 @@ use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
 use std::sync::Arc;
 
+/// The keys of one collection's pseudonyms.
+pub(crate) struct CollectionPseudonymKeys {
+    pub(crate) stored: PseudonymKey,
+    /// A restored copy stores the pseudonyms of its origin, but shows and accepts those of this key. Otherwise its
+    /// administrators could turn the origin's exports into plain ids.
+    exported_by_copy: Option<PseudonymKey>,
+}
+
+impl CollectionPseudonymKeys {
+    pub(crate) fn new(data_key: &DataKey, collection: &CollectionState) -> CollectionPseudonymKeys {
+        let is_copy = collection.name != collection.pseudonym_scope;
+        CollectionPseudonymKeys {
+            stored: PseudonymKey::new(&data_key.for_collection(&collection.pseudonym_scope)),
+            exported_by_copy: is_copy.then(|| PseudonymKey::new(&data_key.for_collection(&collection.name))),
+        }
+    }
+}
+
 /// Translates the ids in one caller's requests to stored pseudonyms, and those in the responses back.
 pub struct IdTranslator {
     /// The expanded key is boxed, because it would add a kilobyte to every future that holds a translator.
     cipher: Box<IdCipher>,
-    fingerprint: DataKeyFingerprint,
+    /// See [`CollectionPseudonymKeys::exported_by_copy`].
+    copy_cipher: Option<Box<IdCipher>>,
     principal: Arc<Principal>,
     is_pseudonymous: bool,
 }
 
 impl IdTranslator {
     pub(crate) fn new(
-        cipher: IdCipher,
-        fingerprint: DataKeyFingerprint,
+        keys: &CollectionPseudonymKeys,
         principal: Arc<Principal>,
         is_pseudonymous: bool,
     ) -> IdTranslator {
-        IdTranslator { cipher: Box::new(cipher), fingerprint, principal, is_pseudonymous }
+        let copy_cipher = keys.exported_by_copy.as_ref().map(|key| Box::new(key.cipher()));
+        IdTranslator { cipher: Box::new(keys.stored.cipher()), copy_cipher, principal, is_pseudonymous }
+    }
+
+    /// Returns the stored pseudonym for a plain id, or for a pseudonym that this collection has exported.
+    fn pseudonymize(&mut self, kind: IdKind, named: &str) -> Result<&str> {
+        if let Some(copy_cipher) = &mut self.copy_cipher
+            && parse_exported(named).is_some()
+        {
+            let authenticated = copy_cipher.pseudonymize(kind, named)?.to_owned();
+            let plain = copy_cipher.reveal(kind, &authenticated).ok_or_else(foreign_pseudonym_error)?;
+            return self.cipher.pseudonymize(kind, plain);
+        }
+        self.cipher.pseudonymize(kind, named)
     }
 
     /// Returns the stored pseudonym of a user whom the caller has named by a plain id or by an exported pseudonym.
@@ -44,7 +77,7 @@ impl IdTranslator {
     /// `Invalid` for the field `user_id`, or the error of [`Principal::authorize_user`].
     pub fn identify_user(&mut self, named: &str) -> Result<UserId> {
         let user_id = self.principal.authorize_user(named)?;
-        UserId::new(self.cipher.pseudonymize(IdKind::User, &user_id)?)
+        UserId::new(self.pseudonymize(IdKind::User, &user_id)?)
     }
 
     /// Identifies the user of a recommendation request, if it has one.
@@ -66,11 +99,11 @@ impl IdTranslator {
     }
 
     pub fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
-        EventId::new(self.cipher.pseudonymize(IdKind::Event, named)?)
+        EventId::new(self.pseudonymize(IdKind::Event, named)?)
     }
 
     pub fn pseudonymize_session_id(&mut self, named: &str) -> Result<Arc<str>> {
-        Ok(self.cipher.pseudonymize(IdKind::Session, named)?.into())
+        Ok(self.pseudonymize(IdKind::Session, named)?.into())
     }
 
     /// Returns the stored pseudonym for a value of an item attribute of the type `user`. Such a value gives no access
@@ -80,7 +113,14 @@ impl IdTranslator {
             return Ok(String::new());
         }
         let shown_owner = self.reveal_shown_owner(named);
-        Ok(self.cipher.pseudonymize(IdKind::User, shown_owner.as_deref().unwrap_or(named))?.to_owned())
+        Ok(self.pseudonymize(IdKind::User, shown_owner.as_deref().unwrap_or(named))?.to_owned())
+    }
+
+    /// Like [`IdTranslator::pseudonymize_owner`], for a text that a rule only compares. A copy's rules may hold the
+    /// pseudonyms of its origin, because it has inherited the scenarios.
+    pub fn pseudonymize_compared_owner(&mut self, named: &str) -> Result<String> {
+        self.pseudonymize_owner(named)
+            .or_else(|error| self.cipher.pseudonymize(IdKind::User, named).map(str::to_owned).or(Err(error)))
     }
 
     /// Returns the plain id if `named` is the pseudonym that browsers see for an item's owner.
@@ -105,6 +145,10 @@ impl IdTranslator {
     }
 
     fn pseudonymize_attribute(&mut self, name: &str, value: &mut String, types: &AttributeTypes) -> Result<()> {
+        // Reading such a value back would reveal whom a pseudonym of the copy's origin stands for.
+        if self.copy_cipher.is_some() && self.cipher.reveal(IdKind::User, value).is_some() {
+            return Err(Error::invalid(format!("attributes.{name}"), "this is a pseudonym of another collection"));
+        }
         // An item keeps its pseudonyms when their declaration is removed, and writing it back must not change them.
         if types.get(name) == Some(&AttributeType::User) || parse_exported(value).is_some() {
             *value = self.pseudonymize_owner(value).map_err(|error| for_field(error, &format!("attributes.{name}")))?;
@@ -117,11 +161,18 @@ impl IdTranslator {
     /// # Errors
     /// `Corrupt` if `stored` is not a pseudonym of this node's data key.
     pub fn present(&mut self, kind: IdKind, stored: &str) -> Result<String> {
-        if self.is_pseudonymous {
-            let ciphertext = parse_stored(stored).ok_or_else(foreign_pseudonym_error)?;
-            return Ok(format_exported(self.fingerprint, ciphertext));
+        if !self.is_pseudonymous {
+            return self.reveal(kind, stored);
         }
-        self.reveal(kind, stored)
+        let (fingerprint, pseudonym) = match &mut self.copy_cipher {
+            // An owner's pseudonym is public, and a copy has inherited users' attributes that hold it.
+            Some(copy_cipher) if kind != IdKind::Owner => {
+                let plain = self.cipher.reveal(kind, stored).ok_or_else(foreign_pseudonym_error)?;
+                (copy_cipher.fingerprint(), copy_cipher.pseudonymize(kind, plain)?)
+            }
+            _ => (self.cipher.fingerprint(), stored),
+        };
+        Ok(format_exported(fingerprint, parse_stored(pseudonym).ok_or_else(foreign_pseudonym_error)?))
     }
 
     /// Returns the plain id of a stored pseudonym, whoever the caller is. It must not reach the caller.

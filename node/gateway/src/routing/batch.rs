@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// Maximum size of an encoded proposal. It is half of Raft's limit, so that one proposal cannot fill Raft's queues.
 pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
-/// Allowance for the rest of a command. Its version, tags, tenant, lengths and timestamps take less than 128 bytes.
+/// Allowance for the rest of a command. Its version, tags, lengths and timestamps take less than 128 bytes.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// Rejects a batch of more than [`limits::MAX_BATCH_SIZE`] entries. `field` is the name of the list, such as `events`.
@@ -57,18 +57,17 @@ pub fn select_by_index<T: Clone>(values: &[T], indexes: &[u32]) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::ItemId;
     use docent_types::command::ItemCommand;
-    use docent_types::{ItemId, TenantId};
     use proptest::prelude::*;
 
     #[test]
     fn ten_thousand_of_the_longest_ids_fit_their_proposals() {
         let ids: Vec<ItemId> = (0..10_000).map(|i| ItemId::new(format!("{i:0>256}")).unwrap()).collect();
-        let tenant = TenantId::default();
         let parts = split_into_proposals(ids.clone());
         assert_eq!(parts.len(), 2);
         for part in &parts {
-            let command = ItemCommand::CreateStubs { tenant: tenant.clone(), item_ids: part.clone() };
+            let command = ItemCommand::CreateStubs { item_ids: part.clone() };
             assert!(codec::encode(&command).len() <= MAX_PROPOSAL_BYTES);
         }
         assert_eq!(parts.concat(), ids);

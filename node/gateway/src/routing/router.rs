@@ -20,7 +20,7 @@ pub mod scatter;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::splits::{self, RetiredShards};
 use crate::settings::GatewaySettings;
-use append_rounds::{AppendRounds, MAX_SMALL_APPEND_BYTES};
+use append_rounds::{AppendLoad, AppendRounds, MAX_SMALL_APPEND_BYTES};
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{APPEND_BATCH_FORMAT, ShardRequest, ShardResponse};
@@ -29,7 +29,7 @@ use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::{Clock, Deadline, Supervisor, traces};
 use docent_types::command::UserCommand;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
+use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use leader_cache::LeaderCache;
@@ -61,17 +61,19 @@ const MAX_LEADER_LOOKUP_WAIT: Duration = Duration::from_millis(500);
 /// Minimum timeout of one attempt, unless the request's deadline is earlier.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Routes requests to nodes.
+/// Routes requests to the shards of one collection. A node's routers share what they learn about leaders and peers.
 pub struct ShardRouter {
+    pub(crate) collection: CollectionId,
     pub peer_client: Arc<dyn PeerClient>,
     pub local_node_id: NodeId,
     pub cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub settings: Arc<GatewaySettings>,
-    pub leaders: LeaderCache,
-    pub(crate) peer_health: PeerHealth,
+    pub leaders: Arc<LeaderCache>,
+    pub(crate) peer_health: Arc<PeerHealth>,
     pub(crate) retired_shards: RetiredShards,
-    pub(crate) append_rounds: AppendRounds,
+    pub(crate) append_rounds: Arc<AppendRounds>,
+    pub(crate) append_load: AppendLoad,
 }
 
 /// The state of one search for a leader.
@@ -88,15 +90,28 @@ struct LeaderSearch {
 }
 
 impl ShardRouter {
-    /// Returns a view of this node's current copy of the cluster metadata.
-    pub fn metadata_view(&self) -> Result<MetadataView> {
-        MetadataView::new(self.routing_metadata())
+    /// Returns a router for the shards of `collection`.
+    pub(crate) fn for_collection(&self, collection: CollectionId) -> ShardRouter {
+        ShardRouter {
+            collection,
+            peer_client: self.peer_client.clone(),
+            local_node_id: self.local_node_id,
+            cluster_metadata: self.cluster_metadata.clone(),
+            clock: self.clock.clone(),
+            settings: self.settings.clone(),
+            leaders: self.leaders.clone(),
+            peer_health: self.peer_health.clone(),
+            retired_shards: RetiredShards::default(),
+            append_rounds: self.append_rounds.clone(),
+            append_load: AppendLoad::default(),
+        }
     }
 
-    /// Returns this node's copy of the cluster metadata, with the splits applied that have completed since.
-    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
+    /// Returns a view of this node's copy of the cluster metadata, with the splits applied that have completed since.
+    pub fn metadata_view(&self) -> Result<MetadataView> {
         let metadata = self.cluster_metadata.borrow().clone();
-        self.retired_shards.apply_to(metadata)
+        let collection = self.retired_shards.apply_to(metadata.collections.require(self.collection)?.clone());
+        MetadataView::new(metadata, collection)
     }
 
     /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary. If the shard
@@ -114,11 +129,14 @@ impl ShardRouter {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<ShardResponse>> {
         Box::pin(async move {
+            if request.adds_data() {
+                self.cluster_metadata.borrow().collections.require(self.collection)?.ensure_not_full()?;
+            }
             let mut search = LeaderSearch::new(shard, retry_policy);
             let mut body = request.encode();
             self.cluster_metadata.borrow().require_format_of(&body)?;
             let started_at = self.clock.monotonic();
-            let append = self.can_join_round(shard, request, &body).then(|| self.append_rounds.start_append());
+            let append = self.can_join_round(shard, request, &body).then(|| self.append_load.start_append());
             // Only the first attempt joins a round, which the search for a leader would delay.
             let should_queue = AtomicBool::new(append.as_ref().is_some_and(|append| append.should_queue));
             loop {
@@ -171,8 +189,7 @@ impl ShardRouter {
             return false;
         }
         let metadata = self.cluster_metadata.borrow();
-        let is_replicated =
-            metadata.collection.shards.get(&shard).is_some_and(|placement| placement.replicas.len() > 1);
+        let is_replicated = metadata.shard(shard).is_some_and(|placement| placement.replicas.len() > 1);
         is_replicated && metadata.format() >= APPEND_BATCH_FORMAT
     }
 
@@ -211,12 +228,16 @@ impl ShardRouter {
         call: impl Fn(NodeId, Deadline) -> BoxFuture<'static, Result<T>>,
     ) -> Result<T> {
         let shard = search.shard;
+        if shard.collection != self.collection {
+            return Err(Error::new(ErrorKind::Internal, format!("shard {shard} is not in the request's collection")));
+        }
         let mut lookup_permit = None;
         let mut discovery_count = self.leaders.leader_discovery_count(shard);
         let mut attempts = 0;
         while attempts < MAX_LEADER_ATTEMPTS && !deadline.has_passed() {
             attempts += 1;
-            if self.cluster_metadata.borrow().collection.retired_shards.contains_key(&shard) {
+            if self.cluster_metadata.borrow().collections.require(self.collection)?.retired_shards.contains_key(&shard)
+            {
                 return Err(Error::shard_retired(shard));
             }
             let replicas = self.replicas_by_health(shard);

@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn shards_are_sorted_and_the_entries_of_each_keep_their_order() {
-        let shard = |index| ShardId { keyspace: Keyspace::Users, index };
+        let shard = |index| ShardId::in_default_collection(Keyspace::Users, index);
         let mut groups = ShardMap::default();
         for (index, entry) in [(2, 'c'), (0, 'b'), (2, 'a')] {
             groups.push(shard(index), entry);

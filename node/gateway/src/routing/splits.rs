@@ -10,8 +10,8 @@ use docent_proto::internal::audience::AudienceScanRequest;
 use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
+use docent_types::collection::CollectionState;
 use docent_types::command::{ItemCommand, UserCommand};
-use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, UserId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -24,8 +24,8 @@ pub(crate) struct RetiredShards(Mutex<RetiredShardsState>);
 #[derive(Default)]
 struct RetiredShardsState {
     shards: BTreeSet<ShardId>,
-    /// The last result of [`RetiredShards::apply_to`], which is too expensive to compute for every request.
-    cached: Option<Arc<ClusterMetadata>>,
+    /// The last argument and result of [`RetiredShards::apply_to`], which is too expensive to run for every request.
+    cached: Option<(Arc<CollectionState>, Arc<CollectionState>)>,
 }
 
 impl RetiredShards {
@@ -36,23 +36,26 @@ impl RetiredShards {
         }
     }
 
-    /// Returns `metadata` with the splits finished whose parents are known to have retired.
-    pub(crate) fn apply_to(&self, metadata: Arc<ClusterMetadata>) -> Arc<ClusterMetadata> {
-        if metadata.collection.shard_splits.is_empty() {
-            return metadata;
+    /// Returns `collection` with the splits finished whose parents are known to have retired.
+    pub(crate) fn apply_to(&self, collection: Arc<CollectionState>) -> Arc<CollectionState> {
+        if collection.shard_splits.is_empty() {
+            return collection;
         }
         let mut state = self.0.lock();
-        if !metadata.collection.shard_splits.keys().any(|parent| state.shards.contains(parent)) {
-            return metadata;
+        if !collection.shard_splits.keys().any(|parent| state.shards.contains(parent)) {
+            return collection;
         }
-        if let Some(cached) = state.cached.as_ref().filter(|cached| cached.index == metadata.index) {
-            return cached.clone();
+        if let Some((original, updated)) = &state.cached
+            && Arc::ptr_eq(original, &collection)
+        {
+            return updated.clone();
         }
-        let mut updated = (*metadata).clone();
+        let mut updated = collection.clone();
         for parent in &state.shards {
-            updated.replace_with_children(*parent);
+            Arc::make_mut(&mut updated).replace_with_children(*parent);
         }
-        state.cached.insert(Arc::new(updated)).clone()
+        state.cached = Some((collection, updated.clone()));
+        updated
     }
 }
 
@@ -91,25 +94,22 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
     let (shard, owner) = match &mut request {
         ShardRequest::WriteUsers { shard, command } => (shard, owner_of_user_command(view, command)?),
         ShardRequest::WriteItems { shard, command } => (shard, owner_of_item_command(view, command)?),
-        ShardRequest::GetUser { shard, tenant, user_id }
-        | ShardRequest::UserEvents { shard, tenant, user_id, .. }
-        | ShardRequest::ExportUser { shard, tenant, user_id, .. }
-        | ShardRequest::UserState { shard, tenant, user_id, .. }
-        | ShardRequest::Explain { shard, tenant, user_id, .. }
+        ShardRequest::GetUser { shard, user_id }
+        | ShardRequest::UserEvents { shard, user_id, .. }
+        | ShardRequest::ExportUser { shard, user_id, .. }
+        | ShardRequest::UserState { shard, user_id, .. }
+        | ShardRequest::Explain { shard, user_id, .. }
         | ShardRequest::MeasureReasons(MeasureReasonsRequest {
-            shard,
-            tenant,
-            history: ExplainedHistory::User(user_id),
-            ..
+            shard, history: ExplainedHistory::User(user_id), ..
         })
-        | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
-        | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
+        | ShardRequest::ListStoredRecommendations { shard, user_id, .. }
+        | ShardRequest::MergeState { shard, user_id } => (shard, view.user_shard(user_id).ok()?),
         ShardRequest::ListPurchases(purchases) => {
-            let owner = view.user_shard(&purchases.tenant, &purchases.user_id).ok()?;
+            let owner = view.user_shard(&purchases.user_id).ok()?;
             (&mut purchases.shard, owner)
         }
         ShardRequest::ReadHistoryItems(read) => {
-            let owner = view.user_shard(&read.tenant, &read.user_id).ok()?;
+            let owner = view.user_shard(&read.user_id).ok()?;
             (&mut read.shard, owner)
         }
         ShardRequest::ListItems(list)
@@ -126,33 +126,28 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
 }
 
 fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<ShardId> {
-    let (tenant, ids): (_, Vec<&UserId>) = match command {
-        UserCommand::Append { tenant, events, .. }
-        | UserCommand::ImportEvents { tenant, events }
-        | UserCommand::ReplaceEvents { tenant, events } => {
-            (tenant, events.iter().map(|event| &event.user_id).collect())
+    let ids: Vec<&UserId> = match command {
+        UserCommand::Append { events, .. }
+        | UserCommand::ImportEvents { events }
+        | UserCommand::ReplaceEvents { events } => events.iter().map(|event| &event.user_id).collect(),
+        UserCommand::PutProfiles { profiles } => profiles.iter().map(|profile| &profile.user_id).collect(),
+        UserCommand::ImportUsers { users, .. } => users.iter().map(|user| &user.user_id).collect(),
+        UserCommand::ImportUpdates { updates, .. } => updates.iter().map(|update| &update.user.user_id).collect(),
+        UserCommand::StoreRecommendations { recommendations, .. } => {
+            recommendations.iter().map(|(user_id, _)| user_id).collect()
         }
-        UserCommand::PutProfiles { tenant, profiles } => {
-            (tenant, profiles.iter().map(|profile| &profile.user_id).collect())
+        UserCommand::ExpireRecommendations { user_ids, .. } | UserCommand::RemoveEnrollments { user_ids, .. } => {
+            user_ids.iter().collect()
         }
-        UserCommand::ImportUsers { tenant, users, .. } => (tenant, users.iter().map(|user| &user.user_id).collect()),
-        UserCommand::ImportUpdates { tenant, updates, .. } => {
-            (tenant, updates.iter().map(|update| &update.user.user_id).collect())
-        }
-        UserCommand::StoreRecommendations { tenant, recommendations, .. } => {
-            (tenant, recommendations.iter().map(|(user_id, _)| user_id).collect())
-        }
-        UserCommand::ExpireRecommendations { tenant, user_ids, .. }
-        | UserCommand::RemoveEnrollments { tenant, user_ids, .. } => (tenant, user_ids.iter().collect()),
-        UserCommand::SetConsent { tenant, user_id, .. }
-        | UserCommand::Enroll { tenant, user_id, .. }
-        | UserCommand::SetBlocks { tenant, user_id, .. }
-        | UserCommand::Change { tenant, user_id, .. }
-        | UserCommand::DeleteEvents { tenant, user_id, .. }
-        | UserCommand::DeleteUser { tenant, user_id, .. }
-        | UserCommand::RefundOrder { tenant, user_id, .. }
-        | UserCommand::IfRevision { tenant, user_id, .. } => (tenant, vec![user_id]),
-        UserCommand::Merge { tenant, link, step } => (tenant, vec![step.target(link)]),
+        UserCommand::SetConsent { user_id, .. }
+        | UserCommand::Enroll { user_id, .. }
+        | UserCommand::SetBlocks { user_id, .. }
+        | UserCommand::Change { user_id, .. }
+        | UserCommand::DeleteEvents { user_id, .. }
+        | UserCommand::DeleteUser { user_id, .. }
+        | UserCommand::RefundOrder { user_id, .. }
+        | UserCommand::IfRevision { user_id, .. } => vec![user_id],
+        UserCommand::Merge { link, step } => vec![step.target(link)],
         UserCommand::Forwarded { command, .. } | UserCommand::Idempotent { command, .. } => {
             return owner_of_user_command(view, command);
         }
@@ -166,24 +161,22 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,
     };
-    sole_owner(ids.into_iter().map(|id| view.user_shard(tenant, id)))
+    sole_owner(ids.into_iter().map(|id| view.user_shard(id)))
 }
 
 fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<ShardId> {
-    let (tenant, ids): (_, Vec<&ItemId>) = match command {
-        ItemCommand::CreateStubs { tenant, item_ids }
-        | ItemCommand::CreateTombstones { tenant, item_ids }
-        | ItemCommand::ReleaseStubs { tenant, item_ids }
-        | ItemCommand::RemoveStubs { tenant, item_ids } => (tenant, item_ids.iter().collect()),
-        ItemCommand::Put { tenant, items } => (tenant, items.iter().map(|item| &item.item_id).collect()),
-        ItemCommand::Change { tenant, changes } => (tenant, changes.iter().map(|(item_id, _)| item_id).collect()),
-        ItemCommand::Import { tenant, items, .. } => (tenant, items.iter().map(|state| &state.item.item_id).collect()),
-        ItemCommand::ImportUpdates { tenant, updates, .. } => {
-            (tenant, updates.iter().map(|update| &update.item_id).collect())
-        }
-        ItemCommand::SetTakenDown { tenant, item_id, .. }
-        | ItemCommand::Delete { tenant, item_id, .. }
-        | ItemCommand::IfRevision { tenant, item_id, .. } => (tenant, vec![item_id]),
+    let ids: Vec<&ItemId> = match command {
+        ItemCommand::CreateStubs { item_ids }
+        | ItemCommand::CreateTombstones { item_ids }
+        | ItemCommand::ReleaseStubs { item_ids }
+        | ItemCommand::RemoveStubs { item_ids } => item_ids.iter().collect(),
+        ItemCommand::Put { items } => items.iter().map(|item| &item.item_id).collect(),
+        ItemCommand::Change { changes } => changes.iter().map(|(item_id, _)| item_id).collect(),
+        ItemCommand::Import { items, .. } => items.iter().map(|state| &state.item.item_id).collect(),
+        ItemCommand::ImportUpdates { updates, .. } => updates.iter().map(|update| &update.item_id).collect(),
+        ItemCommand::SetTakenDown { item_id, .. }
+        | ItemCommand::Delete { item_id, .. }
+        | ItemCommand::IfRevision { item_id, .. } => vec![item_id],
         ItemCommand::Idempotent { command, .. } => return owner_of_item_command(view, command),
         ItemCommand::Digest
         | ItemCommand::Restore(_)
@@ -191,7 +184,7 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
         | ItemCommand::UndoImport { .. }
         | ItemCommand::Split(_) => return None,
     };
-    sole_owner(ids.into_iter().map(|id| view.item_shard(tenant, id)))
+    sole_owner(ids.into_iter().map(|id| view.item_shard(id)))
 }
 
 fn sole_owner(owners: impl Iterator<Item = Result<ShardId>>) -> Option<ShardId> {

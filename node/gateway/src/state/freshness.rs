@@ -1,47 +1,73 @@
 //! Hands a sample of acknowledged writes to the probes that measure freshness.
 
-use docent_types::{LogPosition, NodeId, UserId};
+use docent_types::traffic::{TRAFFIC_INTERVAL_COUNT, TRAFFIC_INTERVAL_MS};
+use docent_types::{CollectionId, LogPosition, NodeId, UserId};
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The samplers that select acknowledged writes for measuring how soon they become visible.
+/// How long writes are probed after a request for an overview: as long as its history is.
+pub(crate) const OVERVIEW_PROBING_PERIOD: Duration =
+    Duration::from_millis((TRAFFIC_INTERVAL_COUNT * TRAFFIC_INTERVAL_MS) as u64);
+/// The most probes that a node runs at a time, for all collections.
+const MAX_PROBES: usize = 16;
+
+/// What a probe needs to know about a write.
+pub enum SampledWrite {
+    Event(UserId),
+    /// The log position of a write of items, and the nodes that may serve them.
+    Items(LogPosition, Vec<NodeId>),
+}
+
+impl SampledWrite {
+    /// Returns the label `write` of the metric.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            SampledWrite::Event(_) => "event",
+            SampledWrite::Items(..) => "item",
+        }
+    }
+}
+
+/// A write that was chosen for a probe.
+pub struct FreshnessSample {
+    pub collection: CollectionId,
+    pub write: SampledWrite,
+    pub acknowledged_at: Instant,
+}
+
+/// Chooses a write only if none of its kind and collection is being probed, so that no sample's time includes queueing.
 #[derive(Default)]
-pub struct FreshnessSamplers {
-    pub events: WriteSampler<UserId>,
-    /// The log position of a write, and the nodes that may serve its items.
-    pub items: WriteSampler<(LogPosition, Vec<NodeId>)>,
-    /// When this node last reported its traffic for an overview.
-    pub overview_requested_at: watch::Sender<Option<Instant>>,
+pub struct FreshnessSampler {
+    state: Mutex<SamplerState>,
+    has_samples: Notify,
 }
 
-impl FreshnessSamplers {
-    /// Makes the probes run for `OVERVIEW_PROBING_PERIOD` from now.
-    pub(crate) fn record_overview_request(&self) {
-        self.overview_requested_at.send_replace(Some(Instant::now()));
-    }
+#[derive(Default)]
+struct SamplerState {
+    /// The collection and kind of each sample that has not been finished.
+    probing: BTreeSet<(CollectionId, &'static str)>,
+    new_samples: Vec<FreshnessSample>,
 }
 
-/// Passes a write to the measuring task only if that task is idle, so that no sample's time includes queueing.
-pub struct WriteSampler<T>(Mutex<Option<oneshot::Sender<(T, Instant)>>>);
-
-impl<T> Default for WriteSampler<T> {
-    fn default() -> Self {
-        WriteSampler(Mutex::new(None))
-    }
-}
-
-impl<T> WriteSampler<T> {
-    pub fn offer(&self, write: T) {
-        if let Some(probe) = self.0.lock().take() {
-            // Sending fails only at shutdown, when the probe has stopped.
-            let _ = probe.send((write, Instant::now()));
+impl FreshnessSampler {
+    pub(crate) fn offer(&self, collection: CollectionId, write: SampledWrite) {
+        let mut state = self.state.lock();
+        if state.probing.len() < MAX_PROBES && state.probing.insert((collection, write.kind())) {
+            state.new_samples.push(FreshnessSample { collection, write, acknowledged_at: Instant::now() });
+            self.has_samples.notify_one();
         }
     }
 
-    pub fn next_sample(&self) -> oneshot::Receiver<(T, Instant)> {
-        let (sender, receiver) = oneshot::channel();
-        *self.0.lock() = Some(sender);
-        receiver
+    /// Waits for new samples. Each must be passed to [`FreshnessSampler::finish`] after its probe.
+    pub async fn take_samples(&self) -> Vec<FreshnessSample> {
+        self.has_samples.notified().await;
+        std::mem::take(&mut self.state.lock().new_samples)
+    }
+
+    pub fn finish(&self, sample: &FreshnessSample) {
+        self.state.lock().probing.remove(&(sample.collection, sample.write.kind()));
     }
 }

@@ -6,7 +6,7 @@
 use crate::state::outbox::size_in_items;
 use docent_placement::hash::fingerprint;
 use docent_types::recommendation_store::StoredRecommendation;
-use docent_types::{TenantId, UserId};
+use docent_types::{CollectionId, UserId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,8 +21,9 @@ const MAX_AGE: Duration = Duration::from_secs(29 * 60);
 
 /// A gateway's newest lists that were not stored. Times are monotonic.
 #[derive(Default)]
-pub struct HeldLists(Mutex<HeldListsState>);
+pub struct HeldLists(Mutex<BTreeMap<CollectionId, HeldListsState>>);
 
+/// The lists of one collection.
 #[derive(Default)]
 struct HeldListsState {
     /// By the fingerprint of the recommendation id.
@@ -34,7 +35,6 @@ struct HeldListsState {
 }
 
 struct HeldList {
-    tenant: TenantId,
     user_id: UserId,
     recommendation: StoredRecommendation,
 }
@@ -55,17 +55,24 @@ impl HeldListsState {
 }
 
 impl HeldLists {
-    /// Adds a list, and evicts the oldest ones if there are too many.
-    pub fn insert(&self, tenant: TenantId, user_id: UserId, recommendation: StoredRecommendation, now: Duration) {
+    /// Adds a list, and evicts the oldest ones of the collection that holds most if there are too many.
+    pub fn insert(
+        &self,
+        collection: CollectionId,
+        user_id: UserId,
+        recommendation: StoredRecommendation,
+        now: Duration,
+    ) {
         let key = fingerprint(&recommendation.recommendation_id);
         let item_count = size_in_items(&recommendation);
-        let list = Box::new(HeldList { tenant, user_id, recommendation });
+        let list = Box::new(HeldList { user_id, recommendation });
 
-        let mut state = self.0.lock();
+        let mut states = self.0.lock();
+        let state = states.entry(collection).or_default();
         state.lists.insert(key, list);
         state.queue.push_back(QueueEntry { key, held_at: now, item_count });
         state.item_count += item_count;
-        while state.queue.len() > MAX_HELD_LISTS || state.item_count > MAX_HELD_ITEMS {
+        while let Some(state) = state_to_evict_from(&mut states) {
             state.remove_oldest();
         }
     }
@@ -73,14 +80,15 @@ impl HeldLists {
     /// Removes and returns a list, provided that it was served to this user.
     pub(crate) fn take(
         &self,
-        tenant: &TenantId,
+        collection: CollectionId,
         user_id: &UserId,
         recommendation_id: &str,
     ) -> Option<StoredRecommendation> {
         let key = fingerprint(recommendation_id);
-        let mut state = self.0.lock();
+        let mut states = self.0.lock();
+        let state = states.get_mut(&collection)?;
         let list = state.lists.get(&key)?;
-        if list.tenant != *tenant || list.user_id != *user_id {
+        if list.user_id != *user_id {
             return None;
         }
         state.lists.remove(&key).map(|list| list.recommendation)
@@ -88,10 +96,30 @@ impl HeldLists {
 
     /// Drops the lists that have been held for too long.
     pub(crate) fn expire(&self, now: Duration) {
-        let mut state = self.0.lock();
-        while state.queue.front().is_some_and(|oldest| oldest.held_at + MAX_AGE <= now) {
-            state.remove_oldest();
-        }
+        self.0.lock().retain(|_, state| {
+            while state.queue.front().is_some_and(|oldest| oldest.held_at + MAX_AGE <= now) {
+                state.remove_oldest();
+            }
+            // Otherwise every collection that was once busy would keep a queue of the full size.
+            state.queue.shrink_to_fit();
+            !state.queue.is_empty()
+        });
+    }
+
+    /// Drops the lists of the collections that no longer exist.
+    pub(crate) fn retain_collections(&self, exists: impl Fn(CollectionId) -> bool) {
+        self.0.lock().retain(|collection, _| exists(*collection));
+    }
+}
+
+/// Returns the collection with the largest part of a limit that is exceeded, if any is.
+fn state_to_evict_from(states: &mut BTreeMap<CollectionId, HeldListsState>) -> Option<&mut HeldListsState> {
+    if states.values().map(|state| state.queue.len()).sum::<usize>() > MAX_HELD_LISTS {
+        states.values_mut().max_by_key(|state| state.queue.len())
+    } else if states.values().map(|state| state.item_count).sum::<usize>() > MAX_HELD_ITEMS {
+        states.values_mut().max_by_key(|state| state.item_count)
+    } else {
+        None
     }
 }
 
@@ -103,7 +131,10 @@ mod tests {
 
     /// Holds Ann's lists `0`, `1` and so on, one second apart.
     fn hold(list_count: usize, items_per_list: usize) -> HeldLists {
-        let held = HeldLists::default();
+        hold_in(HeldLists::default(), CollectionId::DEFAULT, list_count, items_per_list)
+    }
+
+    fn hold_in(held: HeldLists, collection: CollectionId, list_count: usize, items_per_list: usize) -> HeldLists {
         let item = Impression { item_id: ItemId::new("lamp").unwrap(), position: 1, probability: None };
         for number in 0..list_count {
             let list = StoredRecommendation {
@@ -116,13 +147,13 @@ mod tests {
                 prediction: None,
                 context: BTreeMap::new(),
             };
-            held.insert(TenantId::default(), UserId::new("ann").unwrap(), list, Duration::from_secs(number as u64));
+            held.insert(collection, UserId::new("ann").unwrap(), list, Duration::from_secs(number as u64));
         }
         held
     }
 
     fn take(held: &HeldLists, user: &str, id: &str) -> bool {
-        held.take(&TenantId::default(), &UserId::new(user).unwrap(), id).is_some()
+        held.take(CollectionId::DEFAULT, &UserId::new(user).unwrap(), id).is_some()
     }
 
     #[test]
@@ -138,5 +169,11 @@ mod tests {
         for held in [hold(MAX_HELD_LISTS + 1, 1), hold(MAX_HELD_ITEMS / 100 + 1, 100), aged] {
             assert_eq!(["0", "1"].map(|id| take(&held, "ann", id)), [false, true]);
         }
+    }
+
+    #[test]
+    fn a_busy_collection_neither_evicts_nor_shares_the_lists_of_another() {
+        let held = hold_in(hold(1, 1), CollectionId(1), MAX_HELD_LISTS + 1, 1);
+        assert_eq!(["0", "100"].map(|id| take(&held, "ann", id)), [true, false]);
     }
 }

@@ -6,47 +6,62 @@
 //! An evicted entry only costs a redundant
 //! command, but every replica performs a read for that, so the cache should be large enough for the whole catalog.
 
-use docent_types::ItemId;
+use docent_types::{CollectionId, ItemId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
 /// entries, a new item collides once in 10^13. It then gets its stub later, when its events are first counted.
 type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
 
 /// A set of item ids in two generations. When the young generation is full, it replaces the old one.
+///
+/// All collections of a node share the generations, and each sees only its own entries.
 #[derive(Debug)]
 pub struct KnownItems {
     max_ids: usize,
-    state: Mutex<KnownItemGenerations>,
+    state: Arc<Mutex<KnownItemGenerations>>,
+    collection: CollectionId,
+    /// The highest number of an import of the collection that has sent events through this node.
+    latest_import: AtomicU32,
 }
 
 #[derive(Debug, Default)]
 struct KnownItemGenerations {
     young: IdHashSet,
     old: IdHashSet,
-    /// The highest number of an import that has sent events through this node.
-    latest_import: u32,
-}
-
-fn hash_item_id(id: &ItemId) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    id.as_str().hash(&mut hasher);
-    hasher.finish()
 }
 
 impl KnownItems {
     /// Creates a cache of at most `max_ids` ids.
     pub(crate) fn new(max_ids: usize) -> KnownItems {
-        KnownItems { max_ids, state: Mutex::default() }
+        KnownItems {
+            max_ids,
+            state: Arc::default(),
+            collection: CollectionId::DEFAULT,
+            latest_import: AtomicU32::new(0),
+        }
+    }
+
+    /// Returns another collection's part of the same cache.
+    pub(crate) fn for_collection(&self, collection: CollectionId) -> KnownItems {
+        KnownItems { max_ids: self.max_ids, state: self.state.clone(), collection, latest_import: AtomicU32::new(0) }
+    }
+
+    fn hash_item_id(&self, id: &ItemId) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.collection, self.latest_import.load(Ordering::Relaxed), id.as_str()).hash(&mut hasher);
+        hasher.finish()
     }
 
     /// Returns whether each of `ids` is in the cache, in order.
     pub(crate) fn contains_each<'a>(&self, ids: impl Iterator<Item = &'a ItemId>) -> Vec<bool> {
         // With the ids hashed first, the lock is held briefly and the processor overlaps the lookups' cache misses.
-        let hashes: Vec<u64> = ids.map(hash_item_id).collect();
+        let hashes: Vec<u64> = ids.map(|id| self.hash_item_id(id)).collect();
         let state = self.lock();
         hashes.iter().map(|hash| state.young.contains(hash) || state.old.contains(hash)).collect()
     }
@@ -58,16 +73,13 @@ impl KnownItems {
             if state.young.len() >= self.max_ids / 2 {
                 state.old = std::mem::take(&mut state.young);
             }
-            state.young.insert(hash_item_id(id));
+            state.young.insert(self.hash_item_id(id));
         }
     }
 
-    /// Empties the cache if `import` is a new import. It often repeats one whose undo has removed stubs.
+    /// Invalidates the collection's entries if `import` is new. It often repeats one whose undo has removed stubs.
     pub(crate) fn clear_for_new_import(&self, import: u32) {
-        let mut state = self.lock();
-        if import > state.latest_import {
-            *state = KnownItemGenerations { latest_import: import, ..KnownItemGenerations::default() };
-        }
+        self.latest_import.fetch_max(import, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownItemGenerations> {
@@ -91,5 +103,18 @@ mod tests {
         let is_known = known.contains_each(all.iter());
         let unknown_count = is_known.iter().filter(|is_known| !**is_known).count();
         assert!((90..=95).contains(&unknown_count) && is_known[99]);
+    }
+
+    #[test]
+    fn a_collection_sees_and_clears_only_its_own_entries() {
+        let first = KnownItems::new(10);
+        let second = first.for_collection(CollectionId(1));
+        let ids = ids(0..2);
+        first.insert(&ids[..1]);
+        second.insert(&ids[1..]);
+        assert_eq!(second.contains_each(ids.iter()), [false, true]);
+        second.clear_for_new_import(1);
+        assert_eq!(second.contains_each(ids.iter()), [false, false]);
+        assert_eq!(first.contains_each(ids.iter()), [true, false]);
     }
 }

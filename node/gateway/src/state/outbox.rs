@@ -1,14 +1,16 @@
 //! The bounded queue of served recommendations that wait to be stored.
 
 use docent_types::recommendation_store::StoredRecommendation;
-use docent_types::{ShardId, TenantId, UserId};
+use docent_types::{ShardId, UserId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Maximum total of the items in recommendations that are queued or being written: about 30 MB with the longest ids.
+/// The most items in one collection's lists that are queued or being written: about 30 MB with the longest ids.
 const MAX_QUEUED_ITEMS: usize = 100_000;
+/// The limit for all collections together, which no single one can reach.
+const MAX_QUEUED_ITEMS_PER_NODE: usize = 2 * MAX_QUEUED_ITEMS;
 /// The limit for one shard, so that a shard without a leader cannot fill the whole queue.
 const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
 /// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
@@ -23,8 +25,6 @@ pub(crate) fn size_in_items(recommendation: &StoredRecommendation) -> usize {
     recommendation.items.len() + context_size
 }
 
-pub type OutboxDestination = (TenantId, ShardId);
-
 pub(crate) type RecommendationBatch = Vec<(UserId, StoredRecommendation)>;
 
 /// The bounded queue of recommendations that wait to be written to their users' shards.
@@ -36,9 +36,21 @@ pub struct RecommendationOutbox {
 
 #[derive(Default)]
 struct OutboxState {
-    queued: BTreeMap<OutboxDestination, RecommendationBatch>,
+    queued: BTreeMap<ShardId, RecommendationBatch>,
     /// Includes the items of batches that are being written.
-    item_counts: BTreeMap<OutboxDestination, usize>,
+    item_counts: BTreeMap<ShardId, usize>,
+}
+
+impl OutboxState {
+    /// Returns the used and the maximum number of items for each limit that applies to a shard.
+    fn usage_of_limits(&self, shard: ShardId) -> [(usize, usize); 3] {
+        let of_collection = self.item_counts.iter().filter(|(other, _)| other.collection == shard.collection);
+        [
+            (self.item_counts.get(&shard).copied().unwrap_or(0), MAX_QUEUED_ITEMS_PER_SHARD),
+            (of_collection.map(|(_, count)| count).sum(), MAX_QUEUED_ITEMS),
+            (self.item_counts.values().sum(), MAX_QUEUED_ITEMS_PER_NODE),
+        ]
+    }
 }
 
 impl RecommendationOutbox {
@@ -47,39 +59,35 @@ impl RecommendationOutbox {
     }
 
     /// Queues a non-empty recommendation. Returns false if the queue is full.
-    pub fn push(&self, destination: OutboxDestination, user_id: UserId, recommendation: StoredRecommendation) -> bool {
+    pub fn push(&self, destination: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool {
         let mut state = self.lock();
-        let total_capacity = MAX_QUEUED_ITEMS - state.item_counts.values().sum::<usize>();
-        let shard_item_count = state.item_counts.entry(destination.clone()).or_default();
-        let shard_capacity = MAX_QUEUED_ITEMS_PER_SHARD - *shard_item_count;
         let size = size_in_items(&recommendation);
-        if size > total_capacity.min(shard_capacity) {
+        if state.usage_of_limits(destination).iter().any(|(used, max)| used + size > *max) {
             return false;
         }
 
-        *shard_item_count += size;
+        *state.item_counts.entry(destination).or_default() += size;
         state.queued.entry(destination).or_default().push((user_id, recommendation));
         self.not_empty.notify_one();
         true
     }
 
     /// Returns true if half of the whole queue, or of this destination's part, is taken.
-    pub(crate) fn is_half_full(&self, destination: &OutboxDestination) -> bool {
-        let state = self.lock();
-        let total_count: usize = state.item_counts.values().sum();
-        let shard_count = state.item_counts.get(destination).copied().unwrap_or(0);
-        total_count >= MAX_QUEUED_ITEMS / 2 || shard_count >= MAX_QUEUED_ITEMS_PER_SHARD / 2
+    pub(crate) fn is_half_full(&self, destination: &ShardId) -> bool {
+        self.lock().usage_of_limits(*destination).iter().any(|(used, max)| *used >= max / 2)
     }
 
-    pub(crate) async fn take_batches(&self) -> BTreeMap<OutboxDestination, RecommendationBatch> {
+    pub(crate) async fn take_batches(&self) -> BTreeMap<ShardId, RecommendationBatch> {
         self.not_empty.notified().await;
         tokio::time::sleep(LINGER).await; // Lets the batches fill.
         std::mem::take(&mut self.lock().queued)
     }
 
     /// Frees the capacity of a batch that has been written or dropped.
-    pub fn release(&self, destination: OutboxDestination, item_count: usize) {
-        self.lock().item_counts.entry(destination).and_modify(|queued_count| *queued_count -= item_count);
+    pub fn release(&self, destination: ShardId, item_count: usize) {
+        let mut state = self.lock();
+        state.item_counts.entry(destination).and_modify(|queued_count| *queued_count -= item_count);
+        state.item_counts.retain(|_, queued_count| *queued_count > 0);
     }
 }
 
@@ -87,7 +95,7 @@ impl RecommendationOutbox {
 mod tests {
     use super::*;
     use docent_types::recommendation_store::Impression;
-    use docent_types::{ItemId, Keyspace};
+    use docent_types::{CollectionId, ItemId, Keyspace};
 
     #[tokio::test]
     async fn the_outbox_is_bounded_in_total_and_per_shard_until_batches_are_written() {
@@ -103,10 +111,12 @@ mod tests {
             context: Default::default(),
         };
         let outbox = RecommendationOutbox::default();
-        let to = |index| (TenantId::default(), ShardId { keyspace: Keyspace::Users, index });
+        let to = |index| ShardId::in_default_collection(Keyspace::Users, index);
         let push = |shard| outbox.push(to(shard), UserId::new("u").unwrap(), answer.clone());
         assert_eq!([0, 1, 2, 3, 4].map(|shard| (0..1_000).filter(|_| push(shard)).count()), [250, 250, 250, 250, 0]);
         assert_eq!(outbox.take_batches().await[&to(0)].len(), 250);
         assert!(!push(0));
+        let foreign_shard = ShardId { collection: CollectionId(1), ..to(0) };
+        assert!(outbox.push(foreign_shard, UserId::new("u").unwrap(), answer.clone()));
     }
 }

@@ -1,11 +1,12 @@
-//! Access control for everything on the query port: authenticates the caller, applies its rate limit, checks its roles
-//! and writes the audit record.
+//! Access control for everything on the query port: authenticates the caller, applies its rate limit, checks its roles,
+//! selects its collection and writes the audit record.
 //!
 //! This happens before a request's body is read, unless `super::collector` had to look for the key there, and also
 //! for unknown paths and methods. The HTTP handlers and the gRPC service hold no [`Gateway`] of their own. They get a
 //! handle that acts for the caller from [`take_caller_gateway`], so a request that has not passed [`control_access`]
 //! cannot be served.
 
+use crate::collection_name::take_collection_name;
 use crate::connection_handler::RequestResources;
 use crate::http::error::HttpError;
 use crate::http::path_without_action;
@@ -16,9 +17,9 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use docent_api::operations::{AccessKind, AuditCategory, Operation, Route};
+use docent_api::operations::{AccessKind, AuditCategory, Operation, OperationScope, Route};
 use docent_gateway::Gateway;
-use docent_gateway::admission::request_count::count_request;
+use docent_gateway::admission::request_count::{count_request, metric_code};
 use docent_gateway::audit::AuditRecord;
 use docent_gateway::identity::browser::permission_denied;
 use docent_gateway::identity::principal::{Principal, closed_to_browsers_error};
@@ -67,6 +68,21 @@ struct Refusal {
     key: Option<Arc<ApiKey>>,
 }
 
+impl Refusal {
+    /// Refuses a caller who has been authenticated.
+    fn new(principal: &Principal, error: Error) -> Refusal {
+        Refusal { result: error.kind.name(), error, key: principal.key().cloned() }
+    }
+
+    /// Writes the audit record, which names the collection that `gateway` has selected. Returns the error.
+    fn record(self, gateway: &Gateway, operation: Option<Operation>, peer: Option<SocketAddr>) -> Error {
+        let collection = (!gateway.is_cluster_wide()).then(|| gateway.collection_label().cloned()).flatten();
+        let record = AuditRecord { key: self.key, collection, operation, result: self.result, peer, target_key: None };
+        gateway.audit_log().record(AuditCategory::Refusals, record);
+        self.error
+    }
+}
+
 impl From<KeyRejection> for Refusal {
     fn from(rejection: KeyRejection) -> Refusal {
         Refusal { result: rejection.name(), key: rejection.key().cloned(), error: rejection.into() }
@@ -110,20 +126,52 @@ impl AccessPolicy {
         self.http_operations.get(&(method, template)).copied()
     }
 
-    /// Identifies the caller, and decides whether it may use `operation` now.
-    fn admit_caller(&self, headers: &HeaderMap, operation: Option<Operation>) -> Result<Principal, Refusal> {
+    /// Returns the handle that acts for the caller in the request's collection, if it may use `operation` now.
+    async fn admit_caller(&self, request: &mut Request, operation: Option<Operation>) -> Result<Gateway, Refusal> {
+        let named = take_collection_name(request);
+        let headers = request.headers();
+        let caller = self.gateway.for_request(self.identify_caller(headers, operation).await?);
+        let Some(operation) = operation.filter(|operation| acts_in_collection(*operation)) else { return Ok(caller) };
+        let selected = async {
+            let selected = caller.clone().select_collection(named?.as_ref()).await?;
+            selected.check_not_dropped(operation)?;
+            Ok(selected)
+        };
+        let selected = selected.await.map_err(|error| Refusal::new(caller.principal(), error))?;
+        if let Err(error) = selected.check_request_rate(operation).await {
+            return Err(Refusal { result: "rate_limited", ..Refusal::new(caller.principal(), error) });
+        }
+        Ok(selected)
+    }
+
+    /// Audits and counts a refusal, under the collection of its key if that has one. Returns its error.
+    fn record_refusal(&self, refusal: Refusal, operation: Option<Operation>, peer: Option<SocketAddr>) -> Error {
+        let own_collection = refusal.key.as_ref().and_then(|key| self.gateway.in_collection(key.collection?).ok());
+        let error = refusal.record(own_collection.as_ref().unwrap_or(&self.gateway), operation, peer);
+        match (operation, own_collection) {
+            (Some(operation), Some(gateway)) => gateway.count_refusal(operation, &error),
+            (Some(operation), None) => count_request(operation.name(), metric_code(&error)),
+            (None, _) => {}
+        }
+        error
+    }
+
+    /// Identifies the caller, and checks its origin, rate limit and roles.
+    async fn identify_caller(&self, headers: &HeaderMap, operation: Option<Operation>) -> Result<Principal, Refusal> {
         let authenticator = self.gateway.authenticator();
-        let tenant = self.gateway.tenant();
         let is_public = operation.is_some_and(|operation| operation.permission().roles.is_none());
         let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
 
-        let principal = match authenticator.authenticate(tenant.clone(), authorization) {
+        let mut authenticated = authenticator.authenticate(authorization);
+        if !is_public && authenticated.as_ref().is_err_and(KeyRejection::may_be_new_key) {
+            // The future is boxed, so that it does not enlarge that of every other request.
+            authenticated = Box::pin(authenticator.wait_for_new_key(authorization)).await;
+        }
+        let principal = match authenticated {
             Ok(principal) => principal,
-            Err(KeyRejection::Missing) if !self.are_keys_required => {
-                Principal::new(tenant, self.gateway.principal().roles)
-            }
+            Err(KeyRejection::Missing) if !self.are_keys_required => Principal::new(self.gateway.principal().roles),
             // A health check must not fail because the key of its client has expired.
-            Err(_) if is_public => Principal::new(tenant, RoleSet::default()),
+            Err(_) if is_public => Principal::new(RoleSet::default()),
             Err(rejection) => return Err(rejection.into()),
         };
         if is_public {
@@ -134,7 +182,7 @@ impl AccessPolicy {
         if let Some(key) = principal.browser_key()
             && let Err(error) = check_browser_call(key, headers, operation)
         {
-            return Err(Refusal { result: error.kind.name(), error, key: Some(key.clone()) });
+            return Err(Refusal::new(&principal, error));
         }
         if let Some(key) = principal.key()
             && let Err(error) = authenticator.record_request(key)
@@ -144,10 +192,16 @@ impl AccessPolicy {
         if let Some(operation) = operation
             && let Err(error) = principal.check_roles(operation)
         {
-            return Err(Refusal { result: error.kind.name(), error, key: principal.key().cloned() });
+            return Err(Refusal::new(&principal, error));
         }
         Ok(principal)
     }
+}
+
+/// Returns false for the operations that ignore the name of a collection.
+fn acts_in_collection(operation: Operation) -> bool {
+    let permission = operation.permission();
+    permission.roles.is_some() && permission.scope != OperationScope::Cluster
 }
 
 /// Checks that a call with the credential of a browser comes from one of its key's origins, and has a known route.
@@ -195,19 +249,11 @@ pub(crate) async fn control_access(
 ) -> Response {
     let operation = policy.find_operation(&request);
     let peer = request.extensions().get::<Arc<RequestResources>>().map(|resources| resources.peer_addr);
-    let principal = match policy.admit_caller(request.headers(), operation) {
-        Ok(principal) => principal,
-        Err(Refusal { error, result, key }) => {
-            let record = AuditRecord { key, operation, result, peer, target_key: None };
-            policy.gateway.audit_log().record(AuditCategory::Refusals, record);
-            if let Some(operation) = operation {
-                count_request(operation.name(), error.kind.name());
-            }
-            return refusal_response(&request, error);
-        }
+    let caller = match policy.admit_caller(&mut request, operation).await {
+        Ok(caller) => caller,
+        Err(refusal) => return refusal_response(&request, policy.record_refusal(refusal, operation, peer)),
     };
 
-    let caller = policy.gateway.for_request(principal);
     request.extensions_mut().insert(CallerGateway(caller.clone()));
     if matches!(operation, Some(Operation::GetCaller | Operation::GetOpenApi)) {
         request.extensions_mut().insert(AreKeysRequired(policy.are_keys_required));
@@ -220,7 +266,8 @@ pub(crate) async fn control_access(
     call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
     drop(call);
 
-    if is_stream && caller.principal().key().is_some() && is_grpc(response.headers()) {
+    let can_lose_access = caller.principal().key().is_some() || !caller.collection_id().is_default();
+    if is_stream && can_lose_access && is_grpc(response.headers()) {
         let mut idle_checks = tokio::time::interval(IDLE_STREAM_CHECK_INTERVAL);
         idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         return response.map(|body| Body::new(KeyCheckedStream { body, caller, operation, peer, idle_checks }));
@@ -276,8 +323,10 @@ impl Drop for AuditedCall<'_> {
             CallOutcome::Failed(kind) => kind.name(),
             CallOutcome::Abandoned => "abandoned",
         };
+        let selected_collection = self.caller.collection_label().filter(|_| operation.is_some_and(acts_in_collection));
         let record = AuditRecord {
             key: principal.key().cloned(),
+            collection: principal.audited_collection().or(selected_collection).cloned(),
             operation,
             result,
             peer: self.peer,
@@ -287,8 +336,8 @@ impl Drop for AuditedCall<'_> {
     }
 }
 
-/// The body of a gRPC stream. Once the caller's key has been revoked or has expired, it ends with an error instead of
-/// sending or waiting for another message.
+/// The body of a gRPC stream. Once the caller's key has been revoked or has expired, or its collection has been
+/// dropped, it ends with an error instead of sending or waiting for another message.
 struct KeyCheckedStream {
     body: Body,
     caller: Gateway,
@@ -298,11 +347,16 @@ struct KeyCheckedStream {
 }
 
 impl KeyCheckedStream {
+    fn check_access(&self) -> Result<(), Refusal> {
+        self.caller.principal().check_credential()?;
+        let Some(operation) = self.operation else { return Ok(()) };
+        self.caller.check_not_dropped(operation).map_err(|error| Refusal::new(self.caller.principal(), error))
+    }
+
     /// Drops the rest of the stream, and returns the trailers that tell the client why.
-    fn end_with_refusal(&mut self, Refusal { error, result, key }: Refusal) -> Result<Frame<Bytes>, axum::Error> {
+    fn end_with_refusal(&mut self, refusal: Refusal) -> Result<Frame<Bytes>, axum::Error> {
         self.body = Body::empty();
-        let record = AuditRecord { key, operation: self.operation, result, peer: self.peer, target_key: None };
-        self.caller.audit_log().record(AuditCategory::Refusals, record);
+        let error = refusal.record(&self.caller, self.operation, self.peer);
 
         let mut trailers = HeaderMap::new();
         to_status(error).add_header(&mut trailers).map_err(axum::Error::new)?;
@@ -328,8 +382,8 @@ impl HttpBody for KeyCheckedStream {
                 true
             }
         };
-        if will_continue && let Err(rejection) = self.caller.principal().check_credential() {
-            return Poll::Ready(Some(self.end_with_refusal(rejection.into())));
+        if will_continue && let Err(refusal) = self.check_access() {
+            return Poll::Ready(Some(self.end_with_refusal(refusal)));
         }
         polled
     }

@@ -14,8 +14,8 @@ use docent_gateway::admission::large_body_queue::BodyQueueTicket;
 use docent_gateway::admission::memory_budget::{MemoryBudget, MemoryReservation, ResponseReservation};
 use docent_gateway::gateway::pool::CallerClass;
 use docent_proto::convert::error::to_status;
-use docent_runtime::ConnectionHandle;
 use docent_runtime::listener::BusyGuard;
+use docent_runtime::{ConnectionHandle, FairPermit};
 use docent_types::limits::MAX_REQUEST_BYTES;
 use hyper::body::{Frame, Incoming, SizeHint};
 use std::future::poll_fn;
@@ -24,7 +24,6 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tower::ServiceExt;
 
@@ -65,19 +64,19 @@ impl ConnectionHandler {
     /// Serves one request.
     pub(crate) async fn serve(self, mut request: Request<Incoming>) -> Response<Body> {
         let ConnectionHandler { routes, gateway, are_keys_required, connection, has_called_health } = self;
-        let class = classify_caller(&gateway, are_keys_required, request.headers());
+        let (class, collection) = classify_caller(&gateway, are_keys_required, request.uri(), request.headers());
         match class {
             CallerClass::Backend => connection.mark_as_trusted(),
             CallerClass::Public => connection.mark_as_preemptible(),
         }
         let pool = gateway.pool(class);
-        let memory_budget = pool.memory_budget.clone();
+        let memory_budget = pool.memory_budget.for_collection(collection);
         let resources = Arc::new(RequestResources {
             reservation: memory_budget.reserve_for_request_body(&connection),
             peer_addr: connection.peer_addr(),
             busy_guard: OnceLock::new(),
             overdraft: OnceLock::new(),
-            decoding_ticket: pool.decoding_queue.clone().map(DecodingTicket::new),
+            decoding_ticket: pool.decoding_queue.clone().map(|queue| DecodingTicket::new(queue, collection)),
         });
         connection.touch();
 
@@ -100,7 +99,7 @@ impl ConnectionHandler {
                 received_bytes: 0,
                 uncharged_bytes: if is_first_health_call { UNCHARGED_HEALTH_BYTES } else { 0 },
                 is_rejected: false,
-                queue_ticket: BodyQueueTicket::new(pool.large_body_queue.clone()),
+                queue_ticket: BodyQueueTicket::new(pool.large_body_queue.clone(), collection),
                 connection: connection.clone(),
                 resources: resources.clone(),
             };
@@ -169,7 +168,7 @@ pub(crate) struct RequestResources {
     busy_guard: OnceLock<BusyGuard>,
     /// The permit to exceed the memory budget. It is set if the decoded request did not fit into the budget and is not
     /// counted in `reservation`.
-    overdraft: OnceLock<OwnedSemaphorePermit>,
+    overdraft: OnceLock<FairPermit>,
     /// Only callers without a secret key take turns at decoding.
     decoding_ticket: Option<DecodingTicket>,
 }
@@ -240,8 +239,11 @@ impl HttpBody for MeteredRequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         // The permit is released when this call returns, so a slow client or handler never blocks other uploads.
-        let _permit =
-            if self.received_bytes < LARGE_BODY_BYTES { None } else { ready!(self.queue_ticket.poll_permit(context)) };
+        let _permit = if self.received_bytes < LARGE_BODY_BYTES {
+            None
+        } else {
+            Some(ready!(self.queue_ticket.poll_permit(context)))
+        };
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
             self.mark_received();
             return Poll::Ready(None);

@@ -15,6 +15,7 @@ use axum::response::Response;
 use docent_api::operations::{AccessKind, Operation, Route, RouteSpec};
 use docent_security::api_key::presented_kind;
 use docent_types::api_key::ApiKeyKind;
+use docent_types::collection::COLLECTION_HEADER;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::{Layer, ServiceExt};
@@ -102,6 +103,7 @@ pub(crate) async fn serve_pages(State(policy): State<Arc<CorsPolicy>>, request: 
             header::AUTHORIZATION,
             header::CONTENT_TYPE,
             header::CONTENT_ENCODING,
+            HeaderName::from_static(COLLECTION_HEADER),
             RETRY_COUNT_HEADER,
             TRACEPARENT_HEADER,
             TRACESTATE_HEADER,

@@ -5,6 +5,7 @@ use docent_gateway::data::erasure_list::ErasureListExporter;
 use docent_gateway::data::events::EventIngester;
 use docent_handlers::backups::BackupHandlers;
 use docent_handlers::cluster::ClusterHandlers;
+use docent_handlers::collections::CollectionHandlers;
 use docent_handlers::collector::CollectorHandlers;
 use docent_handlers::event_deleter::EventDeleter;
 use docent_handlers::experiments::ExperimentHandlers;
@@ -23,6 +24,7 @@ use docent_recommend::RecommendHandlers;
 pub trait HandlerGroups {
     fn backups(&self) -> BackupHandlers<'_>;
     fn cluster(&self) -> ClusterHandlers<'_>;
+    fn collections(&self) -> CollectionHandlers<'_>;
     fn collector(&self) -> CollectorHandlers<'_>;
     fn erasure_list(&self) -> ErasureListExporter<'_>;
     fn event_deleter(&self) -> EventDeleter<'_>;
@@ -47,6 +49,10 @@ impl HandlerGroups for Gateway {
 
     fn cluster(&self) -> ClusterHandlers<'_> {
         ClusterHandlers::new(self)
+    }
+
+    fn collections(&self) -> CollectionHandlers<'_> {
+        CollectionHandlers::new(self)
     }
 
     fn collector(&self) -> CollectorHandlers<'_> {

@@ -2,6 +2,7 @@
 
 mod audience;
 mod backup;
+mod collections;
 mod convert;
 pub(crate) mod error_kind_header;
 mod experiments;
@@ -359,6 +360,30 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.scenarios().list_scenarios().await, v1::Scenarios::from_iter)
     }
 
+    async fn create_collection(&self, request: v1::CreateCollectionRequest) -> GrpcResult<v1::Collection> {
+        collections::create(&self.gateway, request).await
+    }
+
+    async fn list_collections(&self, _: v1::ListCollectionsRequest) -> GrpcResult<v1::ListCollectionsResponse> {
+        collections::list(&self.gateway).await
+    }
+
+    async fn get_collection(&self, request: v1::GetCollectionRequest) -> GrpcResult<v1::Collection> {
+        collections::get(&self.gateway, request).await
+    }
+
+    async fn set_collection_limits(&self, request: v1::SetCollectionLimitsRequest) -> GrpcResult<v1::Collection> {
+        collections::set_limits(&self.gateway, request).await
+    }
+
+    async fn drop_collection(&self, request: v1::DropCollectionRequest) -> GrpcResult<v1::Collection> {
+        collections::drop(&self.gateway, request).await
+    }
+
+    async fn undrop_collection(&self, request: v1::UndropCollectionRequest) -> GrpcResult<v1::Collection> {
+        collections::undrop(&self.gateway, request).await
+    }
+
     async fn create_key(&self, request: v1::CreateKeyRequest) -> GrpcResult<v1::CreateKeyResponse> {
         keys::create(&self.gateway, request).await
     }
@@ -577,7 +602,7 @@ impl Docent for GrpcService {
     async fn export_erasures(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ErasurePage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let result = self.gateway.exports().export_erasures(read_point).await;
-        let fingerprint = self.gateway.data_key().fingerprint();
+        let fingerprint = self.gateway.pseudonym_fingerprint();
         to_grpc_stream(result, move |marks| v1::ErasurePage {
             erasures: encode_list(marks),
             data_key_fingerprint: fingerprint.to_string(),
@@ -701,8 +726,9 @@ impl Docent for GrpcService {
     }
 
     async fn record_backup(&self, request: v1::RecordBackupRequest) -> GrpcResult<v1::RecordBackupResponse> {
-        let v1::RecordBackupRequest { location, bytes } = request;
-        to_grpc_response(self.gateway.backups().record_backup(location, bytes).await, |()| v1::RecordBackupResponse {})
+        let v1::RecordBackupRequest { location, bytes, covers_all_collections } = request;
+        let recorded = self.gateway.backups().record_backup(location, bytes, covers_all_collections).await;
+        to_grpc_response(recorded, |()| v1::RecordBackupResponse {})
     }
 
     async fn export_erasure_list(

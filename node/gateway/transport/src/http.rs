@@ -11,6 +11,7 @@
 //! | `short_deadline` | the status of a list that misses a very short deadline |
 //! | `data` | handlers for events, users and items |
 //! | `collector` | handlers for Segment's and RudderStack's SDKs |
+//! | `collections` | handlers that create, describe and drop collections |
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `imports` | handlers for imports, uploads and data quality |
 //! | `recommend` | handlers for recommendations |
@@ -21,6 +22,7 @@ mod actions;
 mod admin;
 mod audience;
 pub mod body;
+mod collections;
 mod collector;
 mod data;
 pub mod error;
@@ -209,6 +211,13 @@ fn handler(route: Route) -> RouteHandler {
         Route::DeleteScenario => boxed(scenario::remove),
         Route::GetSchema => boxed(schema::get),
         Route::PutSchema => boxed(schema::put),
+
+        Route::CreateCollection => boxed(collections::create),
+        Route::ListCollections => boxed(collections::list),
+        Route::GetCollection => boxed(collections::get),
+        Route::PatchCollection => boxed(collections::change),
+        Route::DropCollection => boxed(collections::drop),
+        Route::UndropCollection => boxed(collections::undrop),
 
         Route::GetCaller => boxed(keys::caller),
         Route::CreateKey => boxed(keys::create),

@@ -13,7 +13,8 @@
 //! | `gzip` | decompresses requests and compresses responses |
 //! | `console` | serves the files of the web console, which need no key |
 //! | `collector` | translates the keys and errors of Segment's and RudderStack's SDKs |
-//! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
+//! | `collection_name` | finds the name of a collection in a header or in the query string |
+//! | `access` | authenticates the caller, selects its collection, checks its roles and limits, and audits the call |
 //! | `request_span` | starts the request's span, and decides whether the caller's trace is continued |
 //! | `origin`, `cors` | reject cross-site requests, except for the calls that are open to browsers |
 //! | `decoded_size` | reserves the memory of a request before it is decoded |
@@ -23,6 +24,7 @@
 
 mod access;
 mod caller_class;
+mod collection_name;
 mod collector;
 mod connection;
 mod connection_handler;

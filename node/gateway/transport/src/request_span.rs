@@ -17,6 +17,9 @@ pub(crate) fn start(caller: &Gateway, operation: Option<Operation>, headers: &He
     span.record(Attribute::Operation(operation.name()));
     span.record(Attribute::Protocol(if is_grpc(headers) { "grpc" } else { "http" }));
     span.record(Attribute::Node(caller.router().local_node_id));
+    if let Some(collection) = caller.collection_label() {
+        span.record(Attribute::Collection(collection.clone()));
+    }
     span
 }
 

@@ -88,10 +88,9 @@ async fn read_stored(
     let backend = context.backend;
     let request = ShardRequest::ReadHistoryItems(HistoryItemsRequest {
         shard: resolved.shard,
-        tenant: backend.tenant(),
         user_id: resolved.id.clone(),
         selectors: selectors.to_vec(),
-        product_attribute: backend.metadata().served_product_attribute(Some(user.model_version)).map(str::to_owned),
+        product_attribute: backend.collection().served_product_attribute(Some(user.model_version)).map(str::to_owned),
     });
     match backend.read_from_leader(resolved.shard, &request, context.partial_deadline(50)).await? {
         ShardResponse::HistoryItems(histories) => Ok(histories),

@@ -126,7 +126,7 @@ pub(crate) async fn build_query(
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
-    let ancillary_ids = backend.metadata().ancillary_ids(version);
+    let ancillary_ids = backend.collection().ancillary_ids(version);
     for item_id in request.candidates.iter().flatten().filter(|item_id| ancillary_ids.contains(item_id)) {
         report.warn_once(&format!("the candidate {item_id} was left out, because it is an ancillary item"));
     }
@@ -271,7 +271,7 @@ fn warn_about_outdated_anonymity(
     version: u64,
     report: &mut QueryReport,
 ) {
-    if version != 0 && context.backend.metadata().similarity_evidence(version) == SimilarityEvidence::ContentOnly {
+    if version != 0 && context.backend.collection().similarity_evidence(version) == SimilarityEvidence::ContentOnly {
         report.warn(format!(
             "similar items and reasons use only the items' metadata: model version {version} was trained with a lower \
              anonymity_threshold than the schema's; train again"
@@ -331,7 +331,6 @@ pub(crate) async fn fold_in_basket(
         .map(|signal| signal.to_event_signal(context.schema()))
         .collect();
     let basket = FoldInRequest {
-        tenant: backend.tenant(),
         version,
         signals,
         context: context.request.context.clone(),
@@ -383,8 +382,7 @@ async fn fetch_similar_items_query(
 
     let shard = backend.item_shard(item_id)?;
     let request = ShardRequest::ReadItems(ItemReadRequest {
-        tenant: backend.tenant(),
-        kind: ReadKind::SimilarItemsQuery { version, evidence: backend.metadata().similarity_evidence(version) },
+        kind: ReadKind::SimilarItemsQuery { version, evidence: backend.collection().similarity_evidence(version) },
         shards: vec![(shard, vec![item_id.clone()])],
     });
     let extract_results = |response| match response {

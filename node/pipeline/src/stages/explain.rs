@@ -162,7 +162,7 @@ async fn read_list_evidence<'a>(
         subject,
         now_ms: context.now_ms,
         max_named: context.backend.reasons_per_item() as usize,
-        evidence: context.backend.metadata().similarity_evidence(query.user.model_version),
+        evidence: context.backend.collection().similarity_evidence(query.user.model_version),
         nameable,
         popular_ids,
         label_counts,

@@ -180,7 +180,6 @@ async fn read_state_following_merges(
     for _ in 0..MAX_REDIRECTS {
         let request = ShardRequest::UserState {
             shard: route.shard,
-            tenant: context.backend.tenant(),
             user_id: route.user_id.clone(),
             max_history_sample: required_interaction_count(context),
             attribute_names: context.rules.user_attribute_names().into_iter().map(str::to_owned).collect(),

@@ -126,7 +126,8 @@ fn has_expired(context: &QueryContext<'_, impl PipelineBackend>, timestamp_ms: i
     if timestamp_ms == context.now_ms {
         return false;
     }
-    let start_ms = context.backend.metadata().recommendation_retention_start_ms(context.now_ms);
+    let start_ms =
+        context.backend.collection().recommendation_retention_start_ms(context.backend.metadata(), context.now_ms);
     start_ms.is_some_and(|start_ms| timestamp_ms < start_ms)
 }
 

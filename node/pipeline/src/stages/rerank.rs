@@ -147,7 +147,6 @@ async fn fetch_item_similarity(
         build_request: &|shards| {
             let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
             ShardRequest::ReadItems(ItemReadRequest {
-                tenant: backend.tenant(),
                 kind: ReadKind::RerankFeatures { version },
                 shards: shards.collect(),
             })

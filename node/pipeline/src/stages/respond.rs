@@ -33,7 +33,7 @@ pub(crate) fn build_response(
 
     let backfilled_count = item_ids(&page.items).filter(|item_id| report.backfilled_items.contains(*item_id)).count();
     let user_log_position = query.user.resolved.as_ref().map(|user| user.log_position);
-    let activation_epoch = context.backend.metadata().collection.live.map_or(0, |live| live.epoch);
+    let activation_epoch = context.backend.collection().live.map_or(0, |live| live.epoch);
     let session = context.session.advance(user_log_position, activation_epoch).encode();
     let elapsed = context.backend.clock().monotonic().saturating_sub(context.started_at);
 

@@ -217,12 +217,11 @@ async fn run_scan(
     let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
     let searched_version = scan.retrieval_source.model_version();
     let products =
-        ProductGrouping::for_search(backend.metadata(), searched_version, || scan.excluded.all_fingerprints());
+        ProductGrouping::for_search(backend.collection(), searched_version, || scan.excluded.all_fingerprints());
     let read = ReplicaRead {
-        shards: backend.metadata().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
+        shards: backend.collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
         build_request: &|shards| {
             ShardRequest::Search(SearchRequest {
-                tenant: backend.tenant(),
                 source: scan.retrieval_source.clone(),
                 // Any one shard may hold all of the best items, so each must return the full number.
                 n: scan.limit,

@@ -99,7 +99,7 @@ impl TestShard {
 
     fn create_items(&mut self, ids: &[&str]) {
         let item_ids = ids.iter().map(|id| ItemId::new(*id).unwrap()).collect();
-        let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
+        let command = ItemCommand::CreateStubs { item_ids };
         let mut tx = Transaction::new(&self.view);
         let (_, effects) = ItemShard::new(SlotHasher::new(&[7; 16])).apply(&mut tx, 1, command).unwrap();
         let batch = tx.into_batch();
@@ -124,7 +124,7 @@ impl TestShard {
         let virtual_worker = if likes[0].0.is_empty() { CATALOG_COUNTS_WORKER } else { 0 };
         let chunk =
             PopularityCountsChunk { virtual_worker, digest, extends, segments: vec![encode(&entries).to_vec()] };
-        let user_shard = ShardId { keyspace: Keyspace::Users, index: user_shard };
+        let user_shard = ShardId::in_default_collection(Keyspace::Users, user_shard);
         self.table.merge_counts(vec![(user_shard, &chunk)]).unwrap();
         self.table.publish_changed_counts();
     }

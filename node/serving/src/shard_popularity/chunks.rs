@@ -11,7 +11,7 @@ use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk
 use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, decode_segments, encode_segment, sum_by_item,
 };
-use docent_types::{Result, TenantId};
+use docent_types::Result;
 use std::collections::BTreeMap;
 
 /// The approximate size of one response. The caller requests the remaining chunks separately.
@@ -39,10 +39,9 @@ impl EncodedCounts {
         hasher: SlotHasher,
         layout: BucketLayout,
     ) -> Result<()> {
-        let tenant = TenantId::default();
         let mut by_virtual_worker: BTreeMap<u16, ItemCounts<'_>> = BTreeMap::new();
         for (id, counts) in items {
-            let virtual_worker = hasher.slot(&tenant, id).0 / SLOTS_PER_VIRTUAL_WORKER;
+            let virtual_worker = hasher.slot(id).0 / SLOTS_PER_VIRTUAL_WORKER;
             by_virtual_worker.entry(virtual_worker).or_default().push((id, counts));
         }
         by_virtual_worker.insert(CATALOG_COUNTS_WORKER, vec![("", catalog)]);

@@ -10,7 +10,7 @@ use docent_shard::popularity_counts::{
 use docent_shard::{StateView, UserShard};
 use docent_types::burst::HistoryDepth;
 use docent_types::schema::Schema;
-use docent_types::{Result, SlotRange, TenantId, UserId};
+use docent_types::{Result, SlotRange, UserId};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -31,7 +31,6 @@ impl CountRules<'_> {
         let mut counts = CountsByNumber::default();
         let scanned = scan_user_item_signals(
             view,
-            &TenantId::default(),
             slots,
             self.schema,
             window_start_ms(self.layout.day()),
@@ -60,18 +59,15 @@ impl CountRules<'_> {
         users: &[UserId],
     ) -> Result<i64> {
         let machine = UserShard::new(self.hasher);
-        let tenant = TenantId::default();
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
         let since_ms = window_start_ms(self.layout.day());
         let mut user_count_change = 0;
         for user_id in users {
-            let old = machine.item_signals(before, &tenant, user_id, self.schema, since_ms, &mut |id| {
-                Ok(numbering.number_event(id, -1))
-            })?;
-            let new = machine.item_signals(after, &tenant, user_id, self.schema, since_ms, &mut |id| {
-                Ok(numbering.number_event(id, 1))
-            })?;
+            let old = machine
+                .item_signals(before, user_id, self.schema, since_ms, &mut |id| Ok(numbering.number_event(id, -1)))?;
+            let new = machine
+                .item_signals(after, user_id, self.schema, since_ms, &mut |id| Ok(numbering.number_event(id, 1)))?;
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in signals_not_in(&old.items, &new.items) {
                 changes.of_item(number).subtract_signal(self.in_cluster_format(signal), self.layout);
@@ -105,9 +101,8 @@ impl CountRules<'_> {
             return Ok(UserExposureCounts::default());
         }
         let machine = UserShard::new(self.hasher);
-        let tenant = TenantId::default();
         let today = self.layout.day();
-        machine.exposure_counts(view, &tenant, user_id, self.schema, today, &mut |id| numbering.number_item(id))
+        machine.exposure_counts(view, user_id, self.schema, today, &mut |id| numbering.number_item(id))
     }
 }
 

@@ -10,7 +10,7 @@ use docent_types::event::Event;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{EventId, ItemId, SLOTS, TenantId};
+use docent_types::{EventId, ItemId, SLOTS};
 
 const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 const HOUR_MS: i64 = 3_600_000;
@@ -79,7 +79,7 @@ impl TestShard {
 
     fn append(&mut self, events: impl IntoIterator<Item = Event>) {
         let events = events.into_iter().collect();
-        self.apply(UserCommand::Append { tenant: TenantId::default(), events, received_ms: self.now_ms });
+        self.apply(UserCommand::Append { events, received_ms: self.now_ms });
     }
 
     fn like(&mut self, user_id: UserId) {
@@ -100,7 +100,6 @@ impl TestShard {
         let recommendations = vec![(user_id, list)];
         self.apply(UserCommand::StoreRecommendations {
             needs_train_consent: false,
-            tenant: TenantId::default(),
             recommendations,
             schema_revision: 1,
         });
@@ -169,19 +168,13 @@ fn sums(counts: &EncodedCounts) -> bytes::Bytes {
 #[test]
 fn updates_give_the_counts_of_a_full_scan() {
     let mut shard = TestShard::counted();
-    let tenant = TenantId::default;
     for step in 0..120 {
         shard.now_ms += HOUR_MS / 3;
         let user_id = user(step * 7 % 33);
         let item_id = item(step % 25);
         match step % 6 {
-            0 => shard.apply(UserCommand::DeleteUser { tenant: tenant(), user_id, erased_ms: shard.now_ms }),
-            1 => shard.apply(UserCommand::DeleteEvents {
-                tenant: tenant(),
-                reason: None,
-                user_id,
-                events: EventSelector::Item(item_id),
-            }),
+            0 => shard.apply(UserCommand::DeleteUser { user_id, erased_ms: shard.now_ms }),
+            1 => shard.apply(UserCommand::DeleteEvents { reason: None, user_id, events: EventSelector::Item(item_id) }),
             2 => shard.append([event(1_000 + step, user_id, item_id, "dislike", shard.now_ms)]),
             _ => shard.append([event(1_000 + step, user_id, item_id, "like", shard.now_ms)]),
         }
@@ -250,21 +243,20 @@ fn a_full_scan_waits_during_an_import_but_not_under_the_few_writes_after_it() {
 #[test]
 fn exposure_follows_impressions_lists_consent_and_days() {
     let mut shard = TestShard::counted();
-    let tenant = TenantId::default;
     shard.append((0..2).map(|number| event(900, user(number), item(0), "impression", START_MS)));
     assert_eq!(shard.count_showings(CountMethod::Update), 2);
 
-    shard.apply(UserCommand::SetConsent { tenant: tenant(), user_id: user(99), consent: Consent::default() });
+    shard.apply(UserCommand::SetConsent { user_id: user(99), consent: Consent::default() });
     shard.count();
     let input = shard.input();
     shard.serve(user(99));
     assert_eq!(shard.popularity.reason_to_count(input, Duration::from_secs(2), false), Some(CountReason::ListsChanged));
     assert_eq!(shard.count_showings(CountMethod::Update), 3, "a user with a list and no events");
-    shard.apply(UserCommand::ExpireRecommendations { tenant: tenant(), user_ids: vec![user(99)], before_ms: i64::MAX });
+    shard.apply(UserCommand::ExpireRecommendations { user_ids: vec![user(99)], before_ms: i64::MAX });
     assert_eq!(shard.count_showings(CountMethod::Update), 2);
 
     let consent = Consent { train: false, ..Consent::default() };
-    shard.apply(UserCommand::SetConsent { tenant: tenant(), user_id: user(0), consent });
+    shard.apply(UserCommand::SetConsent { user_id: user(0), consent });
     assert_eq!(shard.count_showings(CountMethod::Update), 1);
 
     shard.now_ms += 24 * HOUR_MS;

@@ -178,9 +178,9 @@ impl ItemShard {
         let (outcome, effects) = self.execute(tx, command)?;
         for item in effects.items_upserted.iter().map(|state| &state.item) {
             let Some(stated) = stated_by_item.get(&item.item_id) else { continue };
-            let mut undo_log = self.undo_record(tx, &effects.tenant, &item.item_id)?;
+            let mut undo_log = self.undo_record(tx, &item.item_id)?;
             if undo_log.confirm(PERMANENT, stated, item) {
-                self.put_undo_record(tx, &effects.tenant, &item.item_id, &undo_log);
+                self.put_undo_record(tx, &item.item_id, &undo_log);
             }
         }
         Ok((outcome, effects))

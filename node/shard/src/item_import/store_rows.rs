@@ -13,7 +13,7 @@ use crate::view::{ScanVisitor, StateView, Transaction};
 use docent_types::import::UndoProgress;
 use docent_types::item::{Item, ItemChange};
 use docent_types::store_row::{STORE_CODE, StoreRow, validate_store_row};
-use docent_types::{ItemId, Keyspace, Result, Slot, SlotRange, TenantId};
+use docent_types::{ItemId, Keyspace, Result, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,7 +26,7 @@ pub struct StoreRecord {
     undo_log: UndoRecord,
 }
 
-/// Identifies a row within a tenant.
+/// Identifies a row within a collection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoreRowId {
     pub item_id: ItemId,
@@ -110,12 +110,12 @@ impl StoreRecord {
 
 impl ItemShard {
     /// Returns a row, which has no attributes if the store does not list the item.
-    pub fn store_row(&self, view: &dyn StateView, tenant: &TenantId, id: StoreRowId) -> Result<StoreRow> {
-        Ok(self.store_record(view, tenant, &id)?.into_row(id))
+    pub fn store_row(&self, view: &dyn StateView, id: StoreRowId) -> Result<StoreRow> {
+        Ok(self.store_record(view, &id)?.into_row(id))
     }
 
-    pub(crate) fn store_record(&self, view: &dyn StateView, tenant: &TenantId, id: &StoreRowId) -> Result<StoreRecord> {
-        match view.get(&self.store_key(tenant, id))? {
+    pub(crate) fn store_record(&self, view: &dyn StateView, id: &StoreRowId) -> Result<StoreRecord> {
+        match view.get(&self.store_key(id))? {
             Some(bytes) => decode("store's row", &bytes),
             None => Ok(StoreRecord::default()),
         }
@@ -128,7 +128,7 @@ impl ItemShard {
         id: StoreRowId,
         record: StoreRecord,
     ) {
-        let key = self.store_key(&effects.tenant, &id);
+        let key = self.store_key(&id);
         if record == StoreRecord::default() {
             tx.delete(key);
         } else {
@@ -137,9 +137,9 @@ impl ItemShard {
         effects.store_rows.push(record.into_row(id));
     }
 
-    pub(super) fn has_store_rows(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<bool> {
+    pub(super) fn has_store_rows(&self, view: &dyn StateView, item_id: &ItemId) -> Result<bool> {
         let mut has_rows = false;
-        view.scan_prefix(&self.key(tenant, RecordKind::StoreRow, item_id), &mut |_, _| {
+        view.scan_prefix(&self.key(RecordKind::StoreRow, item_id), &mut |_, _| {
             has_rows = true;
             Ok(ControlFlow::Break(()))
         })?;
@@ -154,7 +154,7 @@ impl ItemShard {
         item_id: &ItemId,
     ) -> Result<()> {
         let mut ids = Vec::new();
-        tx.scan_prefix(&self.key(&effects.tenant, RecordKind::StoreRow, item_id), &mut |key, _| {
+        tx.scan_prefix(&self.key(RecordKind::StoreRow, item_id), &mut |key, _| {
             ids.push(StoreRowId::from_key(key)?);
             Ok(ControlFlow::Continue(()))
         })?;
@@ -175,7 +175,7 @@ impl ItemShard {
     ) -> Result<usize> {
         let mut bytes_read = 0;
         let mut reverted = Vec::new();
-        let prefix = key::prefix(Slot(progress.next_slot), &effects.tenant, RecordKind::StoreRow);
+        let prefix = key::prefix(Slot(progress.next_slot), RecordKind::StoreRow);
         tx.scan_prefix(&prefix, &mut |key, value| {
             bytes_read += key.len() + value.len();
             let id = StoreRowId::from_key(key)?;
@@ -192,24 +192,18 @@ impl ItemShard {
         Ok(bytes_read)
     }
 
-    fn store_key(&self, tenant: &TenantId, id: &StoreRowId) -> Vec<u8> {
-        let mut key = self.key(tenant, RecordKind::StoreRow, &id.item_id);
+    fn store_key(&self, id: &StoreRowId) -> Vec<u8> {
+        let mut key = self.key(RecordKind::StoreRow, &id.item_id);
         key.extend_from_slice(id.store_code.as_bytes());
         key
     }
 }
 
 /// Visits the rows of `slots` that have not been removed, ordered by slot, item and store.
-pub fn scan_store_rows(
-    view: &dyn StateView,
-    tenant: &TenantId,
-    slots: SlotRange,
-    visit: &mut dyn FnMut(StoreRow),
-) -> Result<()> {
+pub fn scan_store_rows(view: &dyn StateView, slots: SlotRange, visit: &mut dyn FnMut(StoreRow)) -> Result<()> {
     let (from, to) = key::slot_bounds(Keyspace::Items, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
-        if key::parse(key).is_some_and(|parsed| parsed.kind == RecordKind::StoreRow && parsed.tenant == tenant.as_str())
-        {
+        if key::parse(key).is_some_and(|parsed| parsed.kind == RecordKind::StoreRow) {
             let row = decode::<StoreRecord>("store's row", value)?.into_row(StoreRowId::from_key(key)?);
             if !row.attributes.is_empty() {
                 visit(row);

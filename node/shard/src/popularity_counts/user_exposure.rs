@@ -8,7 +8,7 @@ use crate::record::{EventRecord, UserRecord, decode};
 use crate::view::StateView;
 use docent_types::burst::HistoryDepth;
 use docent_types::schema::Schema;
-use docent_types::{Result, TenantId, UserId};
+use docent_types::{Result, UserId};
 use std::ops::ControlFlow;
 
 impl UserShard {
@@ -19,19 +19,18 @@ impl UserShard {
     pub fn exposure_counts(
         &self,
         view: &dyn StateView,
-        tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> Result<UserExposureCounts> {
-        if !self.user_record(view, tenant, user_id)?.as_ref().is_some_and(is_counted) {
+        if !self.user_record(view, user_id)?.as_ref().is_some_and(is_counted) {
             return Ok(UserExposureCounts::default());
         }
 
         let mut all_events: Vec<PopularityEvent> = Vec::new();
         let mut exposure_events: Vec<ExposureEvent> = Vec::new();
-        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             let item = item_number(event.item_id);
             all_events.push(PopularityEvent::new(&event, item, schema));
@@ -41,7 +40,7 @@ impl UserShard {
         all_events.sort_unstable_by_key(|event| event.item);
         let is_established = history_depth(&all_events) == HistoryDepth::Established;
 
-        let lists = self.stored_recommendations(tenant, user_id).read_since(view, window_start_ms(today))?;
+        let lists = self.stored_recommendations(user_id).read_since(view, window_start_ms(today))?;
         Ok(UserExposureCounts::new(&exposure_events, &lists, is_established, today, item_number))
     }
 }

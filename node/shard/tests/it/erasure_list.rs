@@ -1,6 +1,6 @@
 //! Tests that a restore which applies a later erasure list brings back no erased user and undoes no opt-out.
 
-use crate::support::{apply_users, event, tenant, user_id, user_shard};
+use crate::support::{apply_users, event, user_id, user_shard};
 use docent_shard::digest::compute_digest;
 use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::restore::read_backup_page;
@@ -30,15 +30,15 @@ impl TestShard {
     /// Gives a user two events whose item is `item`.
     fn add_events(&mut self, user: u8, item: u8, timestamp_ms: i64) {
         let events = [2 * item, 2 * item + 1].map(|id| event(user, id, item, 0, None, timestamp_ms)).to_vec();
-        self.apply(UserCommand::Append { tenant: tenant(), events, received_ms: timestamp_ms });
+        self.apply(UserCommand::Append { events, received_ms: timestamp_ms });
     }
 
     fn erase(&mut self, user: u8, erased_ms: i64) {
-        self.apply(UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(user), erased_ms });
+        self.apply(UserCommand::DeleteUser { user_id: user_id(user), erased_ms });
     }
 
     fn set_consent(&mut self, user: u8, consent: Consent) {
-        self.apply(UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent });
+        self.apply(UserCommand::SetConsent { user_id: user_id(user), consent });
     }
 
     fn merge(&mut self, visitor: u8, account: u8) {
@@ -48,15 +48,12 @@ impl TestShard {
             MergeStep::AcceptVisitor { profile: self.user(visitor), enrollments: Vec::new() },
             MergeStep::Commit,
         ] {
-            assert_eq!(
-                self.apply(UserCommand::Merge { tenant: tenant(), link: link.clone(), step }),
-                UserOutcome::Done
-            );
+            assert_eq!(self.apply(UserCommand::Merge { link: link.clone(), step }), UserOutcome::Done);
         }
     }
 
     fn user(&self, user: u8) -> Option<User> {
-        user_shard().user(&self.state, &tenant(), &user_id(user)).unwrap()
+        user_shard().user(&self.state, &user_id(user)).unwrap()
     }
 
     fn digest(&self) -> ShardDigest {
@@ -64,7 +61,7 @@ impl TestShard {
     }
 
     fn erasure_list(&self) -> Vec<ErasureListEntry> {
-        (0..SLOTS).flat_map(|slot| user_shard().erasure_list(&self.state, &tenant(), Slot(slot)).unwrap()).collect()
+        (0..SLOTS).flat_map(|slot| user_shard().erasure_list(&self.state, Slot(slot)).unwrap()).collect()
     }
 
     /// Filters and applies a page as a leader does, and appends the proposed records to `log`.
@@ -91,11 +88,7 @@ fn restore(backup: &TestShard, later: &TestShard) -> (TestShard, Vec<u8>) {
     let mut restored = TestShard::default();
     let mut log = Vec::new();
     restored.restore_page(RESTORE, 0, &BackupRecords::default(), &mut log);
-    restored.apply(UserCommand::RestoreErasureList {
-        restore: RESTORE,
-        tenant: tenant(),
-        entries: later.erasure_list(),
-    });
+    restored.apply(UserCommand::RestoreErasureList { restore: RESTORE, entries: later.erasure_list() });
 
     let mut chunk_count = 1;
     let mut after = None;
@@ -176,7 +169,7 @@ fn a_stored_list_can_be_followed_by_a_newer_one_but_not_by_another_backup() {
     let mut shard = TestShard::default();
     let begin = |shard: &mut TestShard, id| shard.restore_page(id, 0, &BackupRecords::default(), &mut Vec::new());
     begin(&mut shard, restore_id(1, 1));
-    shard.apply(UserCommand::RestoreErasureList { restore: restore_id(1, 1), tenant: tenant(), entries: Vec::new() });
+    shard.apply(UserCommand::RestoreErasureList { restore: restore_id(1, 1), entries: Vec::new() });
     assert_eq!(begin(&mut shard, restore_id(1, 2)), RestoreOutcome::NextChunk(1));
     assert_eq!(begin(&mut shard, restore_id(2, 2)), RestoreOutcome::OtherBackup);
 }

@@ -1,6 +1,6 @@
 //! Tests partial updates by imports, and undoing them.
 
-use crate::support::{apply_items, apply_users, item_id, item_shard, tenant, user_id, user_shard};
+use crate::support::{apply_items, apply_users, item_id, item_shard, user_id, user_shard};
 use docent_shard::InMemoryView;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{ItemUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
@@ -41,13 +41,7 @@ impl OneItem {
     }
 
     fn import_updates(&mut self, import: u32, options: UpdateOptions, updates: Vec<ItemUpdate>) -> UpdateOutcome {
-        let command = ItemCommand::ImportUpdates {
-            tenant: tenant(),
-            updates,
-            options,
-            import: Some(import),
-            tracks_listing: true,
-        };
+        let command = ItemCommand::ImportUpdates { updates, options, import: Some(import), tracks_listing: true };
         match self.apply(command) {
             ItemOutcome::Updated(outcome) => outcome,
             other => panic!("{other:?}"),
@@ -69,7 +63,7 @@ impl OneItem {
         let mut total = UndoProgress::default();
         while total.next_slot < SLOTS {
             let slots = SlotRange { first: total.next_slot, end: SLOTS };
-            let outcome = self.apply(ItemCommand::UndoImport { tenant: tenant(), import, slots, is_dry_run });
+            let outcome = self.apply(ItemCommand::UndoImport { import, slots, is_dry_run });
             let ItemOutcome::Undone(step) = outcome else { panic!("{outcome:?}") };
             total.reverted += step.reverted;
             total.deleted += step.deleted;
@@ -85,7 +79,7 @@ impl OneItem {
     }
 
     fn state(&self) -> Option<ItemState> {
-        item_shard().item(&self.0, &tenant(), &item_id(1)).unwrap()
+        item_shard().item(&self.0, &item_id(1)).unwrap()
     }
 
     fn attributes(&self) -> String {
@@ -136,7 +130,7 @@ fn an_undo_keeps_later_writes_in_whatever_order_imports_are_undone() {
     shard.import(1, MERGE, &["a=1 b=1 c=1"]);
     shard.import(2, MERGE, &["a=2 b=2 c=2"]);
     shard.import(3, MERGE, &["b=3"]);
-    shard.apply(ItemCommand::Change { tenant: tenant(), changes: vec![(item_id(1), change("c=patched"))] });
+    shard.apply(ItemCommand::Change { changes: vec![(item_id(1), change("c=patched"))] });
     assert_eq!(shard.undo(2), [0, 0, 1, 0]);
     assert_eq!(shard.attributes(), "a=1 b=3 c=patched");
     shard.undo(3);
@@ -151,7 +145,7 @@ fn an_undo_deletes_created_items_and_only_a_real_deletion_keeps_them_out() {
     assert_eq!(shard.state(), None);
     assert!(shard.import(2, MERGE, &["a=2"]).skipped.is_empty());
 
-    shard.apply(ItemCommand::Delete { tenant: tenant(), item_id: item_id(1), keep_labels: None });
+    shard.apply(ItemCommand::Delete { item_id: item_id(1), keep_labels: None });
     assert_eq!(shard.undo(2), [0, 0, 0, 0]);
     assert_eq!(shard.import(3, MERGE, &["a=3"]).skipped, [0]);
     shard.import(4, UpdateOptions { restore_deleted: true, ..MERGE }, &["a=4"]);
@@ -198,12 +192,7 @@ fn an_undo_lifts_only_the_take_down_of_its_own_import() {
     assert!(!shard.state().unwrap().is_taken_down);
 
     shard.import_take_down(3);
-    shard.apply(ItemCommand::SetTakenDown {
-        tenant: tenant(),
-        item_id: item_id(1),
-        is_taken_down: true,
-        taken_down_ms: None,
-    });
+    shard.apply(ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down: true, taken_down_ms: None });
     shard.undo(3);
     assert!(shard.state().unwrap().is_taken_down);
 }
@@ -244,12 +233,12 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
                 None => update.removed_attributes.push(name),
             }
         }
-        UserCommand::ImportUpdates { tenant: tenant(), updates: vec![update], options }
+        UserCommand::ImportUpdates { updates: vec![update], options }
     };
-    let user = |state: &InMemoryView| user_shard().user(state, &tenant(), &user_id(0)).unwrap();
+    let user = |state: &InMemoryView| user_shard().user(state, &user_id(0)).unwrap();
 
     let commands = [
-        UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent: opted_out },
+        UserCommand::SetConsent { user_id: user_id(0), consent: opted_out },
         import(MERGE, "age=30 city=Bonn tier=gold"),
         import(MERGE, "age=31 tier="),
         import(MERGE, &too_many_with_one_more()),
@@ -262,7 +251,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
     apply_users(&mut state, 5, &[import(REPLACE, "age=32")], 1);
     assert_eq!(describe(&user(&state).unwrap().attributes), "age=32");
 
-    let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 1 };
+    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 1 };
     let outcomes = apply_users(&mut state, 6, &[erase, import(MERGE, "age=33")], 1);
     assert!(matches!(&outcomes[1].outcome, UserOutcome::Updated(outcome) if outcome.skipped == [0]));
     assert_eq!(user(&state), None);

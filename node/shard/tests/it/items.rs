@@ -1,6 +1,6 @@
 //! Tests item shards: stubs, metadata, take-downs and deletions.
 
-use crate::support::{ALL_SLOTS, Applied, apply_items, item_id, item_shard, tenant};
+use crate::support::{ALL_SLOTS, Applied, apply_items, item_id, item_shard};
 use docent_shard::{ApplyEffects, InMemoryView, item};
 use docent_types::ItemId;
 use docent_types::command::{ItemCommand, ItemOutcome};
@@ -95,30 +95,27 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
 fn any_command() -> impl Strategy<Value = ItemCommand> {
     let id = || any::<u8>().prop_map(item_id);
     prop_oneof![
-        proptest::collection::vec(id(), 0..4)
-            .prop_map(|item_ids| ItemCommand::CreateStubs { tenant: tenant(), item_ids }),
-        proptest::collection::vec(id(), 0..2)
-            .prop_map(|item_ids| ItemCommand::CreateTombstones { tenant: tenant(), item_ids }),
+        proptest::collection::vec(id(), 0..4).prop_map(|item_ids| ItemCommand::CreateStubs { item_ids }),
+        proptest::collection::vec(id(), 0..2).prop_map(|item_ids| ItemCommand::CreateTombstones { item_ids }),
         proptest::collection::vec((id(), proptest::option::of("[ab]{1,2}")), 0..4).prop_map(|items| {
             let items = items.into_iter().map(|(item_id, title)| titled(item_id, title)).collect();
-            ItemCommand::Put { tenant: tenant(), items }
+            ItemCommand::Put { items }
         }),
         (id(), any::<[bool; 2]>()).prop_map(|(item_id, [is_taken_down, restore_deleted])| {
             let items = vec![ItemState { events: 7, ..ItemState::new(titled(item_id, None), is_taken_down) }];
-            ItemCommand::Import { tenant: tenant(), items, restore_deleted }
+            ItemCommand::Import { items, restore_deleted }
         }),
         (id(), any::<bool>()).prop_map(|(item_id, is_taken_down)| ItemCommand::SetTakenDown {
-            tenant: tenant(),
             item_id,
             is_taken_down,
             taken_down_ms: None
         }),
-        id().prop_map(|item_id| ItemCommand::Delete { tenant: tenant(), item_id, keep_labels: None }),
+        id().prop_map(|item_id| ItemCommand::Delete { item_id, keep_labels: None }),
         proptest::collection::vec((id(), proptest::option::of(proptest::option::of("[ab]{1,2}"))), 0..4).prop_map(
             |changes| {
                 let change = |title| ItemChange { title, ..ItemChange::default() };
                 let changes = changes.into_iter().map(|(item_id, title)| (item_id, change(title))).collect();
-                ItemCommand::Change { tenant: tenant(), changes }
+                ItemCommand::Change { changes }
             }
         ),
     ]
@@ -126,7 +123,7 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
 
 fn all_items(state: &InMemoryView) -> BTreeMap<ItemId, ItemState> {
     let mut items = BTreeMap::new();
-    let visited = item::scan_items(state, &tenant(), ALL_SLOTS, &mut |item| {
+    let visited = item::scan_items(state, ALL_SLOTS, &mut |item| {
         items.insert(item.item.item_id.clone(), item);
         Ok(ControlFlow::Continue(()))
     });
@@ -171,7 +168,7 @@ proptest! {
         }).collect();
         prop_assert_eq!(&all_items(&state), &expected);
         for id in (0..8).map(item_id) {
-            let item = item_shard().item(&state, &tenant(), &id).unwrap();
+            let item = item_shard().item(&state, &id).unwrap();
             prop_assert_eq!(item.as_ref(), expected.get(&id));
         }
         let mut copy = BTreeMap::new();
@@ -183,34 +180,34 @@ proptest! {
 }
 
 fn put(title: &str) -> ItemCommand {
-    ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), Some(title.into()))] }
+    ItemCommand::Put { items: vec![titled(item_id(1), Some(title.into()))] }
 }
 
 fn import(title: &str, restore_deleted: bool) -> ItemCommand {
     let item = titled(item_id(1), Some(title.into()));
     let items = vec![ItemState::new(item, false)];
-    ItemCommand::Import { tenant: tenant(), items, restore_deleted }
+    ItemCommand::Import { items, restore_deleted }
 }
 
 fn take_down() -> ItemCommand {
-    ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true, taken_down_ms: None }
+    ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down: true, taken_down_ms: None }
 }
 
 fn delete() -> ItemCommand {
-    ItemCommand::Delete { tenant: tenant(), item_id: item_id(1), keep_labels: None }
+    ItemCommand::Delete { item_id: item_id(1), keep_labels: None }
 }
 
 #[test]
 fn neither_events_nor_an_import_bring_a_deleted_item_back() {
     let mut state = InMemoryView::default();
-    let create_stub = ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(1)] };
+    let create_stub = ItemCommand::CreateStubs { item_ids: vec![item_id(1)] };
     let commands = [put("a"), delete(), create_stub, import("b", false)];
     let results = apply_items(&mut state, &commands, 2);
     assert_eq!(results[3].outcome, ItemOutcome::Skipped(vec![0]));
     assert!(results[2..].iter().all(|applied| applied.effects.items_upserted.is_empty()));
     assert_eq!(all_items(&state), BTreeMap::new());
     let mut deleted = Vec::new();
-    item::scan_deleted_items(&state, &tenant(), ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
+    item::scan_deleted_items(&state, ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
     for recreate in [put("c"), import("d", true)] {
         let results = apply_items(&mut state, &[recreate, delete()], 1);
@@ -226,7 +223,7 @@ fn a_change_keeps_other_fields_and_an_invalid_batch_is_rejected_entirely() {
     let priced = change(ItemChange { attributes: attributes(Some("9.90")), ..ItemChange::default() });
     let sold_out = change(ItemChange { expires_ms: Some(Some(7)), ..ItemChange::default() });
     let nameless = change(ItemChange { categories: Some(vec![String::new()]), ..ItemChange::default() });
-    let changes = |changes| ItemCommand::Change { tenant: tenant(), changes };
+    let changes = |changes| ItemCommand::Change { changes };
     let commands = [put("a"), changes(vec![priced, sold_out.clone()]), changes(vec![sold_out, nameless])];
     let results = apply_items(&mut state, &commands, 3);
     assert!(matches!(&results[2].outcome, ItemOutcome::Rejected(1, _)), "{:?}", results[2].outcome);
@@ -253,18 +250,9 @@ fn new_metadata_does_not_lift_a_take_down() {
 
 #[test]
 fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
-    let take_down_at = |now_ms| ItemCommand::SetTakenDown {
-        tenant: tenant(),
-        item_id: item_id(1),
-        is_taken_down: true,
-        taken_down_ms: Some(now_ms),
-    };
-    let restore = || ItemCommand::SetTakenDown {
-        tenant: tenant(),
-        item_id: item_id(1),
-        is_taken_down: false,
-        taken_down_ms: None,
-    };
+    let take_down_at =
+        |now_ms| ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down: true, taken_down_ms: Some(now_ms) };
+    let restore = || ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down: false, taken_down_ms: None };
     let cases = [
         (vec![put("a"), take_down()], None),
         (vec![put("a"), take_down_at(5), put("b"), import("c", false), take_down_at(9)], Some(5)),
@@ -282,11 +270,10 @@ fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
 fn a_retried_take_down_does_not_undo_a_later_restore() {
     let mut state = InMemoryView::default();
     let idempotent = |key, is_taken_down| {
-        let command =
-            ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down, taken_down_ms: None };
+        let command = ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down, taken_down_ms: None };
         ItemCommand::Idempotent { idempotency_key: key, command: Box::new(command), timing: None }
     };
-    let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };
+    let put = ItemCommand::Put { items: vec![titled(item_id(1), None)] };
     let results = apply_items(&mut state, &[put, idempotent(1, true), idempotent(2, false), idempotent(1, true)], 4);
     assert_eq!((&results[3].outcome, results[3].effects.items_taken_down.len()), (&ItemOutcome::Done, 0));
     assert!(!all_items(&state)[&item_id(1)].is_taken_down);
@@ -297,7 +284,7 @@ fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
     let mut state = InMemoryView::default();
     let retitle = |title: String| (item_id(1), ItemChange { title: Some(Some(title)), ..ItemChange::default() });
     let changes = vec![retitle("x".repeat(3_000)), retitle("b".to_owned())];
-    let results = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
+    let results = apply_items(&mut state, &[put("a"), ItemCommand::Change { changes }], 1);
     assert_eq!(results[1].outcome, ItemOutcome::Done);
     assert_eq!(all_items(&state)[&item_id(1)].item.title.as_deref(), Some("b"));
 }
@@ -310,12 +297,9 @@ fn a_change_of_too_many_large_items_changes_nothing_and_reports_how_many_fit() {
     let count = item::MAX_CHANGED_BYTES / 16_000 + 10;
     let retitle = |count: usize| {
         let change = ItemChange { title: Some(Some("new".to_owned())), ..ItemChange::default() };
-        ItemCommand::Change {
-            tenant: tenant(),
-            changes: (0..count).map(|number| (id(number), change.clone())).collect(),
-        }
+        ItemCommand::Change { changes: (0..count).map(|number| (id(number), change.clone())).collect() }
     };
-    let put = ItemCommand::Put { tenant: tenant(), items: (0..count).map(large).collect() };
+    let put = ItemCommand::Put { items: (0..count).map(large).collect() };
     let results = apply_items(&mut state, &[put, retitle(count)], 1);
     let ItemOutcome::Rejected(fitting, _) = results[1].outcome else { panic!("{:?}", results[1].outcome) };
     assert!(all_items(&state).values().all(|state| state.item.title.is_none()));

@@ -1,7 +1,7 @@
 //! Tests the pages of a shard's items and users: their order, their limits, and the work that they cost.
 
 use crate::model::erase;
-use crate::support::{apply_items, apply_users, event, hasher, item_id, tenant, user_id, user_shard};
+use crate::support::{apply_items, apply_users, event, hasher, item_id, user_id, user_shard};
 use bytes::Bytes;
 use docent_shard::listing::{ListScope, PrefixScope, find_items, list_items, list_users};
 use docent_shard::view::ScanVisitor;
@@ -12,17 +12,17 @@ use docent_types::item::{Item, ItemState};
 use docent_types::listing::{ListPosition, PAGE_BYTES, PageBudget, ShardPage};
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::user::User;
-use docent_types::{EventId, ItemId, Result, SLOTS, SlotRange, TenantId, UserId};
+use docent_types::{EventId, ItemId, Result, SLOTS, SlotRange, UserId};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn item_page(view: &dyn StateView, from: &ListPosition, entries: usize, bytes: usize) -> ShardPage<ItemState> {
     let budget = PageBudget { entries, bytes };
-    list_items(view, ListScope { tenant: &tenant(), from, end_slot: SLOTS, budget }).unwrap()
+    list_items(view, ListScope { from, end_slot: SLOTS, budget }).unwrap()
 }
 
 fn first_user_page(view: &dyn StateView, entries: usize) -> ShardPage<User> {
     let budget = PageBudget { entries, bytes: PAGE_BYTES };
-    let scope = ListScope { tenant: &tenant(), from: &ListPosition::start_of_slot(0), end_slot: SLOTS, budget };
+    let scope = ListScope { from: &ListPosition::start_of_slot(0), end_slot: SLOTS, budget };
     list_users(&user_shard(), view, scope).unwrap()
 }
 
@@ -31,7 +31,7 @@ fn numbered_item_ids(count: u32) -> Vec<ItemId> {
 }
 
 fn append(events: Vec<Event>) -> UserCommand {
-    UserCommand::Append { tenant: tenant(), events, received_ms: 1 }
+    UserCommand::Append { events, received_ms: 1 }
 }
 
 /// Counts the records that scans visit.
@@ -54,15 +54,14 @@ impl StateView for CountingView {
 }
 
 #[test]
-fn pages_cover_a_tenants_items_once_by_slot_and_id_and_read_little_else() {
+fn pages_cover_all_items_once_by_slot_and_id_and_read_little_else() {
     // With more items than slots, many pages end inside a slot.
     let mut item_ids = numbered_item_ids(6_000);
     let mut state = InMemoryView::default();
     let commands = [
-        ItemCommand::CreateStubs { tenant: tenant(), item_ids: item_ids.clone() },
-        ItemCommand::CreateStubs { tenant: TenantId::new("a").unwrap(), item_ids: numbered_item_ids(50) },
-        ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true, taken_down_ms: None },
-        ItemCommand::Delete { tenant: tenant(), item_id: item_id(2), keep_labels: None },
+        ItemCommand::CreateStubs { item_ids: item_ids.clone() },
+        ItemCommand::SetTakenDown { item_id: item_id(1), is_taken_down: true, taken_down_ms: None },
+        ItemCommand::Delete { item_id: item_id(2), keep_labels: None },
     ];
     apply_items(&mut state, &commands, 1);
     let view = CountingView { state, visited: AtomicUsize::new(0) };
@@ -78,7 +77,7 @@ fn pages_cover_a_tenants_items_once_by_slot_and_id_and_read_little_else() {
     }
 
     item_ids.retain(|id| *id != item_id(2));
-    item_ids.sort_by_key(|id| (hasher().slot(&tenant(), id.as_str()), id.clone()));
+    item_ids.sort_by_key(|id| (hasher().slot(id.as_str()), id.clone()));
     assert_eq!(listed, item_ids);
 }
 
@@ -87,7 +86,7 @@ fn a_page_ends_with_the_item_that_reaches_its_size_limit() {
     let large_item = |item_id| Item { description: Some("x".repeat(1_000)), ..Item::stub(item_id) };
     let items = numbered_item_ids(10).into_iter().map(large_item).collect();
     let mut state = InMemoryView::default();
-    apply_items(&mut state, &[ItemCommand::Put { tenant: tenant(), items }], 1);
+    apply_items(&mut state, &[ItemCommand::Put { items }], 1);
     for (bytes, expected_count) in [(1, 1), (2_500, 3)] {
         let page = item_page(&state, &ListPosition::start_of_slot(0), 10, bytes);
         assert_eq!(page.entries.len(), expected_count);
@@ -121,9 +120,9 @@ fn erased_users_and_aliases_are_not_listed() {
     let events = (0..3).map(|user| event(user, 0, 0, 0, None, 1)).collect();
     apply_users(&mut state, 1, &[append(events), erase(2, 5)], 1);
     let link = MergeLink { visitor: user_id(0), account: user_id(1), merge_id: 7 };
-    let profile = user_shard().user(&state, &tenant(), &user_id(0)).unwrap();
+    let profile = user_shard().user(&state, &user_id(0)).unwrap();
     let steps = [MergeStep::Freeze, MergeStep::AcceptVisitor { profile, enrollments: Vec::new() }, MergeStep::Commit];
-    let commands = steps.map(|step| UserCommand::Merge { tenant: tenant(), link: link.clone(), step });
+    let commands = steps.map(|step| UserCommand::Merge { link: link.clone(), step });
     apply_users(&mut state, 3, &commands, 1);
 
     let users = first_user_page(&state, 10).entries;
@@ -134,12 +133,11 @@ fn erased_users_and_aliases_are_not_listed() {
 #[test]
 fn a_page_by_prefix_is_sorted_and_reads_about_one_record_for_each_slot() {
     let mut state = InMemoryView::default();
-    apply_items(&mut state, &[ItemCommand::CreateStubs { tenant: tenant(), item_ids: numbered_item_ids(30_000) }], 1);
+    apply_items(&mut state, &[ItemCommand::CreateStubs { item_ids: numbered_item_ids(30_000) }], 1);
     let view = CountingView { state, visited: AtomicUsize::new(0) };
     let slots = SlotRange { first: 0, end: SLOTS };
     let budget = PageBudget { entries: 3, bytes: PAGE_BYTES };
-    let page =
-        find_items(&view, PrefixScope { tenant: &tenant(), slots, prefix: "i", first_id: "i1", budget }).unwrap();
+    let page = find_items(&view, PrefixScope { slots, prefix: "i", first_id: "i1", budget }).unwrap();
     let ids: Vec<&str> = page.items.iter().map(|state| state.item.item_id.as_str()).collect();
     assert_eq!((ids, page.next_id.as_deref()), (vec!["i1", "i10", "i100"], Some("i1000")));
     assert!(view.visited.into_inner() < usize::from(SLOTS) + 200);

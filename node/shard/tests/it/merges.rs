@@ -1,7 +1,7 @@
 //! Tests the limits of a merge, and imported erasure marks. The gateway's model check covers the order of the steps.
 
 use crate::model::erase;
-use crate::support::{apply_users, event, hasher, tenant, user_id, user_shard};
+use crate::support::{apply_users, event, hasher, user_id, user_shard};
 use docent_placement::SlotHasher;
 use docent_shard::{InMemoryView, Transaction, UserShard};
 use docent_types::command::{UserCommand, UserOutcome};
@@ -21,11 +21,11 @@ fn apply(state: &mut InMemoryView, command: UserCommand) -> UserOutcome {
 
 fn step(state: &mut InMemoryView, step: MergeStep) -> UserOutcome {
     let link = MergeLink { visitor: user_id(VISITOR), account: user_id(ACCOUNT), merge_id: 7 };
-    apply(state, UserCommand::Merge { tenant: tenant(), link, step })
+    apply(state, UserCommand::Merge { link, step })
 }
 
 fn user(state: &InMemoryView, user: u8) -> Option<User> {
-    user_shard().user(state, &tenant(), &user_id(user)).unwrap()
+    user_shard().user(state, &user_id(user)).unwrap()
 }
 
 fn freeze_and_accept(state: &mut InMemoryView) -> UserOutcome {
@@ -46,7 +46,7 @@ fn merge(state: &mut InMemoryView) -> MergeCounts {
 
 #[test]
 fn only_the_accounts_opt_out_or_erasure_drops_a_visitors_events() {
-    let opt_out = |user| UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent: NO_COLLECTION };
+    let opt_out = |user| UserCommand::SetConsent { user_id: user_id(user), consent: NO_COLLECTION };
     for (before, copied) in
         [(opt_out(VISITOR), 1), (opt_out(ACCOUNT), 0), (erase(ACCOUNT, 5), 0), (erase(ACCOUNT, 4), 1)]
     {
@@ -66,7 +66,7 @@ fn attributes_that_do_not_fit_are_counted() {
     };
     let mut state = InMemoryView::default();
     let profiles = vec![profile(VISITOR, 3), profile(ACCOUNT, MAX_ATTRIBUTES - 1)];
-    apply(&mut state, UserCommand::PutProfiles { tenant: tenant(), profiles });
+    apply(&mut state, UserCommand::PutProfiles { profiles });
     assert_eq!(merge(&mut state).attributes_dropped, 2);
     assert_eq!(user(&state, ACCOUNT).unwrap().attributes.len(), MAX_ATTRIBUTES);
 }
@@ -76,7 +76,7 @@ fn a_merge_that_would_drop_a_block_is_rejected_and_changes_neither_user() {
     let mut state = InMemoryView::default();
     for (user, count) in [(VISITOR, 1), (ACCOUNT, MAX_BLOCKS)] {
         let blocks = (0..count).map(|number| ItemId::new(format!("{user}-{number}")).unwrap()).collect();
-        apply(&mut state, UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks });
+        apply(&mut state, UserCommand::SetBlocks { user_id: user_id(user), blocks });
     }
     let before = [user(&state, VISITOR), user(&state, ACCOUNT)];
     assert!(matches!(freeze_and_accept(&mut state), UserOutcome::Rejected(error) if error.kind == ErrorKind::Conflict));
@@ -87,14 +87,11 @@ fn a_merge_that_would_drop_a_block_is_rejected_and_changes_neither_user() {
 
 fn exported_mark() -> ErasureMark {
     let mut state = InMemoryView::default();
-    apply(
-        &mut state,
-        UserCommand::Append { tenant: tenant(), events: vec![event(0, 1, 1, 0, None, 1)], received_ms: 1 },
-    );
-    apply(&mut state, UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent: NO_COLLECTION });
+    apply(&mut state, UserCommand::Append { events: vec![event(0, 1, 1, 0, None, 1)], received_ms: 1 });
+    apply(&mut state, UserCommand::SetConsent { user_id: user_id(0), consent: NO_COLLECTION });
     apply(&mut state, erase(0, 5));
-    let slot = hasher().slot(&tenant(), user_id(0).as_str());
-    user_shard().own_erasure_marks(&state, &tenant(), slot).unwrap().remove(0)
+    let slot = hasher().slot(user_id(0).as_str());
+    user_shard().own_erasure_marks(&state, slot).unwrap().remove(0)
 }
 
 #[test]
@@ -105,14 +102,13 @@ fn an_imported_mark_applies_under_another_placement_key() {
     let other_cluster = UserShard::new(SlotHasher::new(&[9; 16]));
     let empty = InMemoryView::default();
     let mut tx = Transaction::new(&empty);
-    other_cluster.apply(&mut tx, 1, UserCommand::ImportErasures { tenant: tenant(), marks: vec![mark] }).unwrap();
+    other_cluster.apply(&mut tx, 1, UserCommand::ImportErasures { marks: vec![mark] }).unwrap();
     let old = event(0, 2, 1, 0, None, 5);
     let repeated = event(0, 1, 1, 0, None, 6);
     let new = event(0, 3, 1, 0, None, 6);
     let of_another_user = event(1, 1, 1, 0, None, 1);
     let events = vec![old, repeated, new, of_another_user];
-    let (outcome, _) =
-        other_cluster.apply(&mut tx, 2, UserCommand::Append { tenant: tenant(), events, received_ms: 6 }).unwrap();
+    let (outcome, _) = other_cluster.apply(&mut tx, 2, UserCommand::Append { events, received_ms: 6 }).unwrap();
     use EventOutcome::{Accepted, Erased, NotCollected};
     assert_eq!(outcome, UserOutcome::Events(vec![Erased, Erased, NotCollected, Accepted]));
 }
@@ -122,6 +118,6 @@ fn marks_from_too_many_clusters_are_all_rejected() {
     let mark = exported_mark();
     let marks = (0..=MAX_IMPORTED_ERASURE_KEYS as u8).map(|byte| ErasureMark { hash_key: [byte; 16], ..mark.clone() });
     let mut state = InMemoryView::default();
-    let outcome = apply(&mut state, UserCommand::ImportErasures { tenant: tenant(), marks: marks.collect() });
+    let outcome = apply(&mut state, UserCommand::ImportErasures { marks: marks.collect() });
     assert!(matches!(outcome, UserOutcome::Rejected(_)) && state.is_empty(), "{outcome:?}");
 }

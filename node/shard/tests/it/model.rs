@@ -1,6 +1,6 @@
 //! A simple reference model of a user shard, and a generator of random commands for it.
 
-use crate::support::{any_event, item_id, tenant, user_id};
+use crate::support::{any_event, item_id, user_id};
 use docent_shard::history::SequencedEvent;
 use docent_shard::record::EventSequence;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
@@ -212,27 +212,23 @@ impl Model {
 }
 
 pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
-    let append = proptest::collection::vec(any_event(), 0..8).prop_map(|events| UserCommand::Append {
-        tenant: tenant(),
-        events,
-        received_ms: 0,
-    });
-    let correct = proptest::collection::vec(any_event(), 0..8)
-        .prop_map(|events| UserCommand::ReplaceEvents { tenant: tenant(), events });
+    let append =
+        proptest::collection::vec(any_event(), 0..8).prop_map(|events| UserCommand::Append { events, received_ms: 0 });
+    let correct = proptest::collection::vec(any_event(), 0..8).prop_map(|events| UserCommand::ReplaceEvents { events });
     let profiles = proptest::collection::vec((any::<u8>(), "[ab]{0,2}"), 0..3).prop_map(|profiles| {
         let to_profile = |(user, value): (u8, String)| UserProfile {
             user_id: user_id(user),
             attributes: BTreeMap::from([("k".to_owned(), value)]),
         };
-        UserCommand::PutProfiles { tenant: tenant(), profiles: profiles.into_iter().map(to_profile).collect() }
+        UserCommand::PutProfiles { profiles: profiles.into_iter().map(to_profile).collect() }
     });
     let consent = (any::<u8>(), any::<[bool; 3]>()).prop_map(|(user, [collect, recommend, train])| {
         let consent = Consent { collect, recommend, train };
-        UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent }
+        UserCommand::SetConsent { user_id: user_id(user), consent }
     });
     let blocks = (any::<u8>(), proptest::collection::vec(0u8..8, 0..4)).prop_map(|(user, blocks)| {
         let blocks = blocks.into_iter().map(item_id).collect();
-        UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks }
+        UserCommand::SetBlocks { user_id: user_id(user), blocks }
     });
     let items = || proptest::collection::vec(0u8..8, 0..3).prop_map(|items| items.into_iter().map(item_id).collect());
     let value = proptest::option::of("[ab]{0,2}");
@@ -240,7 +236,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
         |(user, value, [collect, recommend, train], block, unblock)| {
             let attributes = BTreeMap::from([("k".to_owned(), value)]);
             let change = UserChange { attributes, collect, recommend, train, block, unblock };
-            UserCommand::Change { tenant: tenant(), user_id: user_id(user), change }
+            UserCommand::Change { user_id: user_id(user), change }
         },
     );
     let selector = prop_oneof![
@@ -249,13 +245,12 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
         (0u8..8).prop_map(|item| EventSelector::Item(item_id(item))),
     ];
     let delete_events = (any::<u8>(), selector).prop_map(|(user, events)| UserCommand::DeleteEvents {
-        tenant: tenant(),
         reason: None,
         user_id: user_id(user),
         events,
     });
-    let import_events = proptest::collection::vec(any_event(), 0..8)
-        .prop_map(|events| UserCommand::ImportEvents { tenant: tenant(), events });
+    let import_events =
+        proptest::collection::vec(any_event(), 0..8).prop_map(|events| UserCommand::ImportEvents { events });
     let user = (any::<u8>(), any::<[bool; 3]>(), proptest::collection::vec(0u8..8, 0..3));
     let import_users = (proptest::collection::vec(user, 0..3), any::<bool>()).prop_map(|(users, restore_deleted)| {
         let to_user = |(user, [collect, recommend, train], blocks): (u8, [bool; 3], Vec<u8>)| User {
@@ -268,7 +263,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
             merged: Vec::new(),
             last_erased_ms: None,
         };
-        UserCommand::ImportUsers { tenant: tenant(), users: users.into_iter().map(to_user).collect(), restore_deleted }
+        UserCommand::ImportUsers { users: users.into_iter().map(to_user).collect(), restore_deleted }
     });
     let delete = (any::<u8>(), 0i64..9).prop_map(|(user, erased_ms)| erase(user, erased_ms));
     prop_oneof![
@@ -286,5 +281,5 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
 }
 
 pub(crate) fn erase(user: u8, erased_ms: i64) -> UserCommand {
-    UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(user), erased_ms }
+    UserCommand::DeleteUser { user_id: user_id(user), erased_ms }
 }

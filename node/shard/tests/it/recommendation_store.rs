@@ -24,17 +24,12 @@ fn recommendation(timestamp_ms: i64) -> StoredRecommendation {
 
 fn store(timestamps: impl IntoIterator<Item = i64>) -> UserCommand {
     let recommendations = timestamps.into_iter().map(|ms| (user_id(0), recommendation(ms))).collect();
-    UserCommand::StoreRecommendations {
-        tenant: tenant(),
-        recommendations,
-        schema_revision: 2,
-        needs_train_consent: false,
-    }
+    UserCommand::StoreRecommendations { recommendations, schema_revision: 2, needs_train_consent: false }
 }
 
 fn consent(collect: bool, recommend: bool) -> UserCommand {
     let consent = Consent { collect, recommend, train: true };
-    UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent }
+    UserCommand::SetConsent { user_id: user_id(0), consent }
 }
 
 /// Returns the state after creating the user and applying `commands`.
@@ -45,7 +40,7 @@ fn state_after(commands: &[UserCommand]) -> InMemoryView {
 }
 
 fn stored_timestamps(state: &InMemoryView) -> Vec<i64> {
-    let recommendations = user_shard().stored_recommendations(&tenant(), &user_id(0)).read_since(state, 0).unwrap();
+    let recommendations = user_shard().stored_recommendations(&user_id(0)).read_since(state, 0).unwrap();
     recommendations.iter().map(|recommendation| recommendation.timestamp_ms).collect()
 }
 
@@ -59,19 +54,17 @@ fn stored_recommendations_are_bounded_and_deduplicated_and_do_not_invalidate_cac
 
 #[test]
 fn expired_recommendations_leave_no_record() {
-    let expire =
-        |before_ms| UserCommand::ExpireRecommendations { tenant: tenant(), user_ids: vec![user_id(0)], before_ms };
+    let expire = |before_ms| UserCommand::ExpireRecommendations { user_ids: vec![user_id(0)], before_ms };
     let state = state_after(&[store([9, 1, 5]), expire(5)]);
     assert_eq!(stored_timestamps(&state), [9, 5]);
-    let count_users_due =
-        |before_ms, schema| users_due_for_expiry(&state, &tenant(), ALL_SLOTS, before_ms, schema).unwrap().len();
+    let count_users_due = |before_ms, schema| users_due_for_expiry(&state, ALL_SLOTS, before_ms, schema).unwrap().len();
     assert_eq!([count_users_due(5, 2), count_users_due(6, 2), count_users_due(6, 1)], [0, 1, 0]);
     assert_eq!(state_after(&[store([9, 1, 5]), expire(5), expire(10)]), state_after(&[]));
 }
 
 #[test]
 fn a_recommendation_in_flight_is_dropped_after_an_erasure_or_opt_out() {
-    let erase = || UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 5 };
+    let erase = || UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 5 };
     assert_eq!(state_after(&[store([1]), erase(), store([4, 6])]), state_after(&[erase()]));
     assert_eq!(stored_timestamps(&state_after(&[erase(), consent(true, true), store([4, 6])])), [6]);
     for opt_out in [consent(false, true), consent(true, false)] {
@@ -93,14 +86,10 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
 fn a_list_that_is_stored_only_for_learning_needs_the_consent_to_training() {
     for (train, expected) in [(true, vec![2, 1]), (false, vec![1])] {
         let consent = Consent { collect: true, recommend: true, train };
-        let set_consent = UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent };
+        let set_consent = UserCommand::SetConsent { user_id: user_id(0), consent };
         let recommendations = vec![(user_id(0), recommendation(2))];
-        let store_for_learning = UserCommand::StoreRecommendations {
-            tenant: tenant(),
-            recommendations,
-            schema_revision: 2,
-            needs_train_consent: true,
-        };
+        let store_for_learning =
+            UserCommand::StoreRecommendations { recommendations, schema_revision: 2, needs_train_consent: true };
         assert_eq!(stored_timestamps(&state_after(&[set_consent, store([1]), store_for_learning])), expected);
     }
 }

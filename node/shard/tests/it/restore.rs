@@ -2,8 +2,8 @@
 //! each chunk is applied once and in order.
 
 use crate::support::{
-    ALL_SLOTS, Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant,
-    user_id, user_shard,
+    ALL_SLOTS, Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, user_id,
+    user_shard,
 };
 use docent_placement::SlotHasher;
 use docent_shard::digest::compute_digest;
@@ -97,7 +97,7 @@ fn restored(pages: &[Vec<u8>], end: RestoreEnd) -> InMemoryView {
 }
 
 fn append(events: Vec<docent_types::event::Event>) -> UserCommand {
-    UserCommand::Append { tenant: tenant(), events, received_ms: 0 }
+    UserCommand::Append { events, received_ms: 0 }
 }
 
 fn some_users() -> InMemoryView {
@@ -105,9 +105,9 @@ fn some_users() -> InMemoryView {
     let consent = Consent { train: false, ..Consent::default() };
     let commands = [
         append((0..40).map(|i| event(i, i, i, i, None, i64::from(i))).collect()),
-        UserCommand::SetConsent { tenant: tenant(), user_id: user_id(1), consent },
-        UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(2), blocks: vec![item_id(3)] },
-        UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(4), erased_ms: 99 },
+        UserCommand::SetConsent { user_id: user_id(1), consent },
+        UserCommand::SetBlocks { user_id: user_id(2), blocks: vec![item_id(3)] },
+        UserCommand::DeleteUser { user_id: user_id(4), erased_ms: 99 },
     ];
     apply_users(&mut state, 100, &commands, 2);
     state
@@ -122,7 +122,7 @@ fn an_event_from_a_browser_is_still_marked_after_a_restore() {
 
     let backup = pages(&source, 1 << 20);
     let state = restored(&backup, end(BACKUP, backup.len(), 1, digest_state(&source)));
-    let mut stored = export_events(&state, &tenant(), ALL_SLOTS, None, 1 << 20).unwrap().events.remove(0).event;
+    let mut stored = export_events(&state, ALL_SLOTS, None, 1 << 20).unwrap().events.remove(0).event;
     stored.present_source();
     assert_eq!(stored.context["docent.source"], "browser");
 }
@@ -136,9 +136,9 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
     assert_eq!(restore_status(&state, Keyspace::Users).unwrap(), StoredRestoreStatus::Restoring(BACKUP, 1));
     for command in [
         append(vec![event(1, 1, 1, 1, None, 1)]),
-        UserCommand::PutProfiles { tenant: tenant(), profiles: Vec::new() },
-        UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(1), blocks: Vec::new() },
-        UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(1), erased_ms: 99 },
+        UserCommand::PutProfiles { profiles: Vec::new() },
+        UserCommand::SetBlocks { user_id: user_id(1), blocks: Vec::new() },
+        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 99 },
     ] {
         assert_eq!(apply_user_command(&mut state, 2, command), UserOutcome::Restoring);
     }
@@ -203,7 +203,7 @@ fn writes_after_a_restore_are_ordered_after_everything_restored() {
     let pages = pages(&source, 300);
     let mut state = restored(&pages, end(BACKUP, pages.len(), 103, digest));
     assert_eq!(event_counts_by_item(&state), event_counts_by_item(&source));
-    assert_eq!(user_shard().user(&state, &tenant(), &user_id(2)).unwrap().unwrap().blocks, [item_id(3)]);
+    assert_eq!(user_shard().user(&state, &user_id(2)).unwrap().unwrap().blocks, [item_id(3)]);
     // The new log starts at a low index.
     let outcome =
         apply_user_command(&mut state, 5, append(vec![event(0, 200, 7, 0, None, 1), event(0, 0, 0, 0, None, 0)]));
@@ -219,7 +219,7 @@ fn writes_after_a_restore_are_ordered_after_everything_restored() {
         UserOutcome::Events(vec![docent_types::event::EventOutcome::Erased]),
         "a restored erasure should still reject old events"
     );
-    let events = user_shard().user_events(&state, &tenant(), &user_id(0)).unwrap();
+    let events = user_shard().user_events(&state, &user_id(0)).unwrap();
     assert_eq!(events.last().unwrap().event.event_id.as_str(), "e200");
     assert_eq!(read_lineage(&state, Keyspace::Users).unwrap().unwrap().sequence_base, 103);
     assert_eq!(event_counts_by_item(&state)["i7"], event_counts_by_item(&source)["i7"] + 1);
@@ -262,12 +262,11 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
     let titled_item = |i: u8| Item { title: Some(format!("T{i}")), ..Item::stub(item_id(i)) };
     let mut source = InMemoryView::default();
     let commands = [
-        ItemCommand::Put { tenant: tenant(), items: (0..7).map(titled_item).collect() },
-        ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(2), is_taken_down: true, taken_down_ms: None },
-        ItemCommand::Delete { tenant: tenant(), item_id: item_id(6), keep_labels: None },
+        ItemCommand::Put { items: (0..7).map(titled_item).collect() },
+        ItemCommand::SetTakenDown { item_id: item_id(2), is_taken_down: true, taken_down_ms: None },
+        ItemCommand::Delete { item_id: item_id(6), keep_labels: None },
         // This leaves an undo log, which is part of a backup.
         ItemCommand::ImportUpdates {
-            tenant: tenant(),
             updates: vec![ItemUpdate { item_id: item_id(3), change: ItemChange::default(), take_down: true }],
             options: UpdateOptions::default(),
             import: Some(1),
@@ -280,7 +279,7 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
     assert!(pages.len() > 3);
     let mut steps: Vec<ItemCommand> =
         (0..).zip(&pages).map(|(chunk_number, page)| ItemCommand::Restore(chunk(BACKUP, chunk_number, page))).collect();
-    steps.insert(2, ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(7)] });
+    steps.insert(2, ItemCommand::CreateStubs { item_ids: vec![item_id(7)] });
     steps.push(ItemCommand::RestoreDone(end(BACKUP, pages.len(), 77, digest)));
     let mut state = InMemoryView::default();
     let outcomes = apply_items(&mut state, &steps, 2);
@@ -288,7 +287,7 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
     let Applied { outcome: last, effects } = outcomes.last().unwrap();
     assert_eq!((last, effects.is_restored), (&ItemOutcome::Restore(RestoreOutcome::Complete), true));
     assert_eq!(digest_state(&state).content, digest.content);
-    let item = |state: &InMemoryView, i: u8| item_shard().item(state, &tenant(), &item_id(i)).unwrap();
+    let item = |state: &InMemoryView, i: u8| item_shard().item(state, &item_id(i)).unwrap();
     assert!(item(&state, 2).unwrap().is_taken_down);
     assert_eq!((item(&state, 6), item(&state, 7)), (None, None), "deleted items should stay deleted after a restore");
 }
@@ -301,9 +300,9 @@ proptest! {
     ) {
         let mut source = InMemoryView::default();
         let mut commands: Vec<UserCommand> = batches.into_iter().map(append).collect();
-        commands.push(UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(erased), erased_ms: 4 });
+        commands.push(UserCommand::DeleteUser { user_id: user_id(erased), erased_ms: 4 });
         let profile = UserProfile { user_id: user_id(erased.wrapping_add(1)), attributes: BTreeMap::from([("k".into(), "v".into())]) };
-        commands.push(UserCommand::PutProfiles { tenant: tenant(), profiles: vec![profile] });
+        commands.push(UserCommand::PutProfiles { profiles: vec![profile] });
         apply_users(&mut source, 10, &commands, 3);
         let digest = digest_state(&source);
         let max_sequence = 10 + commands.len() as u64;

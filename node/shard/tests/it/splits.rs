@@ -1,6 +1,6 @@
 //! Tests the phases of a split, and that the children end up with exactly their parent's records.
 
-use crate::support::{ALL_SLOTS, any_event, apply_users, event, hasher, tenant, user_id};
+use crate::support::{ALL_SLOTS, any_event, apply_users, event, hasher, user_id};
 use docent_placement::split::halves;
 use docent_shard::split::{ChildRecordReader, SplitPhase, read_split_record};
 use docent_shard::{InMemoryView, StateView, key};
@@ -73,11 +73,11 @@ impl TestShard {
 }
 
 fn append(events: Vec<Event>) -> UserCommand {
-    UserCommand::Append { tenant: tenant(), events, received_ms: 10 }
+    UserCommand::Append { events, received_ms: 10 }
 }
 
 fn any_write() -> impl Strategy<Value = UserCommand> {
-    let erase = |user: u8| UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(user), erased_ms: 0 };
+    let erase = |user: u8| UserCommand::DeleteUser { user_id: user_id(user), erased_ms: 0 };
     prop_oneof![4 => proptest::collection::vec(any_event(), 1..5).prop_map(append), 1 => any::<u8>().prop_map(erase)]
 }
 

@@ -6,7 +6,7 @@ use docent_shard::{ApplyEffects, InMemoryView, ItemShard, Transaction, UserShard
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::schema::Schema;
-use docent_types::{EventId, ItemId, SLOTS, SlotRange, TenantId, UserId};
+use docent_types::{EventId, ItemId, SLOTS, SlotRange, UserId};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -25,18 +25,13 @@ pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64
         pair_counts.push((item, signal.event_count));
         Ok(())
     };
-    scan_user_item_signals(state, &tenant(), ALL_SLOTS, &Schema::default(), i64::MAX, &mut item_number, &mut visit)
-        .unwrap();
+    scan_user_item_signals(state, ALL_SLOTS, &Schema::default(), i64::MAX, &mut item_number, &mut visit).unwrap();
 
     let mut counts = BTreeMap::new();
     for (item, count) in pair_counts {
         *counts.entry(ids[item as usize].clone()).or_default() += count;
     }
     counts
-}
-
-pub(crate) fn tenant() -> TenantId {
-    TenantId::default()
 }
 
 pub(crate) fn user_id(i: u8) -> UserId {

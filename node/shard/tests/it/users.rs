@@ -3,7 +3,7 @@
 
 use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
-    ALL_SLOTS, any_event, apply_users, event, event_counts_by_item, hasher, item_id, tenant, user_id, user_shard,
+    ALL_SLOTS, any_event, apply_users, event, event_counts_by_item, hasher, item_id, user_id, user_shard,
 };
 use docent_placement::hash::user_revision;
 use docent_shard::history::{self, SequencedEvent, UserHistoryView};
@@ -13,7 +13,7 @@ use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
-use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId, UserId};
+use docent_types::{ItemId, Keyspace, Slot, SlotRange, UserId};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ type Training = Vec<(Slot, UserId, Vec<Interaction>)>;
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
 fn read_history(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Option<UserHistoryView> {
-    user_shard().history(state, &tenant(), user_id, EventInterpretation { schema, now_ms: NOW_MS }).unwrap()
+    user_shard().history(state, user_id, EventInterpretation { schema, now_ms: NOW_MS }).unwrap()
 }
 
 /// Reads the training input. Items are numbered in order of appearance, so numbers are unrelated to the order of ids.
@@ -41,7 +41,7 @@ fn training(state: &InMemoryView) -> Training {
     };
     let schema = Schema::default();
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, naming, &mut |user| {
+    let visited = scan_training_users(state, ALL_SLOTS, &schema, naming, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
@@ -49,7 +49,7 @@ fn training(state: &InMemoryView) -> Training {
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
         let naming = ItemNaming { product_id: &|_| None, item_number };
-        let read_individually = user_shard().training_user(state, &tenant(), &id, &schema, naming).unwrap();
+        let read_individually = user_shard().training_user(state, &id, &schema, naming).unwrap();
         assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
     let mut training = Vec::new();
@@ -68,7 +68,7 @@ fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
     let mut stored = Vec::new();
     let mut after = None;
     loop {
-        let page = history::export_events(state, &tenant(), ALL_SLOTS, after.as_ref(), max_bytes).unwrap();
+        let page = history::export_events(state, ALL_SLOTS, after.as_ref(), max_bytes).unwrap();
         stored.extend(page.events);
         match page.next {
             None => return stored,
@@ -80,14 +80,14 @@ fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
 fn assert_matches_model(state: &InMemoryView, model: &Model) {
     let shard = user_shard();
     let mut known = BTreeSet::new();
-    let visited = history::scan_users(state, &tenant(), ALL_SLOTS, &mut |user, consent| {
+    let visited = history::scan_users(state, ALL_SLOTS, &mut |user, consent| {
         assert_eq!(consent, model.users[&user].consent);
         known.insert(user);
         Ok(ControlFlow::Continue(()))
     });
     assert_eq!((visited, known), (Ok(()), model.users.keys().cloned().collect()));
     for user_id in (0..5).map(user_id) {
-        let user = shard.user(state, &tenant(), &user_id).unwrap();
+        let user = shard.user(state, &user_id).unwrap();
         let history = read_history(state, &user_id, &Schema::default());
         let Some(expected) = model.users.get(&user_id) else {
             assert_eq!((user, history), (None, None));
@@ -103,11 +103,11 @@ fn assert_matches_model(state: &InMemoryView, model: &Model) {
         assert_eq!(newest_only(&history.positives), positives(expected));
         let mut events: Vec<SequencedEvent> = expected.events.values().cloned().collect();
         events.sort_by_key(|stored| stored.sequence);
-        assert_eq!(shard.user_events(state, &tenant(), &user_id).unwrap(), events);
+        assert_eq!(shard.user_events(state, &user_id).unwrap(), events);
         let mut paged = Vec::new();
         let mut after = None;
         loop {
-            let (page, next) = shard.events_after(state, &tenant(), &user_id, after.as_ref(), (3, usize::MAX)).unwrap();
+            let (page, next) = shard.events_after(state, &user_id, after.as_ref(), (3, usize::MAX)).unwrap();
             paged.extend(page);
             after = next;
             if after.is_none() {
@@ -117,10 +117,10 @@ fn assert_matches_model(state: &InMemoryView, model: &Model) {
         let mut by_id: Vec<Event> = events.iter().map(|stored| stored.event.clone()).collect();
         by_id.sort_by(|a, b| a.event_id.cmp(&b.event_id));
         assert_eq!(paged, by_id);
-        assert_eq!(shard.has_events(state, &tenant(), &user_id).unwrap(), !events.is_empty());
+        assert_eq!(shard.has_events(state, &user_id).unwrap(), !events.is_empty());
     }
     let training_users = model.users.iter().filter(|(_, user)| user.consent.train && !positives(user).is_empty());
-    let slot = |user_id: &UserId| hasher().slot(&tenant(), user_id.as_str());
+    let slot = |user_id: &UserId| hasher().slot(user_id.as_str());
     let mut expected: Training = training_users.map(|(id, user)| (slot(id), id.clone(), positives(user))).collect();
     expected.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
     assert_eq!(training(state), expected);
@@ -217,7 +217,7 @@ proptest! {
         let distinct: Vec<Event> = distinct.into_values().collect();
         let mut shuffled = distinct.clone();
         shuffled.sort_by_key(|event| (event.timestamp_ms as u64).wrapping_mul(seed | 1) ^ event.event_id.as_str().len() as u64);
-        let append = |events: &[Event]| UserCommand::Append { tenant: tenant(), events: events.to_vec(), received_ms: 1 };
+        let append = |events: &[Event]| UserCommand::Append { events: events.to_vec(), received_ms: 1 };
         let mut in_order = InMemoryView::default();
         apply_users(&mut in_order, 1, &[append(&distinct)], 1);
         let mut out_of_order = InMemoryView::default();
@@ -249,13 +249,13 @@ proptest! {
         max_bytes in 1usize..400,
     ) {
         let mut state = InMemoryView::default();
-        apply_users(&mut state, 1, &[UserCommand::Append { tenant: tenant(), events, received_ms: 1 }], 1);
+        apply_users(&mut state, 1, &[UserCommand::Append { events, received_ms: 1 }], 1);
         prop_assert_eq!(all_events(&state, max_bytes), all_events(&state, usize::MAX));
     }
 }
 
 fn append(events: Vec<Event>) -> UserCommand {
-    UserCommand::Append { tenant: tenant(), events, received_ms: 0 }
+    UserCommand::Append { events, received_ms: 0 }
 }
 
 /// Returns a view of an item by user 0.
@@ -265,7 +265,7 @@ fn view(id: u8, item: u8, timestamp_ms: i64) -> Event {
 
 fn consent(user: u8, collect: bool, train: bool) -> UserCommand {
     let consent = Consent { collect, recommend: true, train };
-    UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent }
+    UserCommand::SetConsent { user_id: user_id(user), consent }
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn after_an_opt_out_nothing_is_collected_and_earlier_events_stay() {
         UserOutcome::Events(vec![EventOutcome::Duplicate]),
         "an event stored before the opt-out should be reported as a duplicate"
     );
-    assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
+    assert_eq!(user_shard().user(&state, &user_id(0)).unwrap().unwrap().events, 1);
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn a_retried_opt_in_does_not_undo_a_later_opt_out() {
     let opt_out = idempotent(2, consent(0, false, true));
     let results = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
     assert_eq!((&results[2].outcome, results[2].effects.users_changed.len()), (&UserOutcome::Done, 0));
-    assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.collect);
+    assert!(!user_shard().user(&state, &user_id(0)).unwrap().unwrap().consent.collect);
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     let schema = Schema::default();
     let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let user = user_shard().training_user(&state, &tenant(), &user_id(0), &schema, naming).unwrap().unwrap();
+    let user = user_shard().training_user(&state, &user_id(0), &schema, naming).unwrap().unwrap();
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 
@@ -350,20 +350,15 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
 }
 
 #[test]
-fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
-    let slot = |user: u32| hasher().slot(&tenant(), &format!("u{user}"));
+fn the_training_scan_separates_users_of_one_slot() {
+    let slot = |user: u32| hasher().slot(&format!("u{user}"));
     let same_slot: Vec<u32> = (0..100_000).filter(|user| slot(*user) == slot(0)).take(6).collect();
     let event_for = |user: &u32| Event { user_id: UserId::new(format!("u{user}")).unwrap(), ..view(1, 1, 1) };
     let mut commands = vec![append(same_slot.iter().map(event_for).collect())];
-    commands.push(UserCommand::Append {
-        tenant: TenantId::new("another").unwrap(),
-        events: same_slot.iter().map(event_for).collect(),
-        received_ms: 1,
-    });
     for user in [&same_slot[1], &same_slot[2], &same_slot[5]] {
         let user_id = event_for(user).user_id;
         let consent = Consent { train: false, ..Consent::default() };
-        commands.push(UserCommand::SetConsent { tenant: tenant(), user_id, consent });
+        commands.push(UserCommand::SetConsent { user_id, consent });
     }
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &commands, 1);
@@ -377,12 +372,12 @@ fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
 fn nothing_readable_is_left_of_an_erased_user() {
     let mut state = InMemoryView::default();
     let events = vec![view(1, 1, 1), event(1, 1, 1, 0, None, 1)];
-    let blocks = UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(0), blocks: vec![item_id(3)] };
+    let blocks = UserCommand::SetBlocks { user_id: user_id(0), blocks: vec![item_id(3)] };
     let results = apply_users(&mut state, 1, &[append(events), blocks, erase(0, 5), erase(0, 5)], 2);
     assert_eq!((&results[2].outcome, &results[3].outcome), (&UserOutcome::Done, &UserOutcome::NotFound));
     assert_eq!(read_history(&state, &user_id(0), &Schema::default()), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
-    let slot = hasher().slot(&tenant(), user_id(0).as_str());
+    let slot = hasher().slot(user_id(0).as_str());
     let mut left = Vec::new();
     let (from, to) = key::slot_bounds(Keyspace::Users, SlotRange { first: slot.0, end: slot.0 + 1 });
     let visited = state.scan(&from, Some(&to), &mut |key, value| {
@@ -402,7 +397,7 @@ fn old_events_of_an_erased_user_are_rejected_and_do_not_recreate_the_user() {
     apply_users(&mut state, 1, &[append(vec![event_at(1, 70), event_at(2, 80)]), erase(0, 50)], 1);
     let again = apply_users(&mut state, 3, &[append(vec![event_at(1, 70), event_at(2, 80), event_at(3, 10)])], 1);
     assert_eq!(again[0].outcome, UserOutcome::Events(vec![Erased; 3]));
-    assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
+    assert_eq!(user_shard().user(&state, &user_id(0)).unwrap(), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::new());
     // A new event starts a new history, which does not include the erased events.
     let new = apply_users(&mut state, 4, &[append(vec![event_at(4, 81)]), append(vec![event_at(1, 70)])], 1);
@@ -410,7 +405,7 @@ fn old_events_of_an_erased_user_are_rejected_and_do_not_recreate_the_user() {
         [&new[0].outcome, &new[1].outcome],
         [&UserOutcome::Events(vec![Accepted]), &UserOutcome::Events(vec![Erased])]
     );
-    assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
+    assert_eq!(user_shard().user(&state, &user_id(0)).unwrap().unwrap().events, 1);
 }
 
 #[test]
@@ -446,7 +441,7 @@ fn an_opt_out_outlives_the_erasure() {
     let event = |id, timestamp_ms| append(vec![view(id, 1, timestamp_ms)]);
     let results = apply_users(&mut state, 1, &[event(1, 1), consent(0, false, false), erase(0, 5), event(2, 6)], 2);
     assert_eq!(results[3].outcome, UserOutcome::Events(vec![EventOutcome::NotCollected]));
-    assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
+    assert_eq!(user_shard().user(&state, &user_id(0)).unwrap(), None);
     let results = apply_users(&mut state, 5, &[consent(0, true, false), event(2, 6), event(1, 1)], 1);
     assert_eq!(results[1].outcome, UserOutcome::Events(vec![EventOutcome::Accepted]));
     assert_eq!(results[2].outcome, UserOutcome::Events(vec![EventOutcome::Erased]));
@@ -469,7 +464,7 @@ fn an_import_skips_erased_users_unless_it_is_told_to_restore_them() {
             merged: Vec::new(),
             last_erased_ms: None,
         };
-        UserCommand::ImportUsers { tenant: tenant(), users: vec![user(0), user(1)], restore_deleted }
+        UserCommand::ImportUsers { users: vec![user(0), user(1)], restore_deleted }
     };
     let results =
         apply_users(&mut state, 1, &[import(false), erase(1, 5), import(false), import(true), import(false)], 1);
@@ -503,9 +498,8 @@ fn the_strongest_event_sets_the_confidence_and_the_last_hiding_event_sets_the_ex
 fn a_conditional_write_applies_only_at_the_expected_revision() {
     let mut state = InMemoryView::default();
     let current_revision =
-        |state: &InMemoryView| user_revision(user_shard().user(state, &tenant(), &user_id(0)).unwrap().unwrap());
+        |state: &InMemoryView| user_revision(user_shard().user(state, &user_id(0)).unwrap().unwrap());
     let if_revision = |revision, command| UserCommand::IfRevision {
-        tenant: tenant(),
         user_id: user_id(0),
         expected_revision: revision,
         command: Box::new(command),
@@ -525,7 +519,7 @@ fn a_conditional_write_applies_only_at_the_expected_revision() {
     assert!(
         matches!(&results[1].outcome, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict)
     );
-    assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.train);
+    assert!(!user_shard().user(&state, &user_id(0)).unwrap().unwrap().consent.train);
 }
 
 #[test]
@@ -552,12 +546,11 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
 
 #[test]
 fn without_a_leader_a_pending_block_applies_and_a_pending_unblock_does_not() {
-    let set_blocks =
-        |user, item| UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks: vec![item_id(item)] };
+    let set_blocks = |user, item| UserCommand::SetBlocks { user_id: user_id(user), blocks: vec![item_id(item)] };
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &[set_blocks(0, 1)], 1);
-    let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 0 };
+    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 0 };
     let pending = vec![(2, set_blocks(0, 2)), (3, set_blocks(1, 3)), (4, erase)];
-    let possible = user_shard().possible_blocks(&state, &tenant(), &user_id(0), pending).unwrap();
+    let possible = user_shard().possible_blocks(&state, &user_id(0), pending).unwrap();
     assert_eq!(possible.items, [item_id(1), item_id(2)].into());
 }

@@ -8,12 +8,13 @@ use docent_runtime::Deadline;
 use docent_serving::click_rates::UserExposure;
 use docent_serving::item_table::{ClickRequest, ItemTable};
 use docent_serving::popularity::PopularityFilter;
-use docent_types::Result;
+use docent_types::{CollectionId, Result};
 
 impl ShardService {
     /// Runs `search`, whose source must be the [base](ClickSearch::base_source) of `clicks`.
     pub(super) async fn search_by_clicks(
         &self,
+        collection: CollectionId,
         search: SearchRequest,
         clicks: ClickSearch,
         deadline: Deadline,
@@ -39,7 +40,7 @@ impl ShardService {
             }
             results
         };
-        self.scan_pool.run(priority, scan).await
+        self.scan_pool.run(collection, priority, scan).await
     }
 
     /// Returns true if some of the searched replicas have their counts, and `condition` holds for all of those.

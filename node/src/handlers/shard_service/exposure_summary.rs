@@ -17,15 +17,16 @@ impl ShardService {
         let (replica, items) = self.readable_item_replica(shard)?;
         // The caller takes a response as proof that this replica leads.
         replica.read_at_leader(deadline, |_| Ok(())).await?;
-        let schema = self.user_queries.schema();
+        let collection = self.collections.get(shard.collection)?;
+        let schema = collection.state().schema.clone();
         let products = match &schema.product_attribute {
-            Some(attribute) => Some(self.product_directories.wait_for(attribute, deadline).await?),
+            Some(attribute) => Some(collection.product_directories.wait_for(attribute, deadline).await?),
             None => None,
         };
 
         let mut scan = items.serving.scan_exposure(products)?;
         while !scan.is_finished() {
-            let batch = self.scan_pool.run(ScanPriority::Low, move || {
+            let batch = self.scan_pool.run(shard.collection, ScanPriority::Low, move || {
                 scan.advance();
                 scan
             });
@@ -34,7 +35,7 @@ impl ShardService {
         let mut summary = scan.into_summary();
         if with_bursts {
             let find_bursts = move || items.serving.suspected_bursts(MAX_REPORTED_BURSTS);
-            summary.bursts = self.scan_pool.run(ScanPriority::Low, find_bursts).await?;
+            summary.bursts = self.scan_pool.run(shard.collection, ScanPriority::Low, find_bursts).await?;
         }
         Ok(summary)
     }

@@ -19,17 +19,19 @@ impl ShardService {
         request: HistoryItemsRequest,
         deadline: Deadline,
     ) -> Result<Vec<HistoryItems>> {
-        let HistoryItemsRequest { shard, tenant, user_id, selectors, product_attribute } = request;
+        let HistoryItemsRequest { shard, user_id, selectors, product_attribute } = request;
         let (replica, users) = self.readable_user_replica(shard)?;
-        let schema = self.user_queries.schema();
+        let collection = self.collections.get(shard.collection)?;
+        let schema = collection.state().schema.clone();
         let read_lists = move |view: &dyn StateView, max_events: usize| {
-            users.machine.history_items(view, &tenant, &user_id, &selectors, &schema, max_events)
+            users.machine.history_items(view, &user_id, &selectors, &schema, max_events)
         };
 
         let (mut lists, _) = replica.read_at_leader(deadline, |view| read_lists(view, MAX_INLINE_EVENTS)).await?;
         if lists.is_none() {
             let view = replica.view()?;
-            let long_read = self.scan_pool.run(ScanPriority::Low, move || read_lists(&*view, usize::MAX));
+            let long_read =
+                self.scan_pool.run(shard.collection, ScanPriority::Low, move || read_lists(&*view, usize::MAX));
             lists = deadline.run_with_timeout("reading a long history", long_read).await??;
         }
         let lists = lists.unwrap_or_default();
@@ -37,9 +39,9 @@ impl ShardService {
         let Some(attribute) = product_attribute else {
             return Ok(lists.into_iter().map(HistoryItems::bounded).collect());
         };
-        let directory = self.product_directories.wait_for(&attribute, deadline).await?;
+        let directory = collection.product_directories.wait_for(&attribute, deadline).await?;
         let add_variants = move || lists.iter().map(|list| with_variants(list, &directory)).collect::<Vec<_>>();
-        self.scan_pool.run(ScanPriority::Normal, add_variants).await
+        self.scan_pool.run(shard.collection, ScanPriority::Normal, add_variants).await
     }
 }
 

@@ -4,6 +4,7 @@
 //! a search, another one follows without those products.
 
 use super::{MAX_HITS_PER_SHARD, ShardService};
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::ItemReplicaState;
 use docent_proto::internal::clicks::ClickResults;
 use docent_proto::internal::fingerprints::Fingerprints;
@@ -112,8 +113,12 @@ impl ShardService {
         let is_long = excluded_items.len() > MAX_INLINE_EXCLUSIONS;
         let mut excluded_products = Vec::new();
         let mut is_directory_stale = false;
-        if !excluded_items.is_empty() {
-            let directory = self.product_directories.wait_for(&grouping.attribute, deadline).await?;
+        if !excluded_items.is_empty()
+            && let Some(ShardExclusions { shard, .. }) = search.shards.first()
+        {
+            let collection = self.collections.get(shard.collection)?;
+
+            let directory = collection.product_directories.wait_for(&grouping.attribute, deadline).await?;
             excluded_products = block_in_place_if(is_long, || directory.products_of(excluded_items));
             is_directory_stale = directory.is_stale;
         }
@@ -167,10 +172,10 @@ impl ShardService {
     }
 
     /// Adds the other variants of the items' products, up to [`MAX_ADDED_VARIANTS`], if this node knows them.
-    pub(super) fn with_other_variants(&self, items: Fingerprints) -> Fingerprints {
-        let schema = self.user_queries.schema();
+    pub(super) fn with_other_variants(collection: &LocalCollection, items: Fingerprints) -> Fingerprints {
+        let schema = collection.state().schema.clone();
         let Some(attribute) = &schema.product_attribute else { return items };
-        let Ok(directory) = self.product_directories.get(attribute) else { return items };
+        let Ok(directory) = collection.product_directories.get(attribute) else { return items };
         let mut variants = Vec::new();
         for product in directory.products_of(items.as_slice()) {
             variants.extend(directory.shards.iter().flat_map(|shard| shard.variants_of(&[product])));

@@ -10,7 +10,8 @@ use crate::models::staging::required_versions;
 use crate::replicas::local_replica::LocalReplica;
 use docent_runtime::Deadline;
 use docent_shard::split::{ChildRecordReader, SplitPhase};
-use docent_types::metadata::{ClusterMetadata, ShardPlacement};
+use docent_types::collection::CollectionView;
+use docent_types::metadata::ShardPlacement;
 use docent_types::split::{
     CopiedRecords, ShardSplit, SplitChunk, SplitCommand, SplitCopyMilestone, SplitProgress, SplitProgressStep,
     SplitState,
@@ -127,7 +128,8 @@ impl SplitAttempt<'_> {
         let mut majority_since = None;
         loop {
             let metadata = self.driver.cluster_metadata.borrow().clone();
-            let polls = self.split.children.iter().map(|child| self.child_readiness(&metadata, child));
+            let view = CollectionView::new(metadata, self.replica.shard_id.collection)?;
+            let polls = self.split.children.iter().map(|child| self.child_readiness(&view, child));
             let readiness = join_all(polls).await.into_iter().min().unwrap_or(ChildReadiness::TooFew);
             self.ensure_still_wanted()?;
             self.copy_changes(children, None).await?;
@@ -144,8 +146,8 @@ impl SplitAttempt<'_> {
         }
     }
 
-    async fn child_readiness(&self, metadata: &ClusterMetadata, child: &ShardPlacement) -> ChildReadiness {
-        let versions = versions_to_load(metadata, self.replica.shard_id);
+    async fn child_readiness(&self, view: &CollectionView, child: &ShardPlacement) -> ChildReadiness {
+        let versions = versions_to_load(view, self.replica.shard_id);
         let deadline = Deadline::after(READINESS_TIMEOUT);
         let polls = child.replicas.iter().map(|replica| {
             self.driver.gateway.is_child_replica_ready(child.id, replica.node, versions.clone(), deadline)
@@ -156,7 +158,7 @@ impl SplitAttempt<'_> {
         let mut unready = child.replicas.iter().zip(responses).filter(|(_, is_ready)| !is_ready);
         if 2 * ready_count <= child.replicas.len() {
             ChildReadiness::TooFew
-        } else if unready.any(|(replica, _)| metadata.is_node_alive(replica.node)) {
+        } else if unready.any(|(replica, _)| view.cluster.is_node_alive(replica.node)) {
             ChildReadiness::Majority
         } else {
             ChildReadiness::AllAlive
@@ -176,11 +178,11 @@ impl SplitAttempt<'_> {
 
     fn ensure_still_wanted(&self) -> Result<()> {
         let metadata = self.driver.cluster_metadata.borrow().clone();
-        let current = metadata.collection.shard_splits.get(&self.replica.shard_id);
+        let current = metadata.shard_split(self.replica.shard_id);
         if !current.is_some_and(|split| split.id() == self.split.id() && split.state == SplitState::Running) {
             return Err(Error::new(ErrorKind::Conflict, "the split was cancelled"));
         }
-        if !self.replica.group.status().is_leader() {
+        if !self.replica.group.is_leader() {
             return Err(Error::new(ErrorKind::NotLeader, "this node no longer leads the shard"));
         }
         Ok(())
@@ -262,15 +264,11 @@ impl SplitAttempt<'_> {
 
 /// Returns the model versions that the children of `parent` must have loaded before they take over: those that serve
 /// queries, and those that the parent could switch to.
-fn versions_to_load(metadata: &ClusterMetadata, parent: ShardId) -> Vec<u64> {
-    let mut versions = required_versions(metadata);
+fn versions_to_load(view: &CollectionView, parent: ShardId) -> Vec<u64> {
+    let mut versions = required_versions(view);
     versions.retain(|version| {
-        metadata
-            .collection
-            .models
-            .get(version)
-            .is_some_and(|model| model.staged.iter().any(|(shard, _)| *shard == parent))
+        view.collection.models.get(version).is_some_and(|model| model.staged.iter().any(|(shard, _)| *shard == parent))
     });
-    versions.extend(metadata.serving_versions());
+    versions.extend(view.collection.serving_versions());
     versions.into_iter().collect()
 }

@@ -42,13 +42,15 @@ impl ReplicaManager {
     /// Deletes the shard's replica that is set aside, if there is one. If it is the one that is being `reopened`, it
     /// only ceases to be set aside.
     pub(super) async fn release_set_aside(&self, shard: ShardId, reopened: Option<ReplicaId>) -> Result<()> {
-        let mut replicas = self.set_aside_replicas()?;
-        let Some(entry) = replicas.remove(&shard) else { return Ok(()) };
+        let Some(entry) = self.set_aside_replicas()?.remove(&shard) else { return Ok(()) };
         if reopened == Some(entry.id) {
             tracing::warn!(%shard, replica = %entry.id, "reopening a deleted replica, which is assigned again");
         } else if self.recorded_replica_id(shard)? == Some(entry.id) {
             self.delete_replica(shard, entry.id).await?;
         }
+        // The list is read again, because the opening of another shard may have changed it meanwhile.
+        let mut replicas = self.set_aside_replicas()?;
+        replicas.remove(&shard);
         self.meta_store.put(SET_ASIDE_KEY, &replicas).map_err(internal_error)
     }
 

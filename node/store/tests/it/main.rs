@@ -4,5 +4,6 @@
 
 mod install;
 mod rewrite;
+mod size;
 mod state;
 mod support;

@@ -9,13 +9,13 @@ use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::user::Consent;
-use docent_types::{EventId, ItemId, Keyspace, ShardId, TenantId, UserId};
+use docent_types::{EventId, ItemId, Keyspace, ShardId, UserId};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) fn shard(index: u16) -> ShardId {
-    ShardId { keyspace: Keyspace::Users, index }
+    ShardId::in_default_collection(Keyspace::Users, index)
 }
 
 /// A store's backend: fjall on real files, or the in-memory fake on a simulated disk.
@@ -60,7 +60,6 @@ pub(crate) fn batch(records: &[(&[u8], &[u8])]) -> WriteBatch {
 
 /// A log of appends, opt-outs and erasures.
 pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
-    let tenant = TenantId::default;
     let user_id = |i: u64| UserId::new(format!("u{}", i % 7)).unwrap();
     let event = |i: u64, j: u64| Event {
         event_id: EventId::new(format!("e{}", (i * 31 + j * 7) % 300)).unwrap(),
@@ -76,12 +75,12 @@ pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
         import: None,
     };
     let command = |i: u64| match i % 9 {
-        7 => UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(i), erased_ms: i as i64 },
+        7 => UserCommand::DeleteUser { user_id: user_id(i), erased_ms: i as i64 },
         8 => {
             let consent = Consent { collect: i.is_multiple_of(2), ..Consent::default() };
-            UserCommand::SetConsent { tenant: tenant(), user_id: user_id(i), consent }
+            UserCommand::SetConsent { user_id: user_id(i), consent }
         }
-        _ => UserCommand::Append { tenant: tenant(), events: (0..20).map(|j| event(i, j)).collect(), received_ms: 0 },
+        _ => UserCommand::Append { events: (0..20).map(|j| event(i, j)).collect(), received_ms: 0 },
     };
     (1..=commands).map(command).collect()
 }

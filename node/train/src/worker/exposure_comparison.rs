@@ -171,7 +171,8 @@ impl ExposureEvaluator<'_> {
         let limit = items.len();
         let mut history = anonymous_history(side, row);
         history.candidates = Some(items);
-        let order = self.session.context.dependencies.live_recommender.top_items(version, history, limit).await;
+        let job = self.session.request.key.job;
+        let order = self.session.context.dependencies.live_recommender.top_items(job, version, history, limit).await;
         order.inspect_err(|error| tracing::warn!(version, %error, "the live version cannot order shown items")).ok()
     }
 }

@@ -1,5 +1,6 @@
 //! Caches this worker's user histories between jobs, so that only changed users are read again.
 use crate::{ItemInterner, TrainError, UserHistory, UserInput, user_side::ItemKey};
+use docent_types::CollectionId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,6 +20,7 @@ pub(super) struct TrainingHistoryCache(Mutex<CachedHistories>);
 pub(super) struct CachedHistories {
     /// The time of the read, on the monotonic clock.
     read_at: Duration,
+    collection: CollectionId,
     /// See [`UserInput::schema_revision`].
     schema_revision: u64,
     /// The sorted keys that each positive's item number indexes.
@@ -28,21 +30,28 @@ pub(super) struct CachedHistories {
 }
 
 impl TrainingHistoryCache {
-    /// Takes the last job's histories if the schema is unchanged. The caller puts the updated histories back.
-    pub(super) fn take(&self, schema_revision: u64) -> CachedHistories {
+    /// Takes the last job's histories if it had the same collection and schema. The caller puts updated ones back.
+    pub(super) fn take(&self, input: &dyn UserInput) -> CachedHistories {
         let cached = std::mem::take(&mut *self.0.lock());
-        if cached.schema_revision == schema_revision { cached } else { CachedHistories::default() }
+        let is_reusable = cached.collection == input.collection() && cached.schema_revision == input.schema_revision();
+        if is_reusable { cached } else { CachedHistories::default() }
     }
 
     /// Replaces the cache with histories that were read at `now`.
     pub(super) fn put(
         &self,
         now: Duration,
-        schema_revision: u64,
+        input: &dyn UserInput,
         items: Arc<Vec<ItemKey>>,
         users: BTreeMap<u16, (u64, Vec<UserHistory>)>,
     ) {
-        *self.0.lock() = CachedHistories { read_at: now, schema_revision, items, users };
+        *self.0.lock() = CachedHistories {
+            read_at: now,
+            collection: input.collection(),
+            schema_revision: input.schema_revision(),
+            items,
+            users,
+        };
     }
 
     pub(super) fn clear(&self) {

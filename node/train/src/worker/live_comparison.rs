@@ -230,11 +230,12 @@ impl WorkerComparison<'_> {
                 }
             }
             ComparedModel::Live { version } => {
+                let job = self.session.request.key.job;
                 let recommender = &self.session.context.dependencies.live_recommender;
                 // One query at a time loads the serving nodes no more than a single visitor does.
                 for row in rows {
                     self.ensure_not_stopped()?;
-                    let ids = recommender.top_items(*version, anonymous_history(self.side, row), limit).await?;
+                    let ids = recommender.top_items(job, *version, anonymous_history(self.side, row), limit).await?;
                     lists.push(ids.iter().map(|id| item_hash(id)).collect());
                 }
             }

@@ -50,10 +50,11 @@ impl SessionRegistry {
         create_session: impl FnOnce(Arc<JobScratchState>) -> Result<SessionHandle, TrainError>,
     ) -> Result<(), TrainError> {
         self.check_fence(key)?;
-        self.fences.insert(key.job, (key.job_epoch, key.run));
-        if self.fences.len() > MAX_FENCES {
+        // Collections take turns, so the job that starts may have the lowest id.
+        if self.fences.len() >= MAX_FENCES && !self.fences.contains_key(&key.job) {
             self.fences.pop_first();
         }
+        self.fences.insert(key.job, (key.job_epoch, key.run));
         // A delayed duplicate of a counting request must not close the run that followed it.
         let is_open = self
             .sessions

@@ -81,7 +81,7 @@ pub(super) fn read_users(
 ) -> Result<Vec<LoadedBatch>, TrainError> {
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let assigned = WorkerAssignment::virtual_workers_on(&request.assignment.users, context.options.node);
-    let mut cache = context.history_cache.take(input.schema_revision());
+    let mut cache = context.history_cache.take(&*input);
     let options = split_options(context, request)?;
     let memory_check = context.memory_check(request.key.job, options.needs_event_order);
     let loading_check = LoadingCheck::new(memory_check, assigned.len(), options.history_max);
@@ -143,7 +143,7 @@ fn split_users(
     // The next job must judge the removed users again, so it cannot start from histories that lack them.
     cached_users.retain(|virtual_worker, _| !with_bursts.contains(virtual_worker));
     let now = context.dependencies.clock.monotonic();
-    context.history_cache.put(now, input.schema_revision(), side.referenced_items.clone(), cached_users);
+    context.history_cache.put(now, &*input, side.referenced_items.clone(), cached_users);
     Ok(side)
 }
 

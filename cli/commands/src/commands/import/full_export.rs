@@ -17,6 +17,10 @@ use docent_ingest::time::{TimestampParser, TimestampUnit};
 use docent_storage::Location;
 use docent_types::ErrorKind;
 
+/// Each collection derives a key of its own from the data key.
+const SCOPE_HINT: &str = "If the export is from another collection of this cluster, import it into one from `docent \
+                          collections create NEW --pseudonym-scope ORIGINAL`";
+
 /// Imports the output of `docent export all`.
 ///
 /// Users and items come before events, so that opt-outs and take-downs are in force by the time events arrive.
@@ -105,7 +109,9 @@ async fn check_data_key(
         return Ok(());
     }
     match erasures::check_data_key(target.cluster, &manifest.data_key_fingerprint).await {
-        Err(error) if error.kind == ErrorKind::Conflict => Err(CliError::from(error).with_hint(hint)),
+        Err(error) if error.kind == ErrorKind::Conflict => {
+            Err(CliError::from(error).with_hint(format!("{hint}. {SCOPE_HINT}")))
+        }
         // A caller that may not import erasures cannot ask. The cluster then refuses each foreign pseudonym instead.
         Err(error) if error.kind == ErrorKind::PermissionDenied && !has_erasures => Ok(()),
         result => Ok(result?),

@@ -46,13 +46,12 @@ impl<'a> BackupHandlers<'a> {
 
     fn group_entries_by_shard(self, entries: Vec<ErasureListEntry>) -> Result<ShardMap<Vec<ErasureListEntry>>> {
         let view = self.gateway.metadata_view()?;
-        let tenant = self.gateway.tenant();
         let mut groups: ShardMap<Vec<ErasureListEntry>> = ShardMap::default();
         for entry in entries {
             let shards = match &entry {
                 ErasureListEntry::Erasure { slot, .. } => vec![view.shard_for_slot(Keyspace::Users, *slot)?],
                 ErasureListEntry::ImportedErasure(_) => view.shards(Keyspace::Users),
-                ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(&tenant, user_id)?],
+                ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(user_id)?],
             };
             for shard in shards {
                 groups.push(shard, entry.clone());
@@ -62,7 +61,7 @@ impl<'a> BackupHandlers<'a> {
     }
 
     async fn restore_entries(self, shard: ShardId, restore: RestoreId, entries: Vec<ErasureListEntry>) -> Result<()> {
-        let command = UserCommand::RestoreErasureList { restore, tenant: self.gateway.tenant(), entries };
+        let command = UserCommand::RestoreErasureList { restore, entries };
         let request = ShardRequest::WriteUsers { shard, command };
         match self
             .gateway

@@ -3,21 +3,23 @@
 
 use super::BackupHandlers;
 use docent_api::operations::Operation;
+use docent_gateway::admission::shares::SharedPermit;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::parts::{FetchPartRequest, StorePartRequest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_security::backup_key::{BackupKey, PageContext};
+use docent_types::api_key::ApiKey;
 use docent_types::backup::schedule::{BackupActivityChange, CompletedBackup};
 use docent_types::backup::serving::ServingRecord;
+use docent_types::collection::{CollectionId, CollectionState};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The timeout for one piece of a model part. After the last piece of a restore, a node reads and syncs the whole part.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +50,7 @@ struct ModelPartSealer {
     holder: NodeId,
     chunks: ChunkStream,
     hasher: blake3::Hasher,
-    _permit: OwnedSemaphorePermit,
+    _permit: SharedPermit,
 }
 
 impl ModelPartSealer {
@@ -77,7 +79,11 @@ impl<'a> BackupHandlers<'a> {
     /// `Unavailable` while the cluster has no shards; `Overloaded` if too many requests are in flight.
     pub fn backup_serving_state(self, backup_id: u64) -> BoxFuture<'a, Result<Vec<SealedServingRecord>>> {
         let work = async move {
-            let records = self.gateway.metadata_view()?.cluster_metadata.serving_records(self.gateway.clock().now_ms());
+            let view = self.gateway.metadata_view()?;
+            let mut records = view.collection.serving_records(&view.cluster_metadata, self.gateway.clock().now_ms());
+            if self.gateway.principal().own_collection().is_some() {
+                records.retain(|record| !matches!(record, ServingRecord::ApiKey(key) if key.collection.is_none()));
+            }
             let key = self.gateway.backup_key();
             let mut pages = Vec::new();
             for (page, record) in (0..).zip(records) {
@@ -116,7 +122,12 @@ impl<'a> BackupHandlers<'a> {
 
     /// Asks the nodes in turn for a part, and returns the first that has it with its stream.
     async fn open_model_part(self, hash: [u8; 32], attempt: u32) -> Result<(NodeId, ChunkStream)> {
-        let mut nodes: Vec<NodeId> = alive_nodes(&self.gateway.routing_metadata()).collect();
+        // The nodes store the parts of all collections together.
+        if !has_model_part(&self.gateway.collection(), hash) {
+            let message = format!("no model version has part {}", blake3::Hash::from_bytes(hash));
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+        let mut nodes: Vec<NodeId> = alive_nodes(&self.gateway.newest_metadata()).collect();
         let first = attempt as usize % nodes.len().max(1);
         nodes.rotate_left(first);
 
@@ -142,8 +153,8 @@ impl<'a> BackupHandlers<'a> {
     /// if the complete part does not match its hash.
     pub fn restore_model_part(self, page: ModelPartPage) -> BoxFuture<'a, Result<u64>> {
         let work = async move {
-            let metadata = self.gateway.routing_metadata();
-            if !metadata.backups.is_restoring {
+            let metadata = self.gateway.newest_metadata();
+            if !self.gateway.collection().restore.is_restoring {
                 return Err(Error::new(ErrorKind::Conflict, "the cluster is not being restored"));
             }
             // Every gateway chooses the same node, so a client may change gateways between two pages.
@@ -178,11 +189,11 @@ impl<'a> BackupHandlers<'a> {
             }
             let work = async {
                 let plain = self.gateway.backup_key().open(PageContext::ServingState { backup_id, page }, sealed)?;
-                let record: ServingRecord = codec::decode("a record of a backup's serving state", &plain)?;
-                let loading_version =
-                    self.gateway.routing_metadata().loading_restored_model().map(|model| model.version);
-                match record {
+                let mut record: ServingRecord = codec::decode("a record of a backup's serving state", &plain)?;
+                let loading_version = self.gateway.collection().loading_restored_model().map(|model| model.version);
+                match &mut record {
                     ServingRecord::ApiKey(_) if !with_api_keys => return Ok(None),
+                    ServingRecord::ApiKey(key) => move_key(key, self.gateway.collection_id())?,
                     ServingRecord::Experiment(_) | ServingRecord::Activation { .. } if loading_version.is_some() => {
                         return Ok(loading_version);
                     }
@@ -198,14 +209,40 @@ impl<'a> BackupHandlers<'a> {
     /// Records that a backup of `bytes` bytes has just been completed at `location`.
     ///
     /// # Errors
-    /// `Unavailable` if the coordinators have no leader.
-    pub fn record_backup(self, location: String, bytes: u64) -> BoxFuture<'a, Result<()>> {
+    /// `Conflict` if it may have left out a collection, as one by release 0.1.0 does; `Unavailable` if the coordinators
+    /// have no leader.
+    pub fn record_backup(
+        self,
+        location: String,
+        bytes: u64,
+        covers_all_collections: bool,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let backup = CompletedBackup { location, bytes, finished_ms: self.gateway.clock().now_ms() };
-            let work = self.gateway.report_backup_activity(BackupActivityChange::RecordBackup(backup));
+            let work = async {
+                if !covers_all_collections && self.gateway.newest_metadata().collections.active().count() > 1 {
+                    return Err(Error::new(ErrorKind::Conflict, "it holds only one of the cluster's collections"));
+                }
+                let backup = CompletedBackup { location, bytes, finished_ms: self.gateway.clock().now_ms() };
+                self.gateway.report_backup_activity(BackupActivityChange::RecordBackup(backup)).await
+            };
             self.gateway.admit(Operation::RecordBackup, work).await
         })
     }
+}
+
+/// Gives a collection's key the id that its collection has after the restore. The keys in a backup of the default
+/// collection, among them those of the cluster, are restored only into the default collection.
+fn move_key(key: &mut ApiKey, target: CollectionId) -> Result<()> {
+    if key.collection.is_none_or(CollectionId::is_default) != target.is_default() {
+        return Err(Error::new(ErrorKind::PermissionDenied, "a copy of a collection cannot have the original's keys"));
+    }
+    key.collection = key.collection.map(|_| target);
+    Ok(())
+}
+
+fn has_model_part(collection: &CollectionState, hash: [u8; 32]) -> bool {
+    let mut parts = collection.models.values().flat_map(|model| model.parts.iter().chain([&model.global]));
+    parts.any(|part| part.hash == hash)
 }
 
 fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ {

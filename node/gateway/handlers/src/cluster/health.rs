@@ -59,7 +59,7 @@ impl ClusterHandlers<'_> {
                 problems.push(unreachable_node_problem(node, self.gateway.router().local_node_id));
             }
         }
-        for shard in metadata.collection.shards.values() {
+        for shard in metadata.shards() {
             problems.extend(shard_problem(&metadata, shard, &reachable));
         }
         problems
@@ -80,6 +80,7 @@ fn coordinators_unreachable_problem() -> HealthProblem {
     let message = "the coordinators have no reachable leader: repairs, training and model activation are paused";
     HealthProblem {
         kind: HealthProblemKind::CoordinatorsUnreachable,
+        collection: None,
         shard: None,
         member: None,
         message: message.to_owned(),
@@ -88,7 +89,7 @@ fn coordinators_unreachable_problem() -> HealthProblem {
 
 pub(super) fn unreachable_node_problem(node: NodeId, observer: NodeId) -> HealthProblem {
     let message = format!("node {node} is unreachable from node {observer}");
-    HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node), message }
+    HealthProblem { kind: HealthProblemKind::MemberDown, collection: None, shard: None, member: Some(node), message }
 }
 
 fn shard_problem(metadata: &ClusterMetadata, shard: &ShardPlacement, reachable: &[NodeId]) -> Option<HealthProblem> {
@@ -102,5 +103,5 @@ fn shard_problem(metadata: &ClusterMetadata, shard: &ShardPlacement, reachable: 
         return None;
     };
     let message = format!("shard {} {condition}: this node reaches {count} of {total} replicas", shard.id);
-    Some(HealthProblem { kind, shard: Some(shard.id), member: None, message })
+    Some(HealthProblem { kind, collection: Some(shard.id.collection), shard: Some(shard.id), member: None, message })
 }

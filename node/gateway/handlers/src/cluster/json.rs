@@ -1,33 +1,43 @@
 //! Converts the status of the cluster and its models into the JSON types of `docent-api`.
 
 use super::{ClusterStatus, ModelListing};
-use docent_api::cluster::{Cluster, Member, Shard};
+use docent_api::cluster::{Cluster, HealthProblem, Member, Shard};
 use docent_api::models::Model;
-use docent_types::metadata::ClusterMember;
+use docent_types::health;
+use docent_types::metadata::{ClusterMember, ShardPlacement};
 
 impl From<ClusterStatus> for Cluster {
     fn from(status: ClusterStatus) -> Cluster {
         let metadata = &status.cluster_metadata;
-        let shards = metadata.collection.shards.values();
         Cluster {
             cluster_id: metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()),
             node: status.node_id.0,
             is_ready: status.is_ready,
-            live_version: metadata.collection.live.map_or(0, |live| live.version),
+            live_version: status.collection.live.map_or(0, |live| live.version),
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
             format: metadata.format().into(),
-            purge: docent_api::purges::PurgeStatus::from_metadata(metadata),
-            backups: docent_api::backups::BackupStatus::from_metadata(metadata),
+            purge: status.purge.clone(),
+            backups: status.backups.clone(),
             coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
             nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
-            shards: shards
-                .map(|shard| {
-                    Shard::new(shard, status.leaders.get(&shard.id).copied(), status.splits.get(&shard.id).copied())
-                })
-                .collect(),
-            problems: status.problems.into_iter().map(Into::into).collect(),
+            shards: status.shards.iter().map(|shard| to_shard(shard, &status)).collect(),
+            problems: status.problems.iter().map(|problem| to_problem(problem, &status)).collect(),
         }
+    }
+}
+
+fn to_shard(shard: &ShardPlacement, status: &ClusterStatus) -> Shard {
+    Shard {
+        collection: status.collection_label(shard.id.collection),
+        ..Shard::new(shard, status.leaders.get(&shard.id).copied(), status.splits.get(&shard.id).copied())
+    }
+}
+
+fn to_problem(problem: &health::HealthProblem, status: &ClusterStatus) -> HealthProblem {
+    HealthProblem {
+        collection: problem.collection.and_then(|id| status.collection_label(id)),
+        ..problem.clone().into()
     }
 }
 

@@ -7,12 +7,15 @@ use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Timeout for one replica to report the end of its log.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most shards that are inspected at a time. A replica that timed out in a queue would look lost.
+const MAX_CONCURRENT_INSPECTIONS: usize = 512;
 
 /// The state of one replica's Raft log.
 #[derive(Clone, Debug)]
@@ -33,12 +36,12 @@ impl<'a> ClusterHandlers<'a> {
     pub fn inspect_replicas(self) -> BoxFuture<'a, Result<Vec<ReplicaLogStatus>>> {
         Box::pin(async move {
             self.gateway.principal().authorize(Operation::InspectReplicas)?;
-            let view = self.gateway.metadata_view()?;
             let mut inspections = Vec::new();
-            for placement in view.cluster_metadata.collection.shards.values() {
-                inspections.push(self.inspect_shard(placement.clone()));
+            for placement in self.covered_shards()? {
+                inspections.push(self.inspect_shard(placement));
             }
-            let shards = join_all(inspections).await;
+            let shards: Vec<_> =
+                futures::stream::iter(inspections).buffered(MAX_CONCURRENT_INSPECTIONS).collect().await;
             Ok(shards.into_iter().flatten().collect())
         })
     }
@@ -77,6 +80,7 @@ impl<'a> ClusterHandlers<'a> {
     pub fn recover_shard(self, shard: ShardId, node: NodeId, last_index: u64) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             self.gateway.principal().authorize(Operation::RecoverShard)?;
+            let shard = self.gateway.resolve_shard(shard)?;
             let deadline = self.gateway.write_deadline();
             let log = self.fetch_replica_log(shard, node, deadline).await?;
             let request = ShardRequest::Recover { shard, replica: log.replica, last_index };

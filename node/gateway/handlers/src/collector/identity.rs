@@ -223,7 +223,7 @@ impl CollectorHandlers<'_> {
             let mut update = update.clone();
             update.user.user_id = target.clone();
             let options = UpdateOptions::default();
-            Ok(UserCommand::ImportUpdates { tenant: self.gateway.tenant(), updates: vec![update], options })
+            Ok(UserCommand::ImportUpdates { updates: vec![update], options })
         };
         let write = protocol::write_to_person(
             &ClusterUserShards::new(self.gateway, deadline),

@@ -49,12 +49,7 @@ impl CollectorHandlers<'_> {
         let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.arrival_ms());
         let command_for = |target: &UserId| {
             let session_id = order_id.to_string();
-            Ok(UserCommand::RefundOrder {
-                tenant: self.gateway.tenant(),
-                user_id: target.clone(),
-                session_id,
-                timestamp_ms,
-            })
+            Ok(UserCommand::RefundOrder { user_id: target.clone(), session_id, timestamp_ms })
         };
         let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
         protocol::write_to_person(&shards, &user_id, &command_for).await?;

@@ -43,7 +43,7 @@ impl<'a> ImportHandlers<'a> {
             let deadline = self.gateway.write_deadline();
             let mut ids = self.gateway.id_translator();
             for (index, state) in items.iter_mut().enumerate() {
-                ids.pseudonymize_item(&mut state.item, &view.cluster_metadata.collection.schema.attributes.items)
+                ids.pseudonymize_item(&mut state.item, &view.collection.schema.attributes.items)
                     .and_then(|()| state.item.validate())
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
@@ -70,7 +70,7 @@ impl<'a> ImportHandlers<'a> {
         let mut skipped = Vec::new();
         let item_ids: Vec<ItemId> = items.iter().map(|state| state.item.item_id.clone()).collect();
         let has_take_down = items.iter().any(|state| state.is_taken_down);
-        let command = ItemCommand::Import { tenant: self.gateway.tenant(), items, restore_deleted };
+        let command = ItemCommand::Import { items, restore_deleted };
         let written = ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
         if let ItemOutcome::Skipped(indexes) = written.outcome {
             skipped.extend(batch::select_by_index(&item_ids, &indexes));
@@ -163,7 +163,7 @@ impl<'a> ImportHandlers<'a> {
         deadline: Deadline,
     ) -> Result<WrittenProposal<Vec<UserId>>> {
         let mut skipped = Vec::new();
-        let command = UserCommand::ImportUsers { tenant: self.gateway.tenant(), users: users.clone(), restore_deleted };
+        let command = UserCommand::ImportUsers { users: users.clone(), restore_deleted };
         let (erased, redirected) =
             match UserAccess::new(self.gateway).write_user_shard(shard, command, deadline).await? {
                 UserOutcome::Partial { erased, redirected } => (erased, redirected),
@@ -185,7 +185,7 @@ impl<'a> ImportHandlers<'a> {
     async fn import_redirected_user(self, user: &User, restore_deleted: bool) -> Result<Option<UserId>> {
         let import = |target: &UserId| {
             let users = vec![User { user_id: target.clone(), ..user.clone() }];
-            Ok(UserCommand::ImportUsers { tenant: self.gateway.tenant(), users, restore_deleted })
+            Ok(UserCommand::ImportUsers { users, restore_deleted })
         };
         let write = protocol::write_to_person(
             &ClusterUserShards::new(self.gateway, self.gateway.write_deadline()),
@@ -228,7 +228,7 @@ impl<'a> ImportHandlers<'a> {
     /// more than 10,000 marks or a time in the future; any error from the shards. It is safe to retry.
     pub fn import_erasures(self, marks: Vec<ErasureMark>, source_key: DataKeyFingerprint) -> BoxFuture<'a, Result<()>> {
         let work = async move {
-            let own_key = self.gateway.data_key().fingerprint();
+            let own_key = self.gateway.pseudonym_fingerprint();
             if source_key != own_key {
                 let message =
                     format!("the export was made under data key {source_key}, but this cluster has data key {own_key}");
@@ -244,7 +244,7 @@ impl<'a> ImportHandlers<'a> {
             let deadline = self.gateway.write_deadline();
             for marks in batch::split_into_proposals(marks) {
                 // An erasure mark holds only a hash of the id, so its shard is unknown and every shard gets it.
-                let command = UserCommand::ImportErasures { tenant: self.gateway.tenant(), marks };
+                let command = UserCommand::ImportErasures { marks };
                 for outcome in retry_after_splits(|| self.write_all_user_shards(&command, deadline)).await? {
                     if let UserOutcome::Rejected(error) = outcome {
                         return Err(error);

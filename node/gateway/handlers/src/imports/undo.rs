@@ -82,7 +82,7 @@ impl<'a> ImportHandlers<'a> {
     /// Deletes the import's events in the cursor's shard, and advances the cursor if none are left there.
     async fn undo_events_of_shard(self, number: u32, cursor: &mut UndoCursor) -> Result<()> {
         let view = self.gateway.metadata_view()?;
-        let Some(shard) = view.cluster_metadata.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
+        let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
             return Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet"));
         };
         let kind = ExportKind::Events { import: Some(number) };

@@ -30,7 +30,6 @@ impl<'a> ItemHandlers<'a> {
     /// changed. Also `NotFound`, `Invalid`, or any error from the shard.
     pub fn write_item_if_revision(self, item_id: ItemId, write: ItemWrite, revision: u64) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let tenant = self.gateway.tenant();
             let schema = self.gateway.current_schema();
             let command = match write {
                 ItemWrite::Put(mut item) => {
@@ -41,7 +40,7 @@ impl<'a> ItemHandlers<'a> {
                         self.gateway.write_deadline(),
                     )
                     .await?;
-                    ItemCommand::Put { tenant: tenant.clone(), items: vec![item] }
+                    ItemCommand::Put { items: vec![item] }
                 }
                 ItemWrite::Change(change) if change.store_code.is_some() => {
                     return Err(Error::invalid("store_code", "a revision does not cover stores; leave out If-Match"));
@@ -49,14 +48,13 @@ impl<'a> ItemHandlers<'a> {
                 ItemWrite::Change(mut change) => {
                     self.gateway.id_translator().pseudonymize_item_change(&mut change, &schema.attributes.items)?;
                     check_attributes(&schema.attributes.items, assigned_attributes(&change.attributes))?;
-                    ItemCommand::Change { tenant: tenant.clone(), changes: vec![(item_id.clone(), change)] }
+                    ItemCommand::Change { changes: vec![(item_id.clone(), change)] }
                 }
                 ItemWrite::Delete => self.delete_command(&item_id),
             };
             let is_deletion = matches!(command, ItemCommand::Delete { .. });
-            let shard = self.gateway.metadata_view()?.item_shard(&tenant, &item_id)?;
+            let shard = self.gateway.metadata_view()?.item_shard(&item_id)?;
             let command = ItemCommand::IfRevision {
-                tenant,
                 item_id: item_id.clone(),
                 expected_revision: revision,
                 command: Box::new(command),

@@ -87,7 +87,6 @@ impl<'a> ItemHandlers<'a> {
         for shard in view.shards(Keyspace::Items) {
             let request = ShardRequest::FindItems(FindItemsRequest {
                 shard,
-                tenant: self.gateway.tenant(),
                 prefix: prefix.to_owned(),
                 first_id: first_id.clone(),
                 budget,
@@ -119,7 +118,6 @@ impl<'a> ItemHandlers<'a> {
         for shard in view.shards(Keyspace::Items) {
             let request = ShardRequest::SearchTitles(TitleSearchRequest {
                 shard,
-                tenant: self.gateway.tenant(),
                 text: text.to_owned(),
                 from: from.clone(),
                 budget,

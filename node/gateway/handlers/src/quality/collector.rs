@@ -4,7 +4,6 @@
 
 use super::QualityHandlers;
 use crate::event_mappings::EventMappings;
-use bytes::Bytes;
 use docent_api::collector::UnusedReason;
 use docent_api::data_quality::DataQualityWarning;
 use docent_gateway::routing::concurrent::join_all;
@@ -33,7 +32,7 @@ impl QualityHandlers<'_> {
 
         let missing_node_count = responses.iter().filter(|response| response.is_err()).count();
         let totals: Vec<UnusedTotal> = responses.into_iter().flatten().flatten().collect();
-        let mut warnings = to_warnings(&totals, &metadata.collection.schema);
+        let mut warnings = to_warnings(&totals, &self.gateway.current_schema());
         if missing_node_count > 0 {
             let note = format!(" (without {} that did not respond)", pluralize(missing_node_count as u64, "node"));
             for warning in &mut warnings {
@@ -45,7 +44,12 @@ impl QualityHandlers<'_> {
 
     async fn fetch_unused_input(self, node: NodeId) -> Result<Vec<UnusedTotal>> {
         let deadline = Deadline::after(NODE_TIMEOUT);
-        let call = self.gateway.router().peer_client.call(node, ServiceId::Collector, Bytes::new(), deadline);
+        let call = self.gateway.router().peer_client.call(
+            node,
+            ServiceId::Collector,
+            self.gateway.statistics_request(),
+            deadline,
+        );
         codec::decode("a node's unused input", &deadline.run_with_timeout("the node", call).await?)
     }
 }

@@ -71,10 +71,8 @@ impl<'a> UserHandlers<'a> {
                                GET /v1/users/{id} names as merged_into";
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
-            let change =
-                UserCommand::Change { tenant: self.gateway.tenant(), user_id: user_id.clone(), change: change.clone() };
+            let change = UserCommand::Change { user_id: user_id.clone(), change: change.clone() };
             Ok(UserCommand::IfRevision {
-                tenant: self.gateway.tenant(),
                 user_id: user_id.clone(),
                 expected_revision: revision,
                 command: Box::new(change),

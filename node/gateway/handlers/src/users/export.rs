@@ -13,9 +13,9 @@ use docent_gateway::data::users::{UserAccess, no_such_user};
 use docent_gateway::identity::pseudonyms::{IdTranslator, for_field};
 use docent_gateway::routing::concurrent::try_join_all;
 use docent_runtime::Deadline;
+use docent_types::collection::CollectionState;
 use docent_types::experiment::{Enrollment, ExperimentRef};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
-use docent_types::metadata::ClusterMetadata;
 use docent_types::user_export::{StoredUserPage, UserExportPage, UserRecords};
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
 use futures::future::BoxFuture;
@@ -47,10 +47,10 @@ impl<'a> UserHandlers<'a> {
                 Some(cursor) => self.read_later_export_page(&user_id, cursors.decode(&cursor)?, deadline).await?,
             };
             let identity_hash = page.identity_hash;
-            let metadata = self.gateway.metadata_view()?.cluster_metadata;
+            let collection = self.gateway.metadata_view()?.collection;
             let enrollments = page.records.enrollments.iter();
             Ok(UserExportPage {
-                enrollment_names: enrollments.map(|enrollment| enrollment_names(&metadata, enrollment)).collect(),
+                enrollment_names: enrollments.map(|enrollment| enrollment_names(&collection, enrollment)).collect(),
                 records: present_records(&mut ids, page.records)?,
                 events: ids.present_events(page.events)?,
                 next_cursor: page.next.map(|after| cursors.encode(&UserExportPosition { identity_hash, after })),
@@ -127,8 +127,8 @@ impl<'a> UserHandlers<'a> {
 }
 
 /// Returns the names of an enrollment's experiment and arm, unless the experiment was removed.
-fn enrollment_names(metadata: &ClusterMetadata, enrollment: &Enrollment) -> Option<ExperimentRef> {
-    let definition = &metadata.experiment_by_id(enrollment.experiment)?.definition;
+fn enrollment_names(collection: &CollectionState, enrollment: &Enrollment) -> Option<ExperimentRef> {
+    let definition = &collection.experiment_by_id(enrollment.experiment)?.definition;
     Some(ExperimentRef { name: definition.name.clone(), arm: definition.arms.get(enrollment.arm)?.name.clone() })
 }
 

@@ -1,6 +1,7 @@
 //! Starts and reports purges, and reads the receipts of erasures (decision 0066).
 
 use super::UserHandlers;
+use crate::purge_status::purge_status;
 use docent_api::operations::Operation;
 use docent_api::purges::{ErasureReceipt, PurgeStatus};
 use docent_gateway::routing::concurrent::join_all;
@@ -20,9 +21,9 @@ impl<'a> UserHandlers<'a> {
     /// `Unavailable` if the coordinators have no leader; `Conflict` before the cluster has shards.
     pub fn start_purge(self) -> BoxFuture<'a, Result<PurgeStatus>> {
         let work = async move {
-            let previous = self.gateway.routing_metadata().purges.latest;
+            let previous = self.gateway.newest_metadata().purges.latest;
             self.gateway.change_cluster_metadata(CoordinatorRequest::StartPurge).await?;
-            let status = PurgeStatus::from_metadata(&self.gateway.routing_metadata());
+            let status = purge_status(self.gateway);
             status.filter(|status| status.number > previous).ok_or_else(|| {
                 Error::new(ErrorKind::Unknown, "the purge has started, but this node has not learned of it yet")
             })
@@ -36,7 +37,7 @@ impl<'a> UserHandlers<'a> {
     /// `NotFound` before the first purge.
     pub fn get_purge(self) -> BoxFuture<'a, Result<PurgeStatus>> {
         let work = async move {
-            let status = PurgeStatus::from_metadata(&self.gateway.routing_metadata());
+            let status = purge_status(self.gateway);
             status.ok_or_else(|| Error::new(ErrorKind::NotFound, "no purge has started yet"))
         };
         self.gateway.admit(Operation::GetPurge, work)
@@ -51,7 +52,7 @@ impl<'a> UserHandlers<'a> {
             let id: ReceiptId = id.parse()?;
             let deadline = self.gateway.query_deadline(0);
             let record = retry_after_splits(|| self.find_receipt(id, deadline)).await?;
-            Ok(ErasureReceipt::new(id, record, &self.gateway.router().cluster_metadata.borrow()))
+            Ok(ErasureReceipt::new(id, record, &self.gateway.newest_metadata(), &self.gateway.collection()))
         };
         self.gateway.admit(Operation::GetErasureReceipt, work)
     }
@@ -71,7 +72,7 @@ impl<'a> UserHandlers<'a> {
     }
 
     async fn read_receipt(self, shard: ShardId, id: ReceiptId, deadline: Deadline) -> Result<Option<ReceiptRecord>> {
-        let request = ShardRequest::GetReceipt { shard, tenant: self.gateway.tenant(), id };
+        let request = ShardRequest::GetReceipt { shard, id };
         match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
             ShardResponse::Receipt(record) => Ok(record),
             _ => Err(unexpected_shard_response(shard)),

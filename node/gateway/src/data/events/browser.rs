@@ -46,8 +46,8 @@ impl EventIngester<'_> {
         let view = self.gateway.metadata_view().map_err(redact_error)?;
         let now_ms = self.gateway.arrival_ms();
 
-        let mut converter = EventConverter::new(self.gateway, now_ms);
-        let schema = &view.cluster_metadata.collection.schema;
+        let mut converter = EventConverter::new(self.gateway, &view, now_ms);
+        let schema = &view.collection.schema;
         let retention = EventRetention::from_schema(schema);
         let mut events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {
@@ -94,8 +94,9 @@ impl EventIngester<'_> {
     async fn drop_events_of_unknown_items(self, events: &mut IndexedEvents, deadline: Deadline) -> Result<()> {
         let clock = self.gateway.clock();
         let now = clock.monotonic();
+        let collection = self.gateway.collection_id();
         let mut unchecked_ids: BTreeSet<ItemId> = events.iter().map(|(_, event)| event.item_id.clone()).collect();
-        unchecked_ids.retain(|item_id| !self.gateway.public_items().lock().contains(item_id, now));
+        unchecked_ids.retain(|item_id| !self.gateway.public_items().lock().contains(collection, item_id, now));
         if unchecked_ids.is_empty() {
             return Ok(());
         }
@@ -108,7 +109,7 @@ impl EventIngester<'_> {
             match states.get(&item_id) {
                 Some(Some(state)) if !state.is_hidden_from_browsers(clock.now_ms()) => {
                     self.gateway.known_items().insert([&item_id]);
-                    self.gateway.public_items().lock().insert(item_id, now);
+                    self.gateway.public_items().lock().insert(collection, item_id, now);
                 }
                 // A replica that lags or is down must not cost the events of an item that this node knows.
                 Some(None) | None if !new_ids.contains(&item_id) => {}

@@ -44,13 +44,13 @@ impl<'a> EventIngester<'a> {
 
     async fn ingest_collected_from_browser(self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
         let view = self.gateway.metadata_view()?;
-        let schema = &view.cluster_metadata.collection.schema;
+        let schema = &view.collection.schema;
         let retention = EventRetention::from_schema(schema);
         let now_ms = self.gateway.arrival_ms();
 
         // A valid event that gets no result below was about an unknown item.
         let mut outcomes = vec![CollectedOutcome::Unused(UnusedReason::UnknownItem); inputs.len()];
-        let mut converter = EventConverter::new(self.gateway, now_ms);
+        let mut converter = EventConverter::new(self.gateway, &view, now_ms);
         let mut events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match convert_browser_event(&mut converter, input, schema, &retention) {

@@ -18,7 +18,7 @@ use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
 use docent_types::user::{User, UserChange, UserProfile};
-use docent_types::{ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, TenantId, UserId, codec};
+use docent_types::{ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId, codec};
 use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -95,22 +95,20 @@ fn merge(visitor: ModelUserId, account: ModelUserId) -> ModelOperation {
 
 impl ModelOperation {
     async fn run(self, shards: &ScriptedShards<'_>) -> Result<()> {
-        let tenant = TenantId::default;
         match self {
             ModelOperation::Merge { visitor, account } => {
                 protocol::merge(shards, &user_id(visitor), &user_id(account)).await?;
             }
             OptOut(id) => {
                 let change = UserChange { collect: Some(false), block: vec![blocked_item()], ..UserChange::default() };
-                let command = |target: &UserId| {
-                    Ok(UserCommand::Change { tenant: tenant(), user_id: target.clone(), change: change.clone() })
-                };
+                let command =
+                    |target: &UserId| Ok(UserCommand::Change { user_id: target.clone(), change: change.clone() });
                 assert_eq!(protocol::write_to_person(shards, &user_id(id), &command).await?.outcome, UserOutcome::Done);
             }
             DeleteEvent(id) => {
                 let command = |target: &UserId| {
                     let events = EventSelector::Item(initial_items(id).remove(0));
-                    Ok(UserCommand::DeleteEvents { tenant: tenant(), reason: None, user_id: target.clone(), events })
+                    Ok(UserCommand::DeleteEvents { reason: None, user_id: target.clone(), events })
                 };
                 protocol::write_to_person(shards, &user_id(id), &command).await?;
             }
@@ -149,7 +147,7 @@ impl ShardStates {
     }
 
     fn user(&self, id: ModelUserId) -> Option<User> {
-        machine().user(&self.0[id], &TenantId::default(), &user_id(id)).unwrap()
+        machine().user(&self.0[id], &user_id(id)).unwrap()
     }
 
     /// Returns the account into which `id` was merged, or `id` itself if it was not merged.
@@ -161,7 +159,7 @@ impl ShardStates {
     fn holders_of(&self, item_id: &ItemId) -> Vec<ModelUserId> {
         let mut holders = Vec::new();
         for id in IDS {
-            let events = machine().user_events(&self.0[id], &TenantId::default(), &user_id(id)).unwrap();
+            let events = machine().user_events(&self.0[id], &user_id(id)).unwrap();
             holders.extend(events.iter().filter(|stored| stored.event.item_id == *item_id).map(|_| id));
         }
         holders
@@ -257,12 +255,8 @@ impl ScriptedShards<'_> {
 }
 
 impl UserShards for ScriptedShards<'_> {
-    fn tenant(&self) -> TenantId {
-        TenantId::default()
-    }
-
     fn all_shards(&self) -> Result<Vec<ShardId>> {
-        Ok(IDS.map(|id| ShardId { keyspace: Keyspace::Users, index: id as _ }).to_vec())
+        Ok(IDS.map(|id| ShardId::in_default_collection(Keyspace::Users, id as _)).to_vec())
     }
 
     fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId> {
@@ -281,13 +275,13 @@ impl UserShards for ScriptedShards<'_> {
     }
 
     async fn merge_state(&self, user_id: &UserId) -> Result<MergeState> {
-        self.call(|shards| machine().merge_state(&shards.0[id_of(user_id)], &self.tenant(), user_id).unwrap()).await
+        self.call(|shards| machine().merge_state(&shards.0[id_of(user_id)], user_id).unwrap()).await
     }
 
     async fn events_page(&self, user_id: &UserId, after: Option<EventId>) -> Result<EventsPage> {
         self.call(|shards| {
             let view = &shards.0[id_of(user_id)];
-            machine().events_after(view, &self.tenant(), user_id, after.as_ref(), (1, usize::MAX)).unwrap()
+            machine().events_after(view, user_id, after.as_ref(), (1, usize::MAX)).unwrap()
         })
         .await
     }
@@ -325,13 +319,12 @@ struct MergeScenario {
 impl MergeScenario {
     fn new(setup: &[ModelOperation], operations: &[ModelOperation]) -> MergeScenario {
         let mut initial = ShardStates::default();
-        let tenant = TenantId::default;
         for id in IDS {
             let events = initial_items(id).into_iter().map(|item_id| event(id, item_id, EVENT_MS)).collect();
-            initial.apply(id, 1, UserCommand::Append { tenant: tenant(), events, received_ms: EVENT_MS });
+            initial.apply(id, 1, UserCommand::Append { events, received_ms: EVENT_MS });
             let attributes = BTreeMap::from([(id.to_string(), "personal".to_owned())]);
             let profiles = vec![UserProfile { user_id: user_id(id), attributes }];
-            initial.apply(id, 2, UserCommand::PutProfiles { tenant: tenant(), profiles });
+            initial.apply(id, 2, UserCommand::PutProfiles { profiles });
         }
         for (number, operation) in setup.iter().enumerate() {
             initial.run_alone(*operation, 10 + number).unwrap();
@@ -387,7 +380,7 @@ impl MergeScenario {
             (OptOut(id), _) => {
                 let holder = shards.holder(id);
                 let events = vec![event(holder, blocked_item(), PROBE_MS)];
-                let probe = UserCommand::Append { tenant: TenantId::default(), events, received_ms: PROBE_MS };
+                let probe = UserCommand::Append { events, received_ms: PROBE_MS };
                 let outcome = shards.clone().apply(holder, 3, probe);
                 let is_blocked = shards.user(holder).is_some_and(|user| user.blocks.contains(&blocked_item()));
                 outcome == UserOutcome::Events(vec![EventOutcome::NotCollected]) && (is_blocked || self.has_erasure())

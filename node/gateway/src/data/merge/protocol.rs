@@ -16,7 +16,7 @@ use docent_types::merge::{
     too_many_redirects,
 };
 use docent_types::user::User;
-use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, EventId, Result, ShardId, UserId};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
@@ -30,8 +30,6 @@ const MOVED_EVENT_PREFIX: &str = "merged:";
 /// The user shards, as the protocol needs them. All reads are linearizable.
 #[expect(async_fn_in_trait, reason = "the futures of the model check are not Send")]
 pub trait UserShards {
-    fn tenant(&self) -> TenantId;
-
     fn all_shards(&self) -> Result<Vec<ShardId>>;
 
     /// Returns a number that no other merge or write has.
@@ -106,7 +104,7 @@ async fn complete_merge(
     enrollments: Vec<Enrollment>,
 ) -> Result<MergeResult> {
     let step = MergeStep::AcceptVisitor { profile, enrollments };
-    let accept_visitor = UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step };
+    let accept_visitor = UserCommand::Merge { link: link.clone(), step };
     if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, accept_visitor).await? {
         send_step(shards, link, MergeStep::Abort).await?;
         return Ok(MergeResult::Rejected(error));
@@ -174,7 +172,7 @@ pub async fn write_to_person(
         let Some(link) = resolve_alias(shards, user_id).await? else { continue };
 
         let command = Box::new(command_for(&link.account)?);
-        let forwarded = UserCommand::Forwarded { tenant: shards.tenant(), links: vec![link.clone()], command };
+        let forwarded = UserCommand::Forwarded { links: vec![link.clone()], command };
         match shards.write(&link.account, shards.unique_number(), forwarded).await? {
             UserOutcome::LinksEnded(_) => end_link(shards, &link).await.map_err(waiting_for_merge)?,
             outcome => return Ok(PersonWrite { applied_to: link.account, outcome }),
@@ -204,8 +202,7 @@ fn is_redirected(outcome: &UserOutcome) -> bool {
 /// # Errors
 /// `Unknown` if the erasure may have begun. The account's shard leader then finishes it.
 pub async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
-    let tenant = shards.tenant();
-    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { tenant: tenant.clone(), user_id: id.clone(), erased_ms });
+    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { user_id: id.clone(), erased_ms });
     let write = write_to_person(shards, user_id, &erase).await?;
     match write.outcome {
         UserOutcome::Done => Ok(true),
@@ -254,7 +251,7 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
 ) -> Result<(T, BTreeMap<ShardId, u64>)> {
     for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
         let before = on_all_shards(shards, snapshot_id, SnapshotStep::PauseMerges).await?;
-        let pending: Vec<&UserId> = before.values().flat_map(|activity| &activity.pending).map(|(_, id)| id).collect();
+        let pending: Vec<&UserId> = before.values().flat_map(|activity| &activity.pending).collect();
         if !pending.is_empty() {
             for user_ids in pending.chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(user_ids.iter().map(|user_id| finish_pending(shards, user_id))).await?;
@@ -287,7 +284,7 @@ pub(crate) async fn on_all_shards(
 
 async fn send_step(shards: &impl UserShards, link: &MergeLink, step: MergeStep) -> Result<UserOutcome> {
     let target = step.target(link);
-    let command = UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step };
+    let command = UserCommand::Merge { link: link.clone(), step };
     shards.write(target, shards.unique_number(), command).await
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// The size of the largest encoded request that may wait for a round.
 pub(super) const MAX_SMALL_APPEND_BYTES: usize = 2 << 10;
-/// The gateway becomes busy with more unfinished small appends than this. With fewer, few would share a shard.
+/// A collection becomes busy with more unfinished small appends than this. With fewer, few would share a shard.
 const MAX_QUIET_APPENDS: usize = 8;
 /// The time for which it then stays busy, because at the end of a round hardly any append is unfinished.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
@@ -29,29 +29,43 @@ const MAX_ROUND_WAIT: Duration = Duration::from_millis(20);
 /// Appends beyond this many are sent on their own.
 const MAX_QUEUED_APPENDS: usize = 1_024;
 
-/// The queue for the next round, and the load that decides whether appends use it.
+/// The queue for the next round, which all collections share.
 #[derive(Default)]
 pub(crate) struct AppendRounds {
     queue: OnceLock<mpsc::Sender<QueuedAppend>>,
-    load: Mutex<AppendLoad>,
 }
 
+/// Decides whether one collection's appends wait for rounds. Those of a quiet one never wait behind another's.
 #[derive(Default)]
-struct AppendLoad {
+pub(crate) struct AppendLoad(Mutex<AppendLoadState>);
+
+#[derive(Default)]
+struct AppendLoadState {
     unfinished_count: usize,
     busy_until: Option<Deadline>,
 }
 
-/// A guard that counts one small append towards the gateway's load until the guard is dropped.
+/// A guard that counts one small append towards its collection's load until the guard is dropped.
 pub(super) struct UnfinishedAppend<'a> {
-    rounds: &'a AppendRounds,
-    /// True if the gateway is busy, so that the append should wait for a round.
+    load: &'a AppendLoad,
+    /// True if the collection is busy, so that the append should wait for a round.
     pub(super) should_queue: bool,
+}
+
+impl AppendLoad {
+    pub(super) fn start_append(&self) -> UnfinishedAppend<'_> {
+        let mut load = self.0.lock();
+        load.unfinished_count += 1;
+        if load.unfinished_count > MAX_QUIET_APPENDS {
+            load.busy_until = Some(Deadline::after(BUSY_PERIOD));
+        }
+        UnfinishedAppend { load: self, should_queue: load.busy_until.is_some_and(|end| !end.has_passed()) }
+    }
 }
 
 impl Drop for UnfinishedAppend<'_> {
     fn drop(&mut self) {
-        self.rounds.load.lock().unfinished_count -= 1;
+        self.load.0.lock().unfinished_count -= 1;
     }
 }
 
@@ -71,15 +85,6 @@ impl AppendRounds {
             let task = send_rounds(receiver, peer_client, supervisor.clone());
             supervisor.spawn_cancellable("append rounds", OnExit::FatalIfFailed, task);
         }
-    }
-
-    pub(super) fn start_append(&self) -> UnfinishedAppend<'_> {
-        let mut load = self.load.lock();
-        load.unfinished_count += 1;
-        if load.unfinished_count > MAX_QUIET_APPENDS {
-            load.busy_until = Some(Deadline::after(BUSY_PERIOD));
-        }
-        UnfinishedAppend { rounds: self, should_queue: load.busy_until.is_some_and(|end| !end.has_passed()) }
     }
 
     /// Queues an encoded append, and returns a future of its result. The caller must enforce the deadline. Returns
@@ -182,7 +187,7 @@ mod tests {
 
     const HEALTHY_NODE: NodeId = NodeId(101);
     const HUNG_NODE: NodeId = NodeId(102);
-    const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+    const SHARD: ShardId = ShardId::in_default_collection(Keyspace::Users, 0);
     const REJECTED_BODY: u8 = 7;
 
     /// Leaders that commit each append, which is one byte, at the log index of that byte.
@@ -264,13 +269,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn appends_wait_for_a_round_only_while_the_gateway_is_busy() {
-        let rounds = AppendRounds::default();
-        let few: Vec<_> = (0..MAX_QUIET_APPENDS).map(|_| rounds.start_append()).collect();
+        let load = AppendLoad::default();
+        let few: Vec<_> = (0..MAX_QUIET_APPENDS).map(|_| load.start_append()).collect();
         assert!(few.iter().all(|append| !append.should_queue));
-        assert!(rounds.start_append().should_queue);
+        assert!(load.start_append().should_queue);
         drop(few);
-        assert!(rounds.start_append().should_queue);
+        assert!(load.start_append().should_queue);
         tokio::time::advance(BUSY_PERIOD).await;
-        assert!(!rounds.start_append().should_queue);
+        assert!(!load.start_append().should_queue);
     }
 }

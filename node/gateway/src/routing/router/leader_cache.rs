@@ -1,6 +1,6 @@
 //! A cache of each shard's leader, filled from responses and hints and invalidated on failures.
 
-use docent_types::{NodeId, ShardId};
+use docent_types::{CollectionId, NodeId, ShardId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -102,6 +102,11 @@ impl LeaderCache {
         }
     }
 
+    /// Forgets the shards of the collections that no longer exist.
+    pub(crate) fn retain_collections(&self, exists: impl Fn(CollectionId) -> bool) {
+        self.lock().retain(|shard, _| exists(shard.collection));
+    }
+
     /// Returns all presumed leaders.
     pub fn all(&self) -> BTreeMap<ShardId, NodeId> {
         self.lock().iter().filter_map(|(shard, entry)| Some((*shard, entry.leader?))).collect()
@@ -119,7 +124,7 @@ mod tests {
 
     #[test]
     fn invalidating_a_deposed_leader_retains_its_successor() {
-        let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
+        let shard = ShardId::in_default_collection(Keyspace::Users, 0);
         let leaders = LeaderCache::default();
         leaders.record_hint(shard, NodeId(1));
         leaders.record_hint(shard, NodeId(2));
@@ -131,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_search_is_woken_by_a_confirmed_leader_but_not_by_a_hint() {
-        let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
+        let shard = ShardId::in_default_collection(Keyspace::Users, 0);
         let leaders = LeaderCache::default();
         leaders.confirm(shard, NodeId(1), false);
         let seen = leaders.leader_discovery_count(shard);
@@ -151,7 +156,7 @@ mod tests {
 
     #[test]
     fn only_one_search_holds_the_lookup_permit_of_a_shard() {
-        let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
+        let shard = ShardId::in_default_collection(Keyspace::Users, 0);
         let leaders = LeaderCache::default();
         let permit = leaders.try_acquire_lookup_permit(shard);
         assert!(permit.is_some() && leaders.try_acquire_lookup_permit(shard).is_none());

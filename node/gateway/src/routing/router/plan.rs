@@ -52,7 +52,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn shard(index: u16) -> ShardId {
-        ShardId { keyspace: Keyspace::Items, index }
+        ShardId::in_default_collection(Keyspace::Items, index)
     }
 
     fn wanted(candidates: &[&[u64]]) -> BTreeMap<ShardId, Vec<NodeId>> {

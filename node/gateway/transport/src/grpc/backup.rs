@@ -17,6 +17,7 @@ use docent_proto::v1;
 use docent_security::backup_key::PageContext;
 use docent_security::erasure_list::ErasureListPart;
 use docent_types::backup::{ClusterLineage, RestoreId};
+use docent_types::collection::CollectionState;
 use docent_types::command::RestoreEnd;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement};
 use docent_types::{Error, Result, ShardId};
@@ -91,7 +92,9 @@ pub(super) async fn describe_placement(
         gateway.principal().authorize(Operation::GetPlacementKey).map_err(to_status)?;
     }
     let cluster_metadata = gateway.backups().describe_placement().await.map_err(to_status)?;
-    let mut placement = encode_placement(&cluster_metadata);
+    let collection = cluster_metadata.collections.require(gateway.collection_id()).map_err(to_status)?;
+    let is_collection_key = gateway.principal().own_collection().is_some();
+    let mut placement = encode_placement(&cluster_metadata, collection, is_collection_key);
     if request.with_key
         && let Some(cluster) = &cluster_metadata.cluster
     {
@@ -101,24 +104,30 @@ pub(super) async fn describe_placement(
     Ok(placement)
 }
 
-fn encode_placement(cluster_metadata: &ClusterMetadata) -> v1::Placement {
+fn encode_placement(
+    cluster_metadata: &ClusterMetadata,
+    collection: &CollectionState,
+    is_collection_key: bool,
+) -> v1::Placement {
+    let others = cluster_metadata.collections.active().filter(|other| !is_collection_key && other.id != collection.id);
     let cluster = cluster_metadata.cluster.as_ref();
     v1::Placement {
         cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-        lineage: cluster.map(|cluster| cluster_metadata.backups.lineage(cluster.id).into()).unwrap_or_default(),
+        lineage: cluster.map(|cluster| collection.lineage(cluster.id).into()).unwrap_or_default(),
         sealed_placement_key: Default::default(),
         placement_key_fingerprint: cluster
             .map(|cluster| placement_key_fingerprint(&cluster.placement_key))
             .unwrap_or_default(),
-        shards: cluster_metadata
-            .collection
-            .shards
-            .values()
-            .map(|shard| metadata::shard_to_proto(shard, None, None))
-            .collect(),
+        shards: collection.shards.values().map(|shard| metadata::shard_to_proto(shard, None, None)).collect(),
         data_key_fingerprint: cluster_metadata.data_key_fingerprint.map(|key| key.to_string()).unwrap_or_default(),
-        live_model: cluster_metadata.live_model().map(Into::into),
-        is_restoring: cluster_metadata.backups.is_restoring,
+        live_model: collection.live_model().map(Into::into),
+        is_restoring: collection.restore.is_restoring,
+        collection: collection.name.to_string(),
+        pseudonym_scope: collection.pseudonym_scope.to_string(),
+        limits: Some(collection.limits.into()),
+        format: cluster_metadata.format().into(),
+        other_collections: others.map(|other| other.name.to_string()).collect(),
+        is_collection_key,
     }
 }
 
@@ -128,7 +137,7 @@ pub(super) async fn create_snapshot(gateway: &Gateway) -> GrpcResult<v1::Snapsho
         v1::Snapshot {
             id: snapshot.id,
             merge_versions: versions.collect(),
-            data_key_fingerprint: gateway.data_key().fingerprint().to_string(),
+            data_key_fingerprint: gateway.pseudonym_fingerprint().to_string(),
             is_pseudonymous: gateway.is_pseudonymous(),
         }
     })

@@ -4,9 +4,7 @@
 
 use super::purges::encode_purge_status;
 use super::serving_state::encode_backup_status;
-use docent_api::backups::BackupStatus;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize, ExposureDay};
-use docent_api::purges::PurgeStatus;
 use docent_gateway::data::events::{EventResult, IngestResponse};
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
 use docent_handlers::cluster::{ClusterStatus, ModelListing};
@@ -18,7 +16,7 @@ use docent_proto::v1;
 use docent_recommend::export::RecommendationPage;
 use docent_types::health::HealthProblem;
 use docent_types::listing::PageRequest;
-use docent_types::metadata::ClusterMember;
+use docent_types::metadata::{ClusterMember, ShardPlacement};
 use docent_types::{Error, ItemId, LogPosition, UserId};
 use std::collections::BTreeMap;
 use tonic::Status;
@@ -97,27 +95,23 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         coordinators: cluster_metadata.coordinators.values().map(|member| encode_member(member, status)).collect(),
         nodes: cluster_metadata.nodes.values().map(|member| encode_member(member, status)).collect(),
-        shards: cluster_metadata
-            .collection
-            .shards
-            .values()
-            .map(|shard| {
-                metadata::shard_to_proto(
-                    shard,
-                    status.leaders.get(&shard.id).copied(),
-                    status.splits.get(&shard.id).copied(),
-                )
-            })
-            .collect(),
+        shards: status.shards.iter().map(|shard| encode_shard(shard, status)).collect(),
         metadata_index: cluster_metadata.index,
         node: status.node_id.0,
         is_ready: status.is_ready,
-        live_version: cluster_metadata.collection.live.map_or(0, |live| live.version),
+        live_version: status.collection.live.map_or(0, |live| live.version),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
-        purge: PurgeStatus::from_metadata(cluster_metadata).map(encode_purge_status),
-        backups: BackupStatus::from_metadata(cluster_metadata).map(encode_backup_status),
-        problems: status.problems.iter().map(encode_health_problem).collect(),
+        purge: status.purge.clone().map(encode_purge_status),
+        backups: status.backups.clone().map(encode_backup_status),
+        problems: status.problems.iter().map(|problem| encode_health_problem(problem, status)).collect(),
+    }
+}
+
+fn encode_shard(shard: &ShardPlacement, status: &ClusterStatus) -> v1::Shard {
+    v1::Shard {
+        collection: status.collection_label(shard.id.collection).unwrap_or_default(),
+        ..metadata::shard_to_proto(shard, status.leaders.get(&shard.id).copied(), status.splits.get(&shard.id).copied())
     }
 }
 
@@ -134,12 +128,13 @@ pub(super) fn decode_page_request(limit: u32, cursor: String) -> PageRequest {
     PageRequest { limit: (limit != 0).then_some(limit), cursor: absent_if_empty(cursor) }
 }
 
-fn encode_health_problem(problem: &HealthProblem) -> v1::HealthProblem {
+fn encode_health_problem(problem: &HealthProblem, status: &ClusterStatus) -> v1::HealthProblem {
     v1::HealthProblem {
         kind: problem.kind.name().to_owned(),
         shard: problem.shard.map(|shard| shard.to_string()).unwrap_or_default(),
         member: problem.member.map_or(0, |member| member.0),
         message: problem.message.clone(),
+        collection: problem.collection.and_then(|id| status.collection_label(id)).unwrap_or_default(),
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) async fn create(gateway: &Gateway, request: v1::CreateKeyRequest) -> 
         },
         expires_in_ms: request.expires_in_ms,
         rate_limit: request.rate_limit,
+        collection: None,
     };
     to_grpc_response(gateway.keys().create_key(spec).await, |created| v1::CreateKeyResponse {
         key: Some(encode_key(created.key)),
@@ -50,6 +51,7 @@ fn encode_key(key: ApiKey) -> v1::ApiKey {
         name: key.name,
         kind: key.kind,
         roles: key.roles,
+        collection: key.collection.unwrap_or_default(),
         state: key.state,
         created_ms: key.created_ms,
         expires_ms: key.expires_ms,

@@ -122,7 +122,8 @@ pub(super) async fn healthz() -> &'static str {
 /// ask, but the reason describes the cluster and is given only to those who may monitor it.
 pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String) {
     let roles = app.gateway.principal().roles;
-    let may_see_reason = roles.grants(Role::Operate) || roles.grants(Role::Metrics);
+    let may_see_reason = (roles.grants(Role::Operate) || roles.grants(Role::Metrics))
+        && app.gateway.principal().own_collection().is_none();
     match app.gateway.not_ready_reason().await {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(reason) if may_see_reason => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),

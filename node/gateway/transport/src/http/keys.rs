@@ -34,10 +34,11 @@ pub(super) async fn caller(
 ) -> JsonResult<Caller> {
     let principal = app.gateway.principal();
     principal.authorize(Operation::GetCaller)?;
-    let allowed_operations = Operation::ALL.iter().filter(|operation| operation.permission().allows(principal.roles));
+    let allowed_operations = Operation::ALL.iter().filter(|operation| principal.check_roles(**operation).is_ok());
     Ok(axum::Json(Caller {
         are_keys_required,
         key: principal.key().map(|key| CallerKey { id: key.id.to_string(), name: key.name.clone() }),
+        collection: principal.own_collection().map(|_| app.gateway.collection_name().to_string()),
         roles: principal.roles.names(),
         operations: allowed_operations.map(|operation| operation.name().to_owned()).collect(),
         image_origins: app.gateway.settings().console_image_origins.clone(),

@@ -242,8 +242,10 @@ async fn responses_about_training_and_moves_match_the_document() {
     let fake = FakeCluster::new();
     {
         let metadata = &mut fake.state().metadata;
-        metadata.jobs.insert(7, job());
+        metadata.collections.default_collection_mut().jobs.insert(7, job());
         metadata
+            .collections
+            .default_collection_mut()
             .progress_history
             .insert(7, vec![ProgressSample { waited_seconds: 0.5, workers: 3, ..ProgressSample::default() }]);
         let schedule = TrainingSchedule {
@@ -253,7 +255,7 @@ async fn responses_about_training_and_moves_match_the_document() {
             after_events: None,
         };
         let scheduled = ScheduleState { schedule, runs: 1, since_ms: 1, since_events: 0, last_job: Some(7) };
-        metadata.collection.schedules.insert("nightly".to_owned(), scheduled);
+        metadata.collections.default_collection_mut().schedules.insert("nightly".to_owned(), scheduled);
         let space = vec![
             SearchDimension { setting: "dim".to_owned(), values: SearchRange::OneOf(vec![32.0, 64.0]) },
             SearchDimension {
@@ -270,10 +272,11 @@ async fn responses_about_training_and_moves_match_the_document() {
         };
         let trials = vec![StudyTrial { job: 7, values: vec![32.0, 1.5], is_finished: false, score: Some(0.1) }];
         metadata
-            .collection
+            .collections
+            .default_collection_mut()
             .studies
             .insert("wide".to_owned(), StudyState { study, trials, best_job: None, created_ms: 1 });
-        if let Some(shard) = metadata.collection.shards.values_mut().next() {
+        if let Some(shard) = metadata.collections.default_collection_mut().shards.values_mut().next() {
             let new = docent_types::metadata::ReplicaPlacement { id: ReplicaId(99), node: NodeId(5) };
             shard.active_move = Some(ReplicaMove { new, old: None, cause: MoveCause::Repair, is_cancelled: true });
         }

@@ -65,7 +65,7 @@ async fn a_bad_event_rejects_only_itself_and_results_keep_the_order() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_batch_takes_one_proposal_per_shard_and_known_items_get_no_second_stub() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
@@ -134,8 +134,14 @@ async fn an_append_to_a_hanging_shard_ends_as_unknown() {
 #[tokio::test]
 async fn the_request_fails_as_overloaded_if_every_event_does() {
     let fake = FakeCluster::new();
-    let shards: Vec<ShardId> =
-        fake.state().metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
+    let shards: Vec<ShardId> = fake
+        .state()
+        .metadata
+        .collections
+        .default_collection()
+        .shards_in_keyspace(Keyspace::Users)
+        .map(|shard| shard.id)
+        .collect();
     fake.state().write_errors = shards.into_iter().map(|shard| (shard, Error::overloaded("full", 70))).collect();
     let batch = (0..20).map(|i| event(&format!("u{i}"), "i1", "e")).collect();
     let error = fake.gateway().events().ingest_events(batch, false).await.unwrap_err();

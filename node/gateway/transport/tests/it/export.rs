@@ -62,7 +62,7 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
 #[tokio::test]
 async fn without_a_live_model_there_are_no_recommendations_to_export() {
     let fake = FakeCluster::new();
-    fake.state().metadata.collection.live = None;
+    fake.state().metadata.collections.default_collection_mut().live = None;
     let error = fake.gateway().recommendations().export_recommendations(five_items(), None).await.err().unwrap();
     assert_eq!(error.kind, ErrorKind::NotFound);
 }

@@ -154,8 +154,8 @@ fn plain_event(event: Event) -> Event {
 /// Returns the shard of a plain user id or of an item id.
 pub(crate) fn shard_for_id(keyspace: Keyspace, id: &str) -> ShardId {
     let id = if keyspace == Keyspace::Users { stored_user_id(&user_id(id)).into() } else { id.to_owned() };
-    let slot = SlotHasher::new(&PLACEMENT_KEY).slot(&TenantId::default(), &id);
-    fake_cluster_metadata().shard_for_slot(keyspace, slot).unwrap().id
+    let slot = SlotHasher::new(&PLACEMENT_KEY).slot(&id);
+    fake_cluster_metadata().collections.default_collection().shard_for_slot(keyspace, slot).unwrap().id
 }
 
 /// Returns the items `i0`, `i1`, ... Item `i` has `i % 7` events and the embedding `[i % 5, i % 3]`, so scores tie.
@@ -200,7 +200,7 @@ pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(SlotRange
     let mut by_slots: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
     for id in ids {
         by_slots
-            .entry(metadata.collection.shards[&shard_for_id(Keyspace::Items, id)].slots)
+            .entry(metadata.collections.default_collection().shards[&shard_for_id(Keyspace::Items, id)].slots)
             .or_default()
             .push(fingerprint(id));
     }
@@ -239,7 +239,13 @@ impl FakeCluster {
     /// Creates a cluster in which every node responds, with 60 items and the user `ann`.
     pub(crate) fn new() -> FakeCluster {
         let metadata = fake_cluster_metadata();
-        let leaders = metadata.collection.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
+        let leaders = metadata
+            .collections
+            .default_collection()
+            .shards
+            .values()
+            .map(|shard| (shard.id, shard.replicas[0].node))
+            .collect();
         let users = BTreeMap::from([user("ann", Some(vec![1.0, 0.5]))]);
         let cluster_state = FakeClusterState {
             metadata,
@@ -286,7 +292,11 @@ impl FakeCluster {
 
     /// Returns the nodes that host a shard's replicas. The first one is the initial leader.
     pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
-        self.state().metadata.collection.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
+        self.state().metadata.collections.default_collection().shards[&shard]
+            .replicas
+            .iter()
+            .map(|replica| replica.node)
+            .collect()
     }
 
     /// Returns the node that received each matching request, in the order of the requests.
@@ -319,7 +329,10 @@ fn to_user(user_id: &UserId, state: &UserState) -> User {
 
 impl FakeClusterState {
     fn hosts_replica(&self, shard: ShardId, node: NodeId) -> bool {
-        self.metadata.collection.shards[&shard].replicas.iter().any(|replica| replica.node == node)
+        self.metadata.collections.default_collection().shards[&shard]
+            .replicas
+            .iter()
+            .any(|replica| replica.node == node)
     }
 
     fn check_leader(&self, shard: ShardId, node: NodeId) -> Result<()> {
@@ -555,7 +568,7 @@ impl FakeClusterState {
                 })
             }
             ShardRequest::ReplicaBlocks { shard, user_id, .. } => {
-                let replicas = &self.metadata.collection.shards[&shard].replicas;
+                let replicas = &self.metadata.collections.default_collection().shards[&shard].replicas;
                 let state = self.users.get(&plain_user_id(&user_id)).filter(|_| !self.lagging.contains(&node));
                 ShardResponse::ReplicaBlocks(ReplicaBlocks {
                     pending_splits: Vec::new(),

@@ -313,7 +313,7 @@ async fn health_readiness_and_metrics_are_served() {
 #[tokio::test]
 async fn before_the_cluster_is_placed_everything_is_unavailable() {
     let fake = FakeCluster::new();
-    fake.state().metadata.collection.shards.clear();
+    fake.state().metadata.collections.default_collection_mut().shards.clear();
     let gateway = fake.gateway();
     let (status, response) = send(&gateway, "GET", "/v1/popular", "").await;
     assert_eq!((status.as_u16(), response["error"]["kind"].as_str()), (503, Some("unavailable")));

@@ -72,7 +72,9 @@ async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
 #[tokio::test]
 async fn a_take_down_stops_waiting_for_a_replica_that_is_down_or_not_serving() {
     let fake = FakeCluster::new();
-    let replicas = fake.state().metadata.collection.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
+    let replicas = fake.state().metadata.collections.default_collection().shards[&shard_for_id(Keyspace::Items, "i1")]
+        .replicas
+        .clone();
     fake.state().down.insert(replicas[1].node);
     fake.state().not_serving.insert(replicas[2].node);
     fake.gateway().items().set_taken_down(item_id("i1"), true).await.unwrap();

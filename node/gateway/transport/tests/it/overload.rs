@@ -109,7 +109,7 @@ async fn a_key_that_is_revoked_during_the_wait_is_not_served() {
     let (metadata, receiver) = watch::channel(Arc::new(fake.state().metadata.clone()));
     let gateway = fake.gateway_watching(one_slot(), receiver);
     let authorization = format!("Bearer {}", secret.reveal());
-    let principal = gateway.authenticator().authenticate(gateway.tenant(), Some(authorization.as_bytes()));
+    let principal = gateway.authenticator().authenticate(Some(authorization.as_bytes()));
     let caller = gateway.with_principal(principal.unwrap());
 
     let query = async {

@@ -47,7 +47,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
 
 fn cluster_with_sellers() -> FakeCluster {
     let fake = FakeCluster::new();
-    Arc::make_mut(&mut fake.state().metadata.collection.schema)
+    Arc::make_mut(&mut fake.state().metadata.collections.default_collection_mut().schema)
         .attributes
         .items
         .insert("seller".into(), AttributeType::User);

@@ -139,8 +139,14 @@ async fn an_unreachable_item_shard_is_reported_in_the_coverage() {
 #[tokio::test]
 async fn a_query_fails_if_no_item_shard_responds_and_a_stale_shard_is_flagged() {
     let fake = FakeCluster::new();
-    let shards: Vec<ShardId> =
-        fake.state().metadata.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
+    let shards: Vec<ShardId> = fake
+        .state()
+        .metadata
+        .collections
+        .default_collection()
+        .shards_in_keyspace(Keyspace::Items)
+        .map(|shard| shard.id)
+        .collect();
     fake.state().stale.extend([shards[1]]);
     let degraded =
         fake.gateway().recommendations().recommend(request_for_user("ann", 3)).await.unwrap().coverage.degraded;
@@ -180,7 +186,7 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
     });
     let mut excluded = 0;
     for filter in filters.iter().flat_map(|(_, filters)| filters) {
-        let own_slots = fake_cluster_metadata().collection.shards[&filter.shard].slots;
+        let own_slots = fake_cluster_metadata().collections.default_collection().shards[&filter.shard].slots;
         let own = seen(items.iter().map(ItemId::as_str)).into_iter().find(|(slots, _)| *slots == own_slots);
         assert_eq!(own.map(|(_, fingerprints)| fingerprints), Some(filter.seen.clone()));
         excluded += filter.seen.as_slice().len();
@@ -191,7 +197,7 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
 #[tokio::test]
 async fn without_a_live_model_popular_items_are_returned_as_version_0() {
     let fake = FakeCluster::new();
-    fake.state().metadata.collection.live = None;
+    fake.state().metadata.collections.default_collection_mut().live = None;
     let response = fake.gateway().recommendations().recommend(request_for_user("ann", 5)).await.unwrap();
     assert_eq!(response.model.version, 0);
     assert!(response.items.len() == 5 && response.items.iter().all(|item| item.source == ItemSource::Popular));
@@ -321,7 +327,7 @@ async fn paging_fails_while_the_remaining_items_are_unavailable_and_resumes_afte
 #[tokio::test]
 async fn a_session_from_a_future_epoch_or_another_cluster_is_replaced() {
     let other_cluster = FakeCluster::new();
-    other_cluster.state().metadata.collection.live.as_mut().unwrap().epoch += 5;
+    other_cluster.state().metadata.collections.default_collection_mut().live.as_mut().unwrap().epoch += 5;
     let ahead = other_cluster.gateway().recommendations().recommend(request_for_user("ann", 1)).await.unwrap().session;
     other_cluster.state().metadata.cluster.as_mut().unwrap().id.0 += 1;
     let foreign =

@@ -138,7 +138,7 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
 async fn with_one_node_down_every_query_has_full_coverage() {
     let fake = FakeCluster::new();
     fake.state().down.insert(NodeId(2));
-    let shards: Vec<ShardId> = fake.state().metadata.collection.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = fake.state().metadata.collections.default_collection().shards.keys().copied().collect();
     for shard in shards {
         let survivor = fake.replica_nodes(shard).into_iter().find(|node| *node != NodeId(2)).unwrap();
         fake.state().leaders.insert(shard, survivor);
@@ -202,18 +202,14 @@ async fn stuck_writes_overload_other_writes_but_not_queries() {
 }
 
 #[tokio::test]
-async fn a_request_uses_its_callers_tenant_and_permissions() {
+async fn a_request_uses_its_callers_permissions() {
     let fake = FakeCluster::new();
-    let tenant = TenantId::new("shop").unwrap();
-    let reader = Principal::new(tenant.clone(), RoleSet::of(&[Role::PersonalData]));
+    let reader = Principal::new(RoleSet::of(&[Role::PersonalData]));
     let gateway = fake.gateway().with_principal(reader);
     let errors =
         [gateway.items().put_items(Vec::new()).await.err(), gateway.cluster().verify_shards(Vec::new(), 0).await.err()];
     assert_eq!(errors.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::PermissionDenied); 2]);
     gateway.users().get_user(user_id("ann")).await.unwrap();
-    let is_read =
-        |request: &ShardRequest| matches!(request, ShardRequest::GetUser { tenant: used, .. } if *used == tenant);
-    assert!(fake.requests(|request| Some(is_read(request))).iter().all(|(_, is_read)| *is_read));
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,7 +80,8 @@ fn cluster_with_declared_attributes() -> FakeCluster {
     let fake = FakeCluster::new();
     let declared = [("in_stock", "flag"), ("price", "number"), ("colours", "tags"), ("weight", "number")];
     let types = declared.map(|(name, type_name)| (name.to_owned(), type_name.parse().unwrap()));
-    Arc::make_mut(&mut fake.state().metadata.collection.schema).attributes.items = types.into();
+    Arc::make_mut(&mut fake.state().metadata.collections.default_collection_mut().schema).attributes.items =
+        types.into();
 
     let stored = [("in_stock", "false"), ("price", "9.5"), ("colours", "red|blue"), ("weight", "N/A"), ("sku", "12")];
     for item in fake.state().items.values_mut() {

@@ -27,7 +27,7 @@ async fn a_healthy_cluster_agrees_on_every_shard() {
 async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Users, "ann");
-    let replicas = fake.state().metadata.collection.shards[&shard].replicas.clone();
+    let replicas = fake.state().metadata.collections.default_collection().shards[&shard].replicas.clone();
     // The leader must stay up, because it proposes the digest command.
     fake.state().diverged.insert(replicas[1].node);
     let verdict = ShardVerifier::new(&fake.gateway()).verify_shard(shard, deadline_in_a_minute()).await.unwrap();
@@ -46,7 +46,7 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
 
 #[tokio::test]
 async fn an_unknown_shard_is_rejected_by_name() {
-    let unknown = ShardId { keyspace: Keyspace::Users, index: 99 };
+    let unknown = ShardId::in_default_collection(Keyspace::Users, 99);
     let error = FakeCluster::new().gateway().cluster().verify_shards(vec![unknown], 0).await.err().unwrap();
     assert!(error.message.contains("users/99"), "{error}");
 }

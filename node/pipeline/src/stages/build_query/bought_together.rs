@@ -24,7 +24,7 @@ pub(super) async fn model_query(
         report.warn("no model is live, so no orders are known; run `docent train`");
         return Ok(None);
     }
-    if context.backend.metadata().similarity_evidence(version) == SimilarityEvidence::ContentOnly {
+    if context.backend.collection().similarity_evidence(version) == SimilarityEvidence::ContentOnly {
         report.warn(format!(
             "no orders are used: model version {version} was trained with a lower anonymity_threshold than the \
              schema's; train again"

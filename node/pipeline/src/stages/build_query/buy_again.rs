@@ -28,7 +28,6 @@ pub(super) async fn read_purchases(
 
     let request = ShardRequest::ListPurchases(PurchasesRequest {
         shard: resolved.shard,
-        tenant: context.backend.tenant(),
         user_id: resolved.id.clone(),
         event_types: event_types.map(<[String]>::to_vec),
         version: user.model_version,

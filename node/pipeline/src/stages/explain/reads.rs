@@ -39,7 +39,6 @@ pub(super) async fn estimates(
     let Some(user) = &query.user.resolved else { return Ok(Vec::new()) };
     let request = ShardRequest::Explain {
         shard: user.shard,
-        tenant: context.backend.tenant(),
         user_id: user.id.clone(),
         version,
         candidates: candidates.to_vec(),
@@ -81,7 +80,6 @@ pub(super) async fn measure(
     let version = query.user.model_version;
     let request = ShardRequest::MeasureReasons(MeasureReasonsRequest {
         shard,
-        tenant: backend.tenant(),
         history,
         version,
         context: context.request.context.clone(),
@@ -129,7 +127,6 @@ pub(crate) async fn features(
         build_request: &|shards| {
             let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
             ShardRequest::ReadItems(ItemReadRequest {
-                tenant: backend.tenant(),
                 kind: ReadKind::Features { version, query: model_query.clone() },
                 shards: shards.collect(),
             })

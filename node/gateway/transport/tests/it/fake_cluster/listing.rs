@@ -14,12 +14,12 @@ impl FakeClusterState {
         request: &ListRequest,
         all_entries: impl Iterator<Item = (&'a str, T)>,
     ) -> ShardPage<T> {
-        let slots = self.metadata.collection.shards[&request.shard].slots;
+        let slots = self.metadata.collections.default_collection().shards[&request.shard].slots;
         assert!(slots.contains(request.from.slot), "the request starts at a slot of another shard");
         let hasher = SlotHasher::new(&PLACEMENT_KEY);
         let mut ordered = BTreeMap::new();
         for (id, entry) in all_entries {
-            let slot = hasher.slot(&request.tenant, id);
+            let slot = hasher.slot(id);
             if slots.contains(slot) && (slot, id) >= (request.from.slot, request.from.first_id.as_str()) {
                 ordered.insert((slot, id), entry);
             }

@@ -2,14 +2,15 @@
 
 use super::{PLACEMENT_KEY, VERSION};
 use docent_placement::initial::{CandidateNode, place_shards};
+use docent_types::collection::{CollectionMap, CollectionState};
 use docent_types::metadata::{
-    ClusterConfig, ClusterMember, ClusterMetadata, CollectionState, ModelActivation, ModelPart, ModelState,
-    RegisteredModel,
+    ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel,
 };
 use docent_types::placement::NodeState;
 use docent_types::training::{AlgorithmRegistry, RawSettings, TrainSettings};
 use docent_types::*;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Returns metadata with five nodes, eight user shards and four item shards, each with three replicas. The gateway's
 /// own node is not a member.
@@ -38,12 +39,12 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
             expect_nodes: 5,
         }),
         nodes: nodes.iter().map(|node| (*node, member(node))).collect(),
-        collection: CollectionState {
+        collections: CollectionMap::from(vec![Arc::new(CollectionState {
             shards: place_shards(8, 4, 3, &candidates, 1).unwrap().into_iter().map(|shard| (shard.id, shard)).collect(),
             models: BTreeMap::from([(VERSION, live_model(settings))]),
             live: Some(ModelActivation { version: VERSION, epoch: 2, previous: None, auto_activate_above: 0 }),
             ..CollectionState::default()
-        },
+        })]),
         ..ClusterMetadata::default()
     }
 }

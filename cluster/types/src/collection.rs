@@ -1,0 +1,308 @@
+//! Collections: independent catalogs in one cluster, each with its own shards, models and rules (decision 0127).
+
+use crate::api_key::MAX_RATE_LIMIT;
+use crate::backup::RestoreState;
+use crate::codec::NUMBERED_FIELDS_FORMAT;
+use crate::error::{Error, ErrorKind, Result};
+use crate::experiment::{ExperimentId, ExperimentState};
+use crate::import::ImportEntry;
+use crate::metadata::{ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement, TrainingJob};
+use crate::rules::Scenario;
+use crate::schedule::ScheduleState;
+use crate::schema::Schema;
+use crate::shard::{ShardId, SlotRange};
+use crate::split::ShardSplit;
+use crate::study::StudyState;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+pub use crate::id::CollectionName;
+
+/// The format from which a cluster can have more than the default collection.
+pub const COLLECTIONS_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
+/// The most collections in a cluster, including the default one and dropped ones that are not deleted yet.
+pub const MAX_COLLECTIONS: usize = 1_024;
+/// The most shards in all collections together. Each is a Raft group, and an entry in its nodes' heartbeats.
+pub const MAX_CLUSTER_SHARDS: usize = 8_192;
+/// The longest time for which a dropped collection is kept: 30 days.
+pub const MAX_DROP_KEEP_MS: u64 = 30 * 86_400_000;
+/// The name of the collection that every cluster has.
+pub const DEFAULT_COLLECTION_NAME: &str = "default";
+/// The HTTP header, and the key of gRPC metadata, with which a request names its collection.
+pub const COLLECTION_HEADER: &str = "docent-collection";
+/// About the time that the nodes take to learn that a full collection has room again.
+const FULL_RETRY_AFTER_MS: u32 = 1_000;
+
+/// A collection's number. Unlike its name, it is never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CollectionId(pub u32);
+
+impl CollectionId {
+    /// The collection that every cluster has, and that cannot be dropped.
+    pub const DEFAULT: CollectionId = CollectionId(0);
+
+    pub fn is_default(self) -> bool {
+        self == CollectionId::DEFAULT
+    }
+}
+
+impl fmt::Display for CollectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// What the cluster metadata records about one collection.
+///
+/// Shard indexes, model versions, experiment ids and import numbers count within the collection, so a restored copy
+/// keeps them. Job ids and replica ids are unique in the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CollectionState {
+    pub id: CollectionId,
+    pub name: CollectionName,
+    /// The name from which the key of the pseudonyms is derived: the collection's own, or for a restored copy that of
+    /// its origin. It never changes.
+    pub pseudonym_scope: CollectionName,
+    /// The time of creation in milliseconds since 1970, or 0 for the default collection.
+    pub created_ms: i64,
+    pub limits: CollectionLimits,
+    /// The limit on stored bytes that the collection was last found to have reached, until it is below it again.
+    pub reached_stored_bytes: Option<u64>,
+    /// Set while the collection is dropped and can still be taken back.
+    pub dropped: Option<PendingDrop>,
+    /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
+    /// authoritative.
+    pub shards: BTreeMap<ShardId, ShardPlacement>,
+    /// The shard splits that have not ended yet, by parent.
+    pub shard_splits: BTreeMap<ShardId, ShardSplit>,
+    /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
+    pub retired_shards: BTreeMap<ShardId, SlotRange>,
+    /// The current schema.
+    pub schema: Arc<Schema>,
+    /// Previous schemas by revision, kept while a job still needs them.
+    pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
+    /// The newest imports, by number.
+    pub imports: BTreeMap<u32, ImportEntry>,
+    /// The model registry, by version.
+    pub models: BTreeMap<u64, RegisteredModel>,
+    /// The live version.
+    pub live: Option<ModelActivation>,
+    /// Training schedules, by name.
+    pub schedules: BTreeMap<String, ScheduleState>,
+    /// Hyperparameter searches, by name.
+    pub studies: BTreeMap<String, StudyState>,
+    /// Scenarios (stored business rules), by name.
+    pub scenarios: BTreeMap<String, Arc<Scenario>>,
+    /// Experiments, running and ended, by name.
+    pub experiments: BTreeMap<String, Arc<ExperimentState>>,
+    /// The id of the latest experiment, even if it was removed; 0 before the first.
+    pub last_experiment_id: ExperimentId,
+    /// Jobs, by id.
+    pub jobs: BTreeMap<u64, TrainingJob>,
+    /// Progress history of each recent job, oldest step first. Keeps the current attempt's last report for each phase
+    /// and epoch.
+    pub progress_history: BTreeMap<u64, Vec<ProgressSample>>,
+    /// The backups from which the collection descends, and whether it is being restored.
+    pub restore: RestoreState,
+}
+
+impl CollectionState {
+    /// Returns `Overloaded` if the collection is full. Senders keep and repeat a write that is refused in this way.
+    pub fn ensure_not_full(&self) -> Result<()> {
+        let Some(limit) = self.limits.stored_bytes else { return Ok(()) };
+        if self.reached_stored_bytes.is_none_or(|reached| reached < limit) {
+            return Ok(());
+        }
+        let name = &self.name;
+        let message = format!(
+            "collection {name} has reached its limit of {limit} stored bytes and accepts no new data; delete some, or \
+             raise the limit with `docent collections set-limits {name} --stored-bytes SIZE`"
+        );
+        Err(Error { field: Some("stored_bytes".to_owned()), ..Error::overloaded(message, FULL_RETRY_AFTER_MS) })
+    }
+}
+
+/// What a collection may use. `None` is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionLimits {
+    /// Requests per second on each node.
+    pub requests_per_second: Option<u32>,
+    /// The bytes of users, items and events, counted for one replica of each shard.
+    pub stored_bytes: Option<u64>,
+    /// The bytes of one model version.
+    pub model_bytes: Option<u64>,
+}
+
+impl CollectionLimits {
+    /// Returns `Invalid`, naming the field, for a limit that would allow nothing or that no node can reach.
+    pub fn validate(&self) -> Result<()> {
+        if self.requests_per_second.is_some_and(|limit| !(1..=MAX_RATE_LIMIT).contains(&limit)) {
+            let message = format!("requests_per_second must be 1 to {MAX_RATE_LIMIT}; leave it out for no limit");
+            return Err(Error::invalid("requests_per_second", message));
+        }
+        for (field, limit) in [("stored_bytes", self.stored_bytes), ("model_bytes", self.model_bytes)] {
+            if limit == Some(0) {
+                return Err(Error::invalid(field, format!("{field} must be at least 1; leave it out for no limit")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The times of a drop, in milliseconds since 1970 by the clock of the leading coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingDrop {
+    pub dropped_ms: i64,
+    /// The time from which the collection is deleted and purged.
+    pub delete_at_ms: i64,
+}
+
+/// An operator's change of the set of collections.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CollectionChange {
+    /// Creates an empty collection, and places its shards.
+    Create {
+        name: CollectionName,
+        /// See [`CollectionState::pseudonym_scope`].
+        pseudonym_scope: CollectionName,
+        limits: CollectionLimits,
+        user_shards: u16,
+        item_shards: u16,
+    },
+    /// Replaces all limits.
+    SetLimits { id: CollectionId, limits: CollectionLimits },
+    /// Stops serving a collection at once, and deletes it after `keep_ms`.
+    Drop { id: CollectionId, keep_ms: u64 },
+    /// Takes a drop back.
+    Undrop(CollectionId),
+}
+
+/// One collection, and the state of the cluster metadata that it was taken from. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct CollectionView {
+    pub cluster: Arc<ClusterMetadata>,
+    pub collection: Arc<CollectionState>,
+}
+
+impl CollectionView {
+    /// Selects a collection, which may be dropped.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection does not exist.
+    pub fn new(cluster: Arc<ClusterMetadata>, id: CollectionId) -> Result<CollectionView> {
+        let collection = cluster.collections.require(id)?.clone();
+        Ok(CollectionView { cluster, collection })
+    }
+}
+
+/// All collections of a cluster, including dropped ones. It always holds the default collection.
+///
+/// Successive states of the metadata share the collections that have not changed, so [`Arc::ptr_eq`] finds changes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Vec<Arc<CollectionState>>", into = "Vec<Arc<CollectionState>>")]
+pub struct CollectionMap {
+    by_id: BTreeMap<CollectionId, Arc<CollectionState>>,
+    ids_by_name: BTreeMap<CollectionName, CollectionId>,
+}
+
+impl CollectionMap {
+    pub fn get(&self, id: CollectionId) -> Option<&Arc<CollectionState>> {
+        self.by_id.get(&id)
+    }
+
+    /// Like [`CollectionMap::get`], but returns `NotFound` for a collection that does not exist.
+    pub fn require(&self, id: CollectionId) -> Result<&Arc<CollectionState>> {
+        self.get(id).ok_or_else(|| no_such_collection(format_args!("number {id}")))
+    }
+
+    /// Returns the collection with this name, or `NotFound`.
+    pub fn require_named(&self, name: &CollectionName) -> Result<&Arc<CollectionState>> {
+        let collection = self.ids_by_name.get(name).and_then(|id| self.get(*id));
+        collection.ok_or_else(|| no_such_collection(name))
+    }
+
+    /// Returns a collection for modification, after copying it if it is shared. Its id and name must not be changed.
+    pub fn get_mut(&mut self, id: CollectionId) -> Option<&mut CollectionState> {
+        self.by_id.get_mut(&id).map(Arc::make_mut)
+    }
+
+    pub fn default_collection(&self) -> &Arc<CollectionState> {
+        &self.by_id[&CollectionId::DEFAULT]
+    }
+
+    pub fn default_collection_mut(&mut self) -> &mut CollectionState {
+        Arc::make_mut(self.by_id.entry(CollectionId::DEFAULT).or_default())
+    }
+
+    /// Returns all collections in order of their ids.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<CollectionState>> + Clone {
+        self.by_id.values()
+    }
+
+    /// Returns the collections that are not dropped, in order of their ids.
+    pub fn active(&self) -> impl Iterator<Item = &Arc<CollectionState>> + Clone {
+        self.iter().filter(|collection| collection.dropped.is_none())
+    }
+
+    /// Returns the collections that `earlier` lacks, or does not share with this map.
+    pub fn changed_since(&self, earlier: &CollectionMap) -> impl Iterator<Item = &Arc<CollectionState>> {
+        self.iter().filter(|collection| earlier.get(collection.id).is_none_or(|old| !Arc::ptr_eq(old, collection)))
+    }
+
+    /// Returns the ids of the collections that only `earlier` has.
+    pub fn removed_since(&self, earlier: &CollectionMap) -> impl Iterator<Item = CollectionId> {
+        earlier.by_id.keys().copied().filter(|id| !self.by_id.contains_key(id))
+    }
+
+    /// Returns true if there is no other collection than the default one. Messages then do not name it.
+    pub fn has_only_default(&self) -> bool {
+        self.by_id.len() == 1
+    }
+
+    /// Adds a collection whose name is free, or replaces the state of an existing one.
+    pub fn insert(&mut self, collection: Arc<CollectionState>) {
+        self.ids_by_name.insert(collection.name.clone(), collection.id);
+        self.by_id.insert(collection.id, collection);
+    }
+
+    /// Removes a collection, unless it is the default one.
+    pub fn remove(&mut self, id: CollectionId) -> Option<Arc<CollectionState>> {
+        if id.is_default() {
+            return None;
+        }
+        let removed = self.by_id.remove(&id)?;
+        self.ids_by_name.remove(&removed.name);
+        Some(removed)
+    }
+}
+
+impl Default for CollectionMap {
+    fn default() -> CollectionMap {
+        CollectionMap::from(Vec::new())
+    }
+}
+
+impl From<Vec<Arc<CollectionState>>> for CollectionMap {
+    fn from(collections: Vec<Arc<CollectionState>>) -> CollectionMap {
+        let mut map = CollectionMap { by_id: BTreeMap::new(), ids_by_name: BTreeMap::new() };
+        map.insert(Arc::default());
+        for collection in collections {
+            map.insert(collection);
+        }
+        map
+    }
+}
+
+impl From<CollectionMap> for Vec<Arc<CollectionState>> {
+    fn from(map: CollectionMap) -> Vec<Arc<CollectionState>> {
+        map.by_id.into_values().collect()
+    }
+}
+
+fn no_such_collection(name: impl fmt::Display) -> Error {
+    let message = format!("there is no collection {name}; `docent collections list` shows those that exist");
+    Error { field: Some("collection".to_owned()), ..Error::new(ErrorKind::NotFound, message) }
+}

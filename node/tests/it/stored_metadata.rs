@@ -1,0 +1,40 @@
+//! Tests the node's copy of the cluster metadata on disk.
+
+use docent_meta::LocalMetaStore;
+use docent_node::membership::stored_metadata::{changed_records, read_stored_metadata, store_metadata};
+use docent_runtime::disk::MemDisk;
+use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{CollectionId, CollectionName};
+use std::path::Path;
+use std::sync::Arc;
+
+#[test]
+fn only_changed_records_are_written_and_every_state_is_read_back() {
+    let meta_store = LocalMetaStore::open_in_memory(Arc::new(MemDisk::default()), Path::new("/meta")).unwrap();
+    let mut current = ClusterMetadata::default();
+    let mut assert_written = |next: &mut ClusterMetadata, keys: &[&str]| {
+        next.index += 1;
+        let written: Vec<String> = changed_records(&current, next).into_iter().map(|(key, _)| key).collect();
+        assert_eq!(written, keys);
+        store_metadata(&meta_store, &current, next).unwrap();
+        current = read_stored_metadata(&meta_store).unwrap();
+        assert!(keys.is_empty() || current == *next);
+    };
+
+    let mut next = ClusterMetadata::default();
+    next.collections.default_collection_mut().last_experiment_id.0 = 7;
+    assert_written(&mut next, &["catalog"]);
+    next.upgrade.finalized_format = Some(COLLECTIONS_FORMAT);
+    assert_written(&mut next, &["catalog", "catalog/collection/0", "catalog/manifest"]);
+
+    let id = CollectionId(1);
+    let name = CollectionName::new("shop").unwrap();
+    next.collections.insert(Arc::new(CollectionState { id, name, ..CollectionState::default() }));
+    assert_written(&mut next, &["catalog/collection/1", "catalog/manifest"]);
+    next.collections.get_mut(id).unwrap().progress_history.insert(1, Vec::new());
+    assert_written(&mut next, &[]);
+    next.collections.remove(id);
+    assert_written(&mut next, &["catalog/collection/1", "catalog/manifest"]);
+    assert!(meta_store.get::<CollectionState>("catalog/collection/1").unwrap().is_none());
+}

@@ -4,7 +4,7 @@ import { EventQueue, type QueueOptions } from "./events/queue.js";
 import { EventSender } from "./events/sender.js";
 import type * as api from "./generated/openapi.js";
 import { webPlatform, type ConnectionOptions, type Platform } from "./platform.js";
-import { ClusterResource, KeysResource } from "./resources/administration.js";
+import { ClusterResource, CollectionsResource, KeysResource } from "./resources/administration.js";
 import { scanAudience, type AudienceOptions } from "./resources/audience.js";
 import { ItemsResource, SchemaResource, UsersResource } from "./resources/data.js";
 import { EventsResource } from "./resources/events.js";
@@ -45,6 +45,11 @@ export interface ClientOptions extends CredentialOptions, ConnectionOptions, Que
    * `DOCENT_NODES`, and otherwise `127.0.0.1:7501`.
    */
   nodes?: string | URL | readonly (string | URL)[] | undefined;
+  /**
+   * The collection in which all calls act. Default: in Node.js the variable `DOCENT_COLLECTION`, and otherwise the
+   * key's own collection or `default`.
+   */
+  collection?: string | undefined;
   /** The time limit for a call with all of its retries, in milliseconds. Default: 30 seconds. */
   timeoutMs?: number | undefined;
   /** The most attempts of one call; 1 turns retries off. By default only `timeoutMs` limits them. */
@@ -55,6 +60,7 @@ const OPTION_NAMES = Object.keys({
   apiKey: true,
   batchSize: true,
   ca: true,
+  collection: true,
   fetch: true,
   flushIntervalMs: true,
   maxAttempts: true,
@@ -83,6 +89,7 @@ export class DocentClient {
   /** The URLs of the nodes, each with its path prefix and without a final slash. */
   readonly nodes: readonly string[];
   readonly cluster: ClusterResource;
+  readonly collections: CollectionsResource;
   readonly events: EventsResource;
   readonly experiments: ExperimentsResource;
   readonly imports: ImportsResource;
@@ -111,17 +118,22 @@ export class DocentClient {
       timeoutMs: checkPositive("timeoutMs", options.timeoutMs ?? DEFAULT_TIMEOUT_MS),
       maxAttempts: checkPositive("maxAttempts", options.maxAttempts ?? Infinity),
     };
+    const collection = options.collection ?? platform.readVariable("DOCENT_COLLECTION");
+    if (collection === "") {
+      throw new TypeError("the name of the collection must not be empty");
+    }
     this.#http = platform.createHttpClient(options);
     this.#credentials = new Credentials(options, platform);
     const addresses = listAddresses(options.nodes ?? platform.readVariable("DOCENT_NODES") ?? DEFAULT_NODE);
     const pool = new NodePool(addresses.map((address) => parseNodeAddress(address, this.#http.hasPrivateCa)));
     this.nodes = pool.nodes.map((node) => node.url);
 
-    const routes = new RouteCaller(new FailoverTransport(pool, this.#http, this.#credentials), defaults);
+    const routes = new RouteCaller(new FailoverTransport(pool, this.#http, this.#credentials, collection), defaults);
     const sender = new EventSender(routes, this.#credentials, platform);
     this.#queue = new EventQueue(sender, platform, { ...options, ...defaults, nodeCount: this.nodes.length });
     this.#lists = new ListCaller(routes);
     this.cluster = new ClusterResource(routes);
+    this.collections = new CollectionsResource(routes);
     this.events = new EventsResource(routes, sender, this.#queue);
     this.experiments = new ExperimentsResource(routes);
     this.imports = new ImportsResource(routes);

@@ -13,6 +13,8 @@ export const DEFAULT_ATTEMPT_TIMEOUT_MS = 12_000;
  * events have ids, which `EventSender` ensures.
  */
 const IDEMPOTENT_POSTS = new Set<string>([
+  "/v1/collections",
+  "/v1/collections/{name}:undrop",
   "/v1/explain",
   "/v1/imports:preview",
   "/v1/imports:undo",

@@ -216,4 +216,21 @@ describe("with a real node", () => {
     assert.equal(Number((await client.items.get("shawl")).attributes.price), 7);
     await assert.rejects(client.imports.preview(new File([packed.subarray(0, 99)], "cut.gz")), /cannot be unpacked/);
   });
+
+  it("a client acts in its collection, from its creation to its drop", async () => {
+    assert.throws(() => connect({ collection: "" }), TypeError);
+    await client.collections.create({ name: "shop", limits: { requests_per_second: 1000 } });
+    const changed = await client.collections.setLimits("shop", { requests_per_second: null, stored_bytes: 1e9 });
+    assert.deepEqual(changed.limits, { stored_bytes: 1e9 });
+
+    const shop = connect({ apiKey: cluster.adminKey, collection: "shop" });
+    shop.events.track({ user_id: "ada", item_id: "shop-lamp", type: "like" });
+    await shop.events.flush();
+    await client.collections.drop("shop", { confirm: "shop" });
+    assert.equal((await client.collections.get("shop")).state, "dropped");
+    await assert.rejects(shop.popular(), { kind: "not_found", field: "collection" });
+    await client.collections.undrop("shop");
+    await eventually(async () => assert.deepEqual(idsOf(await shop.popular()), ["shop-lamp"]));
+    assert.equal((await client.collections.list()).collections.length, 2);
+  });
 });

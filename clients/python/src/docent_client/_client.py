@@ -80,6 +80,7 @@ class Client:
             loopback and no CA is given; `http://` and `https://` say so explicitly. Default: `DOCENT_NODES`, the
             profile's addresses, or `127.0.0.1:7501`.
         api_key: The text of an API key. Default: `DOCENT_KEY`, or the profile's key for the profile's addresses.
+        collection: The collection in which all calls act. Default: `DOCENT_COLLECTION`, the key's own, or `default`.
         ca_file: A PEM file with the CA of the nodes' certificates. Default: `DOCENT_CA_FILE`, the profile's CA, or the
             system's.
         profile: A profile of the `docent` command. Default: `DOCENT_PROFILE`.
@@ -87,7 +88,7 @@ class Client:
         batching: How `track` sends events.
 
     Raises:
-        ValueError: An address, the key, the CA file, the profile or the timeout is invalid.
+        ValueError: An address, the key, the collection, the CA file, the profile or the timeout is invalid.
     """
 
     def __init__(
@@ -95,13 +96,20 @@ class Client:
         nodes: str | Sequence[str] | None = None,
         *,
         api_key: str | None = None,
+        collection: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         profile: str | None = None,
         timeout: float = 30.0,
         batching: BatchingOptions | None = None,
     ) -> None:
         self._operations = _BlockingOperations(
-            nodes, api_key=api_key, ca_file=ca_file, profile=profile, timeout=timeout, batching=batching
+            nodes,
+            api_key=api_key,
+            collection=collection,
+            ca_file=ca_file,
+            profile=profile,
+            timeout=timeout,
+            batching=batching,
         )
 
     def __enter__(self) -> Self:
@@ -182,6 +190,13 @@ class Client:
     list_experiments = _blocking(Operations.list_experiments)
     end_experiment = _blocking(Operations.end_experiment)
     delete_experiment = _blocking(Operations.delete_experiment)
+
+    create_collection = _blocking(Operations.create_collection)
+    list_collections = _blocking(Operations.list_collections)
+    get_collection = _blocking(Operations.get_collection)
+    set_collection_limits = _blocking(Operations.set_collection_limits)
+    drop_collection = _blocking(Operations.drop_collection)
+    undrop_collection = _blocking(Operations.undrop_collection)
 
     status = _blocking(Operations.status)
     request = _blocking(Operations.request)

@@ -56,6 +56,7 @@ class Operations(ABC):
         nodes: str | Sequence[str] | None = None,
         *,
         api_key: str | None = None,
+        collection: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         profile: str | None = None,
         timeout: float = 30.0,
@@ -63,16 +64,16 @@ class Operations(ABC):
     ) -> None:
         if not 0 < timeout < math.inf:
             raise ValueError("timeout must be a finite number of seconds above 0")
-        settings = resolve_settings(nodes, api_key, ca_file, profile)
+        settings = resolve_settings(nodes, api_key, ca_file, profile, collection)
         node_pool = NodePool(settings.addresses)
         batching = batching or BatchingOptions()
-        background_transport = Transport(BlockingIo(settings.tls_context), node_pool, settings.api_key)
+        background_transport = Transport(BlockingIo(settings.tls_context), node_pool, settings.headers)
 
         self._settings = settings
         self._timeout_s = timeout
         self._batching = batching
         self._io = self._create_io(settings.tls_context)
-        self._transport = Transport(self._io, node_pool, settings.api_key)
+        self._transport = Transport(self._io, node_pool, settings.headers)
         self._lists = ListRequester(self._transport)
         # A forked child starts with an empty queue, and leaves the waiting events to its parent.
         self._queue = PerProcess(lambda: EventQueue(background_transport, batching))
@@ -709,6 +710,40 @@ class Operations(ABC):
     async def delete_experiment(self, name: str) -> None:
         """Deletes an ended experiment with its results."""
         await self._call("DELETE", f"/v1/experiments/{quote_id(name)}")
+
+    # Collections
+
+    async def create_collection(self, name: str, **limits: Unpack[types.CollectionLimits]) -> types.Collection:
+        """Creates an empty collection. To use it, create a client with its name or with one of its keys."""
+        collection: types.Collection = await self._call("POST", "/v1/collections", {"name": name, "limits": limits})
+        return collection
+
+    async def list_collections(self) -> list[types.Collection]:
+        """Returns all collections, including dropped ones that are not deleted yet."""
+        response: types.ListCollectionsResponse = await self._call("GET", "/v1/collections")
+        return response["collections"]
+
+    async def get_collection(self, name: str) -> types.Collection:
+        """Returns a collection with its limits and, if the key may see that, its usage."""
+        collection: types.Collection = await self._call("GET", f"/v1/collections/{quote_id(name)}")
+        return collection
+
+    async def set_collection_limits(self, name: str, **limits: Unpack[types.CollectionLimits]) -> types.Collection:
+        """Changes the given limits and keeps the others. `None` removes a limit."""
+        path = f"/v1/collections/{quote_id(name)}"
+        collection: types.Collection = await self._call("PATCH", path, {"limits": limits})
+        return collection
+
+    async def drop_collection(self, name: str, *, confirm: str, keep: str | None = None) -> types.Collection:
+        """Stops serving a collection, and deletes it after `keep`, such as `"7d"`. `confirm` must repeat its name."""
+        params = {"confirm": confirm, "keep": keep}
+        collection: types.Collection = await self._call("DELETE", f"/v1/collections/{quote_id(name)}", params=params)
+        return collection
+
+    async def undrop_collection(self, name: str) -> types.Collection:
+        """Takes back the drop of a collection that is not deleted yet."""
+        collection: types.Collection = await self._call("POST", f"/v1/collections/{quote_id(name)}:undrop")
+        return collection
 
     # The cluster
 

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 _DEFAULT_NODE = "127.0.0.1:7501"
 _HTTPS_PORT = 443
 _KEY_PATTERN = re.compile(r"[\x21-\x7e]+")
+_COLLECTION_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,17 @@ class ConnectionSettings:
     api_key: str | None = field(repr=False)
     # The certificates of `tls_context` for gRPC, which cannot use that context. `None` stands for the system's CAs.
     ca_pem: bytes | None
+    collection: str | None
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The HTTP headers, or the gRPC metadata, that say who calls and in which collection."""
+        headers = {}
+        if self.api_key is not None:
+            headers["authorization"] = f"Bearer {self.api_key}"
+        if self.collection is not None:
+            headers["docent-collection"] = self.collection
+        return headers
 
 
 @dataclass(frozen=True)
@@ -52,7 +64,11 @@ class _Profile:
 
 
 def resolve_settings(
-    nodes: str | Sequence[str] | None, api_key: str | None, ca_file: str | os.PathLike[str] | None, profile: str | None
+    nodes: str | Sequence[str] | None,
+    api_key: str | None,
+    ca_file: str | os.PathLike[str] | None,
+    profile: str | None,
+    collection: str | None = None,
 ) -> ConnectionSettings:
     """Takes each setting from its argument, or else from its environment variable, or else from the named profile."""
     profile_name = profile or os.environ.get("DOCENT_PROFILE")
@@ -77,11 +93,15 @@ def resolve_settings(
         api_key = api_key.strip()
         if not _KEY_PATTERN.fullmatch(api_key):
             raise ValueError("this is not an API key, which is one word of printable ASCII characters")
+    if collection is None:
+        collection = os.environ.get("DOCENT_COLLECTION") or None
+    if collection is not None and not _COLLECTION_PATTERN.fullmatch(collection):
+        raise ValueError("a collection's name has 1 to 63 of a-z, 0-9, - and _, and starts with a letter or digit")
     tls_context = _create_tls_context(addresses, ca_file, stored.ca)
     ca_pem = stored.ca.encode() if stored.ca else None
     if ca_file is not None:
         ca_pem = Path(ca_file).read_bytes()
-    return ConnectionSettings(addresses, tls_context, api_key, ca_pem)
+    return ConnectionSettings(addresses, tls_context, api_key, ca_pem, collection)
 
 
 def _read_profile(name: str) -> _Profile:

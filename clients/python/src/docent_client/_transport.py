@@ -95,12 +95,10 @@ class Backoff:
 class Transport:
     """Sends requests with failover."""
 
-    def __init__(self, io: Io, nodes: NodePool, api_key: str | None) -> None:
+    def __init__(self, io: Io, nodes: NodePool, headers: Mapping[str, str]) -> None:
         self.io = io
         self._nodes = nodes
-        self._headers = {"accept-encoding": "gzip", "user-agent": "docent-client-python"}
-        if api_key is not None:
-            self._headers["authorization"] = f"Bearer {api_key}"
+        self._headers = {"accept-encoding": "gzip", "user-agent": "docent-client-python", **headers}
 
     async def send(self, request: ApiRequest, deadline: Deadline) -> ApiResponse:
         """Tries nodes until one gives a definite answer.

@@ -94,8 +94,7 @@ class VectorExport:
                     raise UnavailableError(message, kind=error.kind) from error
 
     async def _read_from(self, address: NodeAddress, deadline: Deadline) -> Vectors:
-        api_key = self._settings.api_key
-        metadata = (("authorization", f"Bearer {api_key}"),) if api_key else ()
+        metadata = tuple(self._settings.headers.items())
         ids = []
         content = bytearray()
         # Closing the channel also ends the stream of a caller who was cancelled or interrupted.

@@ -167,6 +167,66 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/collections": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** List the collections */
+    get: operations["list_collections"];
+    put?: never;
+    /**
+     * Create a collection
+     * @description The collection takes writes when the call returns. Repeating the call changes nothing.
+     */
+    post: operations["create_collection"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/collections/{name}": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Read a collection's limits and usage */
+    get: operations["get_collection"];
+    put?: never;
+    post?: never;
+    /**
+     * Drop a collection
+     * @description Dropping it again can shorten the time until it is deleted, but not extend it.
+     */
+    delete: operations["drop_collection"];
+    options?: never;
+    head?: never;
+    /** Change a collection's limits */
+    patch: operations["patch_collection"];
+    trace?: never;
+  };
+  "/v1/collections/{name}:undrop": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /** Take back the drop of a collection */
+    post: operations["undrop_collection"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/data-quality": {
     parameters: {
       query?: never;
@@ -1600,6 +1660,8 @@ export interface components {
     ApiKey: {
       /** @description The item attributes that responses to browsers include. */
       attributes?: string[];
+      /** @description The collection to which the key belongs. Absent for a key of the cluster. */
+      collection?: string | null;
       /** Format: int64 */
       created_ms: number;
       /** @description The event types that browsers may send. If absent, all declared types but purchases and refunds. */
@@ -2056,6 +2118,8 @@ export interface components {
     Caller: {
       /** @description Whether this port refuses requests without a key. If it does not, such requests have all roles. */
       are_keys_required: boolean;
+      /** @description The only collection that the caller's key reaches. Absent for a key of the cluster, and without a key. */
+      collection?: string | null;
       /** @description Origins from which the console may load item pictures (`gateway.console_image_origins`). */
       image_origins: string[];
       key?: null | components["schemas"]["CallerKey"];
@@ -2083,6 +2147,18 @@ export interface components {
        * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
        */
       within?: number | null;
+    };
+    /**
+     * @description Body of `PATCH /v1/collections/{name}`.
+     * @example {
+     *       "limits": {
+     *         "model_bytes": null,
+     *         "stored_bytes": 1000000000
+     *       }
+     *     }
+     */
+    ChangeCollectionRequest: {
+      limits: components["schemas"]["CollectionLimitsChange"];
     };
     /**
      * @description Body of `PATCH /v1/items`.
@@ -2211,7 +2287,108 @@ export interface components {
        * @description Number of replicas of each shard.
        */
       replication: number;
+      /** @description The shards of the request's collection, or of all if the caller may reach all and has named none. */
       shards: components["schemas"]["Shard"][];
+    };
+    /** @description A catalog with its own users, items, events, schema, models and keys. Times are in milliseconds since 1970. */
+    Collection: {
+      /**
+       * Format: int64
+       * @description Time of its creation, or 0 for `default`.
+       */
+      created_ms: number;
+      /**
+       * Format: int64
+       * @description If it is dropped, the time at which it is deleted for good.
+       */
+      delete_at_ms?: number | null;
+      /**
+       * Format: int32
+       * @description A number that is never reused. The names of its shards end with it, as in `users/0@7`, unless it is 0.
+       */
+      id: number;
+      /** Format: int32 */
+      item_shards: number;
+      limits: components["schemas"]["CollectionLimits"];
+      /**
+       * Format: int64
+       * @description Version of the live model, or 0 if no model is live.
+       */
+      live_version: number;
+      name: string;
+      /** @description The name from which its pseudonyms are derived: its own, or for a restored copy that of its origin. */
+      pseudonym_scope: string;
+      /** @description `active` or `dropped`. */
+      state: string;
+      usage?: null | components["schemas"]["CollectionUsage"];
+      /** Format: int32 */
+      user_shards: number;
+    };
+    /** @description What a collection may use. An absent limit does not apply. */
+    CollectionLimits: {
+      /**
+       * Format: uint64
+       * @description Bytes of one model version.
+       */
+      model_bytes?: number | null;
+      /**
+       * Format: int32
+       * @description Requests per second on each node.
+       */
+      requests_per_second?: number | null;
+      /**
+       * Format: uint64
+       * @description Bytes of users, items and events, counted for one replica of each shard.
+       */
+      stored_bytes?: number | null;
+    };
+    /** @description New limits. One that is omitted stays as it is, and `null` removes one. */
+    CollectionLimitsChange: {
+      /**
+       * Format: uint64
+       * @description Bytes of one model version.
+       */
+      model_bytes?: number | null;
+      /**
+       * Format: int32
+       * @description Requests per second on each node.
+       */
+      requests_per_second?: number | null;
+      /**
+       * Format: uint64
+       * @description Bytes of users, items and events, counted for one replica of each shard.
+       */
+      stored_bytes?: number | null;
+    };
+    /** @description What a collection holds. It follows writes within seconds, and more slowly during a large import. */
+    CollectionUsage: {
+      /**
+       * Format: int64
+       * @description Number of stored events.
+       */
+      events: number;
+      /**
+       * Format: int64
+       * @description Number of items that are neither deleted nor taken down.
+       */
+      items: number;
+      /** @description Shards that the counts leave out, because their leader did not respond or has not counted them yet. */
+      missing_shards: string[];
+      /**
+       * Format: int64
+       * @description Bytes of the live model version.
+       */
+      model_bytes: number;
+      /**
+       * Format: int64
+       * @description Bytes that count towards the limit `stored_bytes`.
+       */
+      stored_bytes: number;
+      /**
+       * Format: int64
+       * @description Number of users who have events.
+       */
+      users: number;
     };
     /**
      * @description Messages in Segment's format. Other fields than `batch` and `writeKey` are ignored.
@@ -2385,6 +2562,32 @@ export interface components {
        * @description Number of items that the responding shards hold for the query.
        */
       items: number;
+    };
+    /**
+     * @description Body of `POST /v1/collections`.
+     * @example {
+     *       "limits": {
+     *         "requests_per_second": 500
+     *       },
+     *       "name": "shop-de"
+     *     }
+     */
+    CreateCollectionRequest: {
+      /**
+       * Format: int32
+       * @description Number of item shards at first, 1 to 64. Default: 1.
+       */
+      item_shards?: number | null;
+      limits?: components["schemas"]["CollectionLimits"];
+      /** @description 1 to 63 characters from `a-z`, `0-9`, `-` and `_`, of which the first is a letter or a digit. */
+      name: string;
+      /** @description Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: the name. */
+      pseudonym_scope?: string | null;
+      /**
+       * Format: int32
+       * @description Number of user shards at first, 1 to 64. Splits add more. Default: 1.
+       */
+      user_shards?: number | null;
     };
     /**
      * @description Body of `POST /v1/keys`.
@@ -3055,6 +3258,8 @@ export interface components {
     };
     /** @description A problem that needs an operator's attention. */
     HealthProblem: {
+      /** @description The affected collection. Absent for a problem of the cluster, and while `default` is the only collection. */
+      collection?: string | null;
       /** @description What to do about it. Commands are in backticks. */
       fix: string;
       /** @description Kind of the problem. */
@@ -3498,6 +3703,11 @@ export interface components {
      * @enum {string}
      */
     Keyspace: "users" | "items";
+    /** @description All collections. */
+    ListCollectionsResponse: {
+      /** @description Collections by name, including dropped ones that are not deleted yet. */
+      collections: components["schemas"]["Collection"][];
+    };
     /** @description All experiments. */
     ListExperimentsResponse: {
       /** @description Experiments without their history, newest first. */
@@ -4722,6 +4932,8 @@ export interface components {
     };
     /** @description A shard, which owns a range of the 4,096 user slots or item slots. */
     Shard: {
+      /** @description The shard's collection. Absent while `default` is the only one. */
+      collection?: string | null;
       /** @description Name, such as `users/3` or `items/0`. */
       id: string;
       /**
@@ -5462,12 +5674,17 @@ export type BrowserSdkSettings = components['schemas']['BrowserSdkSettings'];
 export type Caller = components['schemas']['Caller'];
 export type CallerKey = components['schemas']['CallerKey'];
 export type Cap = components['schemas']['Cap'];
+export type ChangeCollectionRequest = components['schemas']['ChangeCollectionRequest'];
 export type ChangeItemsRequest = components['schemas']['ChangeItemsRequest'];
 export type ChangeItemsResponse = components['schemas']['ChangeItemsResponse'];
 export type ChangePlacementRequest = components['schemas']['ChangePlacementRequest'];
 export type ChangePlacementResponse = components['schemas']['ChangePlacementResponse'];
 export type ChildShard = components['schemas']['ChildShard'];
 export type Cluster = components['schemas']['Cluster'];
+export type Collection = components['schemas']['Collection'];
+export type CollectionLimits = components['schemas']['CollectionLimits'];
+export type CollectionLimitsChange = components['schemas']['CollectionLimitsChange'];
+export type CollectionUsage = components['schemas']['CollectionUsage'];
 export type CollectorBatch = components['schemas']['CollectorBatch'];
 export type CollectorErrorResponse = components['schemas']['CollectorErrorResponse'];
 export type CollectorMapping = components['schemas']['CollectorMapping'];
@@ -5479,6 +5696,7 @@ export type ConfidenceInterval = components['schemas']['ConfidenceInterval'];
 export type Consent = components['schemas']['Consent'];
 export type ConsentChange = components['schemas']['ConsentChange'];
 export type Coverage = components['schemas']['Coverage'];
+export type CreateCollectionRequest = components['schemas']['CreateCollectionRequest'];
 export type CreateKeyRequest = components['schemas']['CreateKeyRequest'];
 export type CreateKeyResponse = components['schemas']['CreateKeyResponse'];
 export type DataCounts = components['schemas']['DataCounts'];
@@ -5542,6 +5760,7 @@ export type JobProgress = components['schemas']['JobProgress'];
 export type JobState = components['schemas']['JobState'];
 export type JoinToken = components['schemas']['JoinToken'];
 export type Keyspace = components['schemas']['Keyspace'];
+export type ListCollectionsResponse = components['schemas']['ListCollectionsResponse'];
 export type ListExperimentsResponse = components['schemas']['ListExperimentsResponse'];
 export type ListImportsResponse = components['schemas']['ListImportsResponse'];
 export type ListItemsResponse = components['schemas']['ListItemsResponse'];
@@ -5973,6 +6192,167 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Cluster"];
+        };
+      };
+    };
+  };
+  list_collections: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The collections */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ListCollectionsResponse"];
+        };
+      };
+    };
+  };
+  create_collection: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "limits": {
+         *         "requests_per_second": 500
+         *       },
+         *       "name": "shop-de"
+         *     }
+         */
+        "application/json": components["schemas"]["CreateCollectionRequest"];
+      };
+    };
+    responses: {
+      /** @description The collection */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Collection"];
+        };
+      };
+    };
+  };
+  get_collection: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The collection */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Collection"];
+        };
+      };
+    };
+  };
+  drop_collection: {
+    parameters: {
+      query: {
+        /** @description The collection's name again */
+        confirm: string;
+        /** @description Time during which the drop can be taken back, `0s` to `30d`. Default: `7d` */
+        keep?: string;
+      };
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The dropped collection */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Collection"];
+        };
+      };
+    };
+  };
+  patch_collection: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "limits": {
+         *         "model_bytes": null,
+         *         "stored_bytes": 1000000000
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["ChangeCollectionRequest"];
+      };
+    };
+    responses: {
+      /** @description The collection */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Collection"];
+        };
+      };
+    };
+  };
+  undrop_collection: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The collection, which serves again */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Collection"];
         };
       };
     };

@@ -26,12 +26,14 @@ export class FailoverTransport {
   readonly #pool: NodePool;
   readonly #http: HttpClient;
   readonly #credentials: Credentials;
+  readonly #collection: string | undefined;
   readonly #slots = new RequestSlots();
 
-  constructor(pool: NodePool, http: HttpClient, credentials: Credentials) {
+  constructor(pool: NodePool, http: HttpClient, credentials: Credentials, collection: string | undefined) {
     this.#pool = pool;
     this.#http = http;
     this.#credentials = credentials;
+    this.#collection = collection;
   }
 
   /** Returns the body of a successful response. Throws a `DocentError`, or the reason of an aborted signal. */
@@ -97,6 +99,9 @@ export class FailoverTransport {
     const headers: Record<string, string> = {};
     if (credential !== undefined) {
       headers["Authorization"] = `Bearer ${credential}`;
+    }
+    if (this.#collection !== undefined) {
+      headers["Docent-Collection"] = encodeURIComponent(this.#collection);
     }
     if (request.body !== undefined) {
       headers["Content-Type"] = "application/json";

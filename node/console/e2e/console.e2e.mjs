@@ -677,4 +677,58 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
     await tab.inspect("playground-curl");
     await page.keyboard.press("Escape");
   });
+
+  step("creates, limits, drops and undrops a collection, and shows only its data", async () => {
+    const switcher = page.getByRole("combobox", { name: "Collection" });
+    assert.equal(await switcher.count(), 0);
+    await tab.openView("Cluster");
+    await link("Collections").click();
+    await button("Create collection").click();
+    await dialog().getByLabel("Name").fill("shop");
+    await button("Create", dialog()).click();
+    await button("Limits: shop").click();
+    await dialog().getByLabel("Stored data").fill("512");
+    await button("Save limits").click();
+    await page.getByText("512.0 MiB stored").waitFor();
+    await button("Drop: shop").click();
+    assert.ok(await button("Drop collection").isDisabled());
+    await dialog().getByLabel("Type shop").fill("shop");
+    await button("Drop collection").click();
+    await button("Undrop: shop").click();
+    await button("Undrop collection").click();
+    await button("Drop: shop").waitFor();
+    await tab.inspect("collections");
+    await tab.openView("Cluster");
+    await tab.inspect("collections-cluster");
+
+    const shop = new DocentClient({ nodes: url, apiKey: cluster.adminKey, collection: "shop" });
+    await shop.items.put("other", { title: "Lamp of the shop" });
+    const { secret } = await shop.keys.create({ name: "shop-admin", roles: ["admin"] });
+    await tab.openView("API keys");
+    await page.getByRole("row", { name: "shop-admin" }).getByRole("cell", { name: "shop", exact: true }).waitFor();
+    await page.goto(`${url}#/data/items`);
+    await link("Tracked").waitFor();
+    await switcher.selectOption("shop");
+    await page.waitForURL(/collection=shop/);
+    await link("Items").click();
+    await link("Lamp of the shop").waitFor();
+    assert.equal(await link("Tracked").count(), 0);
+
+    await button("Sign out").click();
+    await signIn(secret);
+    for (const view of VIEWS) {
+      await tab.openView(view);
+      await tab.waitUntilLoaded();
+    }
+    assert.equal(await switcher.count(), 0);
+    await tab.openView("Cluster");
+    await link("Usage and limits").click();
+    await page.getByText("512.0 MiB stored").waitFor();
+    await tab.inspect("collections-own-key");
+    await tab.expectingStatus(403, async () => {
+      await page.goto(`${url}?collection=default`);
+      await link("Leave this collection").click();
+      await page.getByRole("heading", { level: 1, name: "Overview" }).waitFor();
+    });
+  });
 });

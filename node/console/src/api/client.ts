@@ -1,6 +1,7 @@
 // The client through which the console calls the public API of the node that served it.
 
 import { DocentClient } from "@docent/client";
+import { NAMED_COLLECTION } from "./collection";
 import { session } from "./session";
 
 /** The address of the API, with any path prefix that a proxy has added. It ends in a slash. */
@@ -10,6 +11,7 @@ export const API_URL = new URL(".", location.href);
 export const client = new DocentClient({
   nodes: API_URL,
   apiKey: () => session.get().apiKey,
+  collection: NAMED_COLLECTION,
   timeoutMs: 15_000,
   maxAttempts: 1,
 });

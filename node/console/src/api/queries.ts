@@ -1,6 +1,6 @@
 // The reads that several views share.
 
-import type { Caller, Job, Model, Overview } from "@docent/client";
+import type { Caller, Collection, Job, Model, Overview } from "@docent/client";
 import { client } from "./client";
 import { type Polled, usePolled } from "./usePolled";
 
@@ -23,6 +23,19 @@ export function useOverview(intervalMs = LIVE_INTERVAL_MS): Polled<Overview> {
     intervalMs,
     isEnabled,
   });
+}
+
+/** Reads all collections, including dropped ones. It calls nothing with the key of a collection. */
+export function useCollections(): Polled<Collection[]> {
+  const isEnabled = useIsAllowed("list_collections");
+  return usePolled(["collections"], async (signal) => (await client.collections.list({ signal })).collections, {
+    isEnabled,
+  });
+}
+
+/** Returns true if the viewer can see more than the default collection. */
+export function useHasCollections(): boolean {
+  return (useCollections().data?.length ?? 0) > 1;
 }
 
 /** Reads the model versions, newest first. */

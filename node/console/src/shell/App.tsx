@@ -1,11 +1,13 @@
 // The frame around all views.
 
 import "./shell.css";
+import { ApiError } from "@docent/client";
 import { Compass } from "lucide-react";
 import { Suspense, useEffect, useRef } from "react";
+import { hrefToCollection, NAMED_COLLECTION } from "@/api/collection";
 import { errorStatus } from "@/api/errors";
 import { useCaller } from "@/api/queries";
-import { session } from "@/api/session";
+import { session, signOut } from "@/api/session";
 import { useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { useStore } from "@/lib/store";
@@ -30,6 +32,9 @@ export function App() {
 /** Shows no view until the node has said who the viewer is, so that views need not guess what is allowed. */
 function ConsoleOnceIdentified() {
   const caller = useCaller();
+  if (caller.error instanceof ApiError && caller.error.field === "collection") {
+    return <UnavailableCollection />;
+  }
   // A key for web pages is valid, but not for the console.
   if (errorStatus(caller.error) === 403) {
     return <SignInPage />;
@@ -75,5 +80,23 @@ function UnknownView() {
         />
       </Card>
     </Page>
+  );
+}
+
+function UnavailableCollection() {
+  const action =
+    NAMED_COLLECTION === undefined ? (
+      <Button onClick={() => signOut()}>Sign out</Button>
+    ) : (
+      <LinkButton href={hrefToCollection(undefined)}>Leave this collection</LinkButton>
+    );
+  return (
+    <main className="sign-in">
+      <Card>
+        <EmptyState icon={Compass} title="This collection is not available" action={action}>
+          It was dropped, it does not exist, or your key belongs to another one.
+        </EmptyState>
+      </Card>
+    </main>
   );
 }

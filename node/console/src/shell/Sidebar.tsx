@@ -7,6 +7,7 @@ import { hrefTo } from "@/lib/route";
 import { useStore } from "@/lib/store";
 import { IconButton } from "@/ui";
 import { Brand } from "./Brand";
+import { CollectionSwitch } from "./CollectionSwitch";
 import { ConnectionSummary } from "./ConnectionSummary";
 import { ThemeSwitch } from "./ThemeSwitch";
 import { type View, VIEWS } from "./views";
@@ -25,6 +26,7 @@ export function Sidebar({ currentView }: { currentView: View | undefined }) {
           onClick={() => setIsMenuOpen(!isMenuOpen)}
         />
       </div>
+      <CollectionSwitch segment={currentView?.segment ?? ""} />
       <nav aria-label="Main">
         {VIEWS.map((view) => (
           <a

@@ -2,13 +2,14 @@
 
 import "./cluster.css";
 import type { Overview } from "@docent/client";
-import { useOverview } from "@/api/queries";
+import { useIsAllowed, useOverview } from "@/api/queries";
 import { formatCount } from "@/lib/format";
 import { clusterTotals } from "@/lib/health";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { Age, Loaded, Page, Permitted, Stat } from "@/ui";
+import { Age, LinkButton, Loaded, Page, Permitted, Stat } from "@/ui";
 import { ChangesCard } from "./ChangesCard";
+import { CollectionsPage } from "./collections/CollectionsPage";
 import { HealthBadge } from "./HealthBadge";
 import { ClusterMap } from "./map/ClusterMap";
 import { MemberDialog } from "./MemberDialog";
@@ -17,13 +18,25 @@ import { ShardDialog } from "./ShardDialog";
 import { ShardsCard } from "./ShardsCard";
 
 export default function ClusterView() {
+  return useRoute().segments[1] === "collections" ? <CollectionsPage /> : <ClusterPage />;
+}
+
+function ClusterPage() {
+  const canListCollections = useIsAllowed("list_collections");
   const overview = useOverview();
   return (
     <Page
       title="Cluster"
       badge={<HealthBadge overview={overview} />}
       description="The data is divided into shards, and each shard has replicas on several nodes."
-      actions={<Age of={overview} />}
+      actions={
+        <>
+          <Age of={overview} />
+          <LinkButton href={hrefTo(["cluster", "collections"])}>
+            {canListCollections ? "Collections" : "Usage and limits"}
+          </LinkButton>
+        </>
+      }
     >
       <Permitted operation="get_overview" roles="operate">
         <Loaded from={overview}>{(data) => <ClusterContent overview={data} />}</Loaded>

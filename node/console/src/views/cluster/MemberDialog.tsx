@@ -2,6 +2,7 @@
 
 import type { Member, Overview } from "@docent/client";
 import { useState } from "react";
+import { useIsAllowed } from "@/api/queries";
 import { formatDuration } from "@/lib/format";
 import { areCoordinatorsUnreachable, type NodeCondition, nodeConditions } from "@/lib/health";
 import { Button, Dialog, Facts } from "@/ui";
@@ -12,6 +13,7 @@ import { ProblemNotices } from "./problems/ProblemNotices";
 
 export function MemberDialog({ member, overview, onClose }: { member: Member; overview: Overview; onClose(): void }) {
   const [chosenAction, setChosenAction] = useState<PlacementAction>();
+  const mayChangePlacement = useIsAllowed("change_placement");
   if (chosenAction !== undefined) {
     return <PlacementDialog action={chosenAction} onClose={onClose} />;
   }
@@ -20,7 +22,7 @@ export function MemberDialog({ member, overview, onClose }: { member: Member; ov
   const isNode = nodeCondition !== undefined;
   const replicaCount = overview.cluster.shards.filter((shard) => shard.nodes.includes(member.id)).length;
   const secondsSinceSeen = member.seconds_since_last_seen;
-  const actions = isNode ? availableActions(member, nodeCondition, replicaCount) : [];
+  const actions = isNode && mayChangePlacement ? availableActions(member, nodeCondition, replicaCount) : [];
   return (
     <Dialog title={`${isNode ? "Node" : "Coordinator"} ${member.id}`} onClose={onClose}>
       <Facts

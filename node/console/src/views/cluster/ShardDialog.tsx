@@ -2,6 +2,7 @@
 
 import type { Overview, Shard } from "@docent/client";
 import { useState } from "react";
+import { useIsAllowed } from "@/api/queries";
 import {
   areCoordinatorsUnreachable,
   isRunning,
@@ -18,6 +19,7 @@ import { ProblemNotices } from "./problems/ProblemNotices";
 
 export function ShardDialog({ shard, overview, onClose }: { shard: Shard; overview: Overview; onClose(): void }) {
   const [chosenAction, setChosenAction] = useState<PlacementAction>();
+  const mayChangePlacement = useIsAllowed("change_placement");
   if (chosenAction !== undefined) {
     return <PlacementDialog action={chosenAction} onClose={onClose} />;
   }
@@ -39,7 +41,7 @@ export function ShardDialog({ shard, overview, onClose }: { shard: Shard; overvi
       {move && <Notice title={describeMove(move)}>{describeMoveStatus(move)}.</Notice>}
       {split && <Notice title={describeSplit(split)}>{describeSplitStatus(split)}.</Notice>}
       <ProblemNotices problems={overview.cluster.problems.filter((problem) => problem.shard === id)} />
-      <fieldset className="stack" disabled={areCoordinatorsUnreachable(overview)}>
+      <fieldset className="stack" disabled={!mayChangePlacement || areCoordinatorsUnreachable(overview)}>
         {!isChanging && <MoveForm shard={shard} conditions={conditions} onChoose={setChosenAction} />}
         <div className="row end">
           <Button onClick={() => setChosenAction(mainAction)}>{mainAction.label}…</Button>

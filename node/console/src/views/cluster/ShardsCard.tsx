@@ -23,7 +23,15 @@ const KEYSPACES = [
 ];
 
 const COLUMNS: Column<ShardRow>[] = [
-  { header: "Shard", cell: ({ shard }) => <a href={hrefTo(["cluster"], { shard: shard.id })}>{shard.id}</a> },
+  {
+    header: "Shard",
+    cell: ({ shard }) => (
+      <>
+        <a href={hrefTo(["cluster"], { shard: shard.id })}>{shard.id}</a>
+        {shard.collection && <div className="muted small">{shard.collection}</div>}
+      </>
+    ),
+  },
   { header: "State", cell: ({ condition }) => <ConditionBadge condition={condition} /> },
   {
     header: "Leader",

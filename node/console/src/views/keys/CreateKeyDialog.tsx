@@ -3,7 +3,9 @@
 import type { CreateKeyResponse } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
-import { ActionDialog, Checkbox, type Choice, SegmentedControl, SelectField, TextField } from "@/ui";
+import { NAMED_COLLECTION } from "@/api/collection";
+import { useCaller, useHasCollections } from "@/api/queries";
+import { ActionDialog, Checkbox, type Choice, Notice, SegmentedControl, SelectField, TextField } from "@/ui";
 import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, type Role, toCreateKeyRequest } from "./keyForm";
 
 const KINDS: Choice<KeyKind>[] = [
@@ -18,13 +20,13 @@ const KIND_HINTS: Record<KeyKind, string> = {
   signing: "For your servers, which use it to sign short-lived tokens for the browsers of signed-in users.",
 };
 
-const ROLES: { name: Role; hint: string }[] = [
+const ROLES: { name: Role; hint: string; isForCluster?: boolean }[] = [
   { name: "ingest", hint: "Send events and users' attributes" },
   { name: "query", hint: "Request recommendations" },
   { name: "catalog", hint: "Manage items, scenarios and the schema" },
   { name: "train", hint: "Train models and run experiments" },
-  { name: "operate", hint: "Manage nodes, shards and backups" },
-  { name: "metrics", hint: "Read the Prometheus metrics" },
+  { name: "operate", hint: "Manage nodes, shards and backups", isForCluster: true },
+  { name: "metrics", hint: "Read the Prometheus metrics", isForCluster: true },
   { name: "personal-data", hint: "Read and erase a person's data" },
   { name: "admin", hint: "Do everything, and manage keys" },
 ];
@@ -51,6 +53,8 @@ export function CreateKeyDialog({
 }) {
   const [form, setForm] = useState(EMPTY_KEY_FORM);
   const isSecret = form.kind === "secret";
+  const collection = useCaller().data?.collection ?? NAMED_COLLECTION;
+  const hasCollections = useHasCollections();
 
   function update(change: Partial<KeyForm>) {
     setForm({ ...form, ...change });
@@ -62,13 +66,18 @@ export function CreateKeyDialog({
 
   return (
     <ActionDialog
-      title="Create an API key"
+      title={collection === undefined ? "Create an API key" : `Create an API key for ${collection}`}
       confirmLabel="Create key"
       isWide
       isConfirmDisabled={isSecret && form.roles.length === 0}
       onConfirm={create}
       onClose={onClose}
     >
+      {hasCollections && isSecret && collection === undefined && (
+        <Notice tone="warning">
+          This key will work in every collection. For a key of one collection, switch to that one first.
+        </Notice>
+      )}
       <TextField
         label="Name"
         placeholder="shop-backend"
@@ -81,7 +90,11 @@ export function CreateKeyDialog({
         <SegmentedControl label="Kind of key" value={form.kind} choices={KINDS} onChange={(kind) => update({ kind })} />
         <p className="muted small">{KIND_HINTS[form.kind]}</p>
       </div>
-      {isSecret ? <RoleFields form={form} onChange={update} /> : <BrowserFields form={form} onChange={update} />}
+      {isSecret ? (
+        <RoleFields isClusterKey={collection === undefined} form={form} onChange={update} />
+      ) : (
+        <BrowserFields form={form} onChange={update} />
+      )}
       <div className="field-pairs">
         <SelectField
           label="Expires"
@@ -102,7 +115,7 @@ export function CreateKeyDialog({
   );
 }
 
-function RoleFields({ form: { roles }, onChange }: FieldGroupProps) {
+function RoleFields({ form: { roles }, isClusterKey, onChange }: FieldGroupProps & { isClusterKey: boolean }) {
   function setRole(role: Role, isChecked: boolean) {
     onChange({ roles: isChecked ? [...roles, role] : roles.filter((other) => other !== role) });
   }
@@ -111,7 +124,7 @@ function RoleFields({ form: { roles }, onChange }: FieldGroupProps) {
     <fieldset>
       <legend>Roles (at least one)</legend>
       <div className="field-pairs">
-        {ROLES.map(({ name, hint }) => (
+        {ROLES.filter((role) => isClusterKey || !role.isForCluster).map(({ name, hint }) => (
           <Checkbox
             key={name}
             label={name}

@@ -3,15 +3,24 @@
 import type { ApiKey } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
-import { useCaller } from "@/api/queries";
+import { DEFAULT_COLLECTION } from "@/api/collection";
+import { useCaller, useHasCollections } from "@/api/queries";
 import { capitalize, formatCount, formatList } from "@/lib/format";
 import { ActionDialog, Badge, Button, type Column, Notice, RelativeTime, showToast, Table } from "@/ui";
 
 /** The key that is derived from the cluster secret. It cannot be revoked. */
 const BOOTSTRAP_KEY_ID = "0000000000000000";
 
+/** A key for web pages never reaches the whole cluster. */
+const COLLECTION_COLUMN: Column<ApiKey> = {
+  header: "Collection",
+  cell: (key) =>
+    key.collection ?? (key.kind === "secret" ? <span className="muted">Whole cluster</span> : DEFAULT_COLLECTION),
+};
+
 export function KeysTable({ keys }: { keys: ApiKey[] }) {
   const [keyToRevoke, setKeyToRevoke] = useState<ApiKey>();
+  const showsCollection = useHasCollections() || keys.some((key) => key.collection != null);
   const newestFirst = keys.toReversed();
   const rows = [...newestFirst.filter(isActive), ...newestFirst.filter((key) => !isActive(key))];
   const columns: Column<ApiKey>[] = [
@@ -26,6 +35,7 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
         </>
       ),
     },
+    ...(showsCollection ? [COLLECTION_COLUMN] : []),
     { header: "Access", cell: (key) => <KeyAccess apiKey={key} /> },
     {
       header: "State",

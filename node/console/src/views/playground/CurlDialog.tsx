@@ -2,6 +2,7 @@
 
 import type { RecommendRequest } from "@docent/client";
 import { client } from "@/api/client";
+import { NAMED_COLLECTION } from "@/api/collection";
 import { useCaller } from "@/api/queries";
 import { CodeBlock, CopyButton, Dialog } from "@/ui";
 import { toCurlCommand } from "./listRequest";
@@ -14,7 +15,12 @@ interface CurlDialogProps {
 
 export function CurlDialog({ request, version, onClose }: CurlDialogProps) {
   const needsKey = useCaller().data?.are_keys_required ?? true;
-  const command = toCurlCommand(request, { baseUrl: client.nodes[0]!, needsKey, version });
+  const command = toCurlCommand(request, {
+    baseUrl: client.nodes[0]!,
+    needsKey,
+    collection: NAMED_COLLECTION,
+    version,
+  });
   return (
     <Dialog title="Copy as curl" isWide onClose={onClose}>
       <CodeBlock label="the command" text={command} />

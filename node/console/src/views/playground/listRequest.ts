@@ -77,17 +77,24 @@ export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRe
 export interface CurlTarget {
   baseUrl: string;
   needsKey: boolean;
+  collection?: string;
   /** Only a preview can name a version, so a command with one calls the preview's route. */
   version: number | undefined;
 }
 
 /** Returns a command for a POSIX shell. It takes the key from a variable, so that it is safe to share. */
-export function toCurlCommand(request: RecommendRequest, { baseUrl, needsKey, version }: CurlTarget): string {
+export function toCurlCommand(
+  request: RecommendRequest,
+  { baseUrl, needsKey, collection, version }: CurlTarget,
+): string {
   const path = version === undefined ? "/v1/recommend" : "/v1/recommend:preview";
   const body = version === undefined ? request : { version, request };
   const lines = [`curl -sS ${quoteForShell(baseUrl + path)}`];
   if (needsKey) {
     lines.push('-H "Authorization: Bearer $DOCENT_KEY"');
+  }
+  if (collection !== undefined) {
+    lines.push(`-H ${quoteForShell(`Docent-Collection: ${collection}`)}`);
   }
   lines.push("-H 'Content-Type: application/json'", `-d ${quoteForShell(JSON.stringify(body))}`);
   return lines.join(" \\\n  ");

@@ -13,7 +13,7 @@ pub mod process;
 use crate::client::NodeClient;
 use crate::credentials;
 use crate::logs::{self, LogReader};
-use crate::run::history_writer::RunCollection;
+use crate::run::history_writer::CheckedCollection;
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::{self, ClusterTopology};
 use crate::test_cluster;
@@ -113,7 +113,7 @@ impl DrillBackend {
     /// # Errors
     /// Fails if no node responds.
     pub fn topology(&self) -> Result<ClusterTopology> {
-        topology::fetch_from_any(self.running_gateways().map(|(_, addr)| addr.as_str()), RunCollection::DEFAULT)
+        topology::fetch_from_any(self.running_gateways().map(|(_, addr)| addr.as_str()), CheckedCollection::DEFAULT)
     }
 
     fn running_gateways(&self) -> impl Iterator<Item = &(MemberName, String)> {

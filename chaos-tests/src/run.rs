@@ -33,7 +33,7 @@ use docent_checker::collections::{IDLE_COLLECTION, own_item_events};
 use docent_checker::history::{HISTORY_FORMAT_VERSION, HistoryHeader, Observation};
 use docent_checker::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget, GroupName, History, RunPhase};
 use gateway_tracker::GatewayTracker;
-use history_writer::RunCollection;
+use history_writer::CheckedCollection;
 use metrics::RunMetrics;
 use monitor::ClusterMonitor;
 use phases::PhaseRunner;
@@ -127,7 +127,7 @@ fn record_history(
     let schedule = scenario.schedule(options.seed)?;
     let gateways = backend.gateways();
     let addrs: Vec<String> = gateways.iter().map(|(_, addr)| addr.clone()).collect();
-    let topology_snapshot = topology::fetch_from_any(addrs.iter().map(String::as_str), RunCollection::DEFAULT)?;
+    let topology_snapshot = topology::fetch_from_any(addrs.iter().map(String::as_str), CheckedCollection::DEFAULT)?;
     let gateway_tracker = Arc::new(GatewayTracker::new(&gateways));
     let header = build_header(backend, scenario, options, &topology_snapshot, schedule.to_string());
     let (history_writer, recorder) =

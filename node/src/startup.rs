@@ -34,7 +34,7 @@ use crate::models::scratch_space::DiskScratchSpace;
 use crate::models::staging::{CONCURRENT_BUILDS, ModelStager};
 use crate::queries::histories::HistoryCache;
 use crate::queries::user_exposure::ExposureCache;
-use crate::queries::user_query::UserQueryServices;
+use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::replica_manager::{ReplicaManager, ServiceStateFactory};
@@ -177,7 +177,7 @@ struct SharedComponents {
 }
 
 /// Starts the tasks that each collection has for itself, so that a slow one holds up no other.
-struct CollectionTasks {
+struct CollectionTaskSpawner {
     shared: SharedComponents,
     gateway: Gateway,
     platform: Platform,
@@ -188,7 +188,7 @@ struct CollectionTasks {
     build_permits: Arc<Semaphore>,
 }
 
-impl CollectionTasks {
+impl CollectionTaskSpawner {
     fn start(&self, collection: &Arc<LocalCollection>) {
         let Ok(gateway) = self.gateway.in_collection(collection.id) else { return };
         let shared = &self.shared;
@@ -571,7 +571,7 @@ impl NodeDependencies {
     fn build_training_worker(
         &self,
         shared: &SharedComponents,
-        user_queries: &Arc<UserQueryServices>,
+        user_queries: &Arc<UserQueryServiceFactory>,
         gateway: &Gateway,
     ) -> Result<TrainingWorker> {
         let threads = match self.settings.train.threads {
@@ -617,8 +617,8 @@ impl NodeDependencies {
         TrainingWorker::new(options, dependencies).map_err(internal_error)
     }
 
-    fn build_user_query_service(&self, shared: &SharedComponents) -> Arc<UserQueryServices> {
-        Arc::new(UserQueryServices {
+    fn build_user_query_service(&self, shared: &SharedComponents) -> Arc<UserQueryServiceFactory> {
+        Arc::new(UserQueryServiceFactory {
             collections: shared.collections.clone(),
             replicas: shared.replicas.clone(),
             peer_client: shared.peer_client.clone(),
@@ -634,7 +634,7 @@ impl NodeDependencies {
         &self,
         shared: &SharedComponents,
         gateway: &Gateway,
-        user_queries: Arc<UserQueryServices>,
+        user_queries: Arc<UserQueryServiceFactory>,
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
@@ -728,7 +728,7 @@ impl NodeDependencies {
         exposure: ExposureGauges,
     ) -> StagedModelsReceiver {
         let (staged, staged_receiver) = watch::channel(BTreeMap::new());
-        let tasks = CollectionTasks {
+        let tasks = CollectionTaskSpawner {
             shared: shared.clone(),
             gateway: gateway.clone(),
             platform: self.platform.clone(),

@@ -67,7 +67,8 @@ pub struct ClusterRequirements {
     pub zones: Vec<String>,
     /// If true, a model is trained and activated before the baseline phase.
     pub has_model: bool,
-    /// If true, the run has the [further collections](crate::collections), and each busy one gets the whole workload.
+    /// If true, `default` and a second collection each run the whole workload, beside an idle collection and
+    /// [temporary ones](crate::collections).
     pub has_collections: bool,
     /// How long a node may be down before its replicas are recreated elsewhere.
     pub repair_after_ms: u64,

@@ -1,7 +1,7 @@
 //! Creates the further collections of a run, and drives the temporary ones. See [`docent_checker::collections`].
 
 use crate::run::gateway_tracker::GatewayTracker;
-use crate::run::history_writer::{HistoryWriter, RunCollection};
+use crate::run::history_writer::{CheckedCollection, HistoryWriter};
 use crate::test_cluster;
 use anyhow::{Result, ensure};
 use docent_checker::Workload;
@@ -34,7 +34,7 @@ pub(super) fn create(addrs: &[String], header: &HistoryHeader, writer: &HistoryW
     for (name, header) in [(SECOND_COLLECTION, header.clone()), (IDLE_COLLECTION, idle_header)] {
         let id =
             test_cluster::create_collection(addrs, name, header.user_shards as usize, header.item_shards as usize)?;
-        let writer = writer.in_collection(RunCollection { name, id });
+        let writer = writer.in_collection(CheckedCollection { name, id });
         writer.write(HistoryRecord::Header(header));
         writers.push(writer);
     }

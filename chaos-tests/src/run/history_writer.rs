@@ -30,13 +30,13 @@ const MAX_RECORDS: usize = 4_000_000;
 
 /// A collection that has a history.
 #[derive(Clone, Copy, Debug)]
-pub struct RunCollection {
+pub struct CheckedCollection {
     pub name: &'static str,
     pub id: CollectionId,
 }
 
-impl RunCollection {
-    pub const DEFAULT: RunCollection = RunCollection { name: DEFAULT_COLLECTION, id: CollectionId::DEFAULT };
+impl CheckedCollection {
+    pub const DEFAULT: CheckedCollection = CheckedCollection { name: DEFAULT_COLLECTION, id: CollectionId::DEFAULT };
 
     /// Returns a client that acts in this collection.
     pub fn client(self, client: &NodeClient) -> NodeClient {
@@ -58,7 +58,7 @@ impl RunCollection {
 /// The shared handle through which threads add records to the history of one collection.
 #[derive(Clone, Debug)]
 pub struct HistoryWriter {
-    pub collection: RunCollection,
+    pub collection: CheckedCollection,
     start: Instant,
     next_operation_id: Arc<AtomicU64>,
     queue: Arc<Mutex<Option<SyncSender<HistoryRecord>>>>,
@@ -91,7 +91,7 @@ pub fn start_recording(
     let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
     let is_full = Arc::new(AtomicBool::new(false));
     let history_writer = HistoryWriter {
-        collection: RunCollection::DEFAULT,
+        collection: CheckedCollection::DEFAULT,
         start: Instant::now(),
         next_operation_id: Arc::new(AtomicU64::new(1)),
         queue: Arc::new(Mutex::new(Some(sender))),
@@ -104,7 +104,7 @@ pub fn start_recording(
 impl HistoryWriter {
     /// Returns the writer of another collection's history in the same run.
     #[must_use]
-    pub fn in_collection(&self, collection: RunCollection) -> HistoryWriter {
+    pub fn in_collection(&self, collection: CheckedCollection) -> HistoryWriter {
         HistoryWriter { collection, ..self.clone() }
     }
 

@@ -2,7 +2,7 @@
 //! recover.
 
 use crate::run::gateway_tracker::GatewayTracker;
-use crate::run::history_writer::{HistoryWriter, RunCollection};
+use crate::run::history_writer::{CheckedCollection, HistoryWriter};
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::{self, ClusterTopology};
 use crate::run::{RunOptions, audit, collections, describe_phase};
@@ -307,7 +307,7 @@ impl<'a> PhaseRunner<'a> {
         }
     }
 
-    fn topology(&self, collection: RunCollection) -> Result<ClusterTopology> {
+    fn topology(&self, collection: CheckedCollection) -> Result<ClusterTopology> {
         let usable = self.injector.gateway_tracker.usable();
         topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str()), collection)
     }

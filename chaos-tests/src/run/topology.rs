@@ -2,7 +2,7 @@
 
 use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
-use crate::run::history_writer::RunCollection;
+use crate::run::history_writer::CheckedCollection;
 use anyhow::{Context, Result, ensure};
 use docent_checker::schedule::MovePhase;
 use docent_checker::target::MemberRole;
@@ -99,7 +99,7 @@ struct EpochProgress {
 }
 
 /// Fetches the topology from one node, with the shards of one collection.
-fn fetch(client: &NodeClient, collection: RunCollection) -> Result<ClusterTopology> {
+fn fetch(client: &NodeClient, collection: CheckedCollection) -> Result<ClusterTopology> {
     let mut body: serde_json::Value = get_json(&collection.client(client), "/v1/cluster")?;
     if let Some(shards) = body.get_mut("shards").and_then(serde_json::Value::as_array_mut) {
         shards.retain(|shard| collection.has_shard(shard["id"].as_str().unwrap_or_default()));
@@ -111,7 +111,10 @@ fn fetch(client: &NodeClient, collection: RunCollection) -> Result<ClusterTopolo
 ///
 /// # Errors
 /// Returns the last error if none responds.
-pub fn fetch_from_any<'a>(addrs: impl Iterator<Item = &'a str>, collection: RunCollection) -> Result<ClusterTopology> {
+pub fn fetch_from_any<'a>(
+    addrs: impl Iterator<Item = &'a str>,
+    collection: CheckedCollection,
+) -> Result<ClusterTopology> {
     let mut last_error = anyhow::anyhow!("no node is known");
     for addr in addrs {
         match fetch(&NodeClient::with_timeout(addr, POLL_TIMEOUT), collection) {
@@ -165,7 +168,7 @@ impl ClusterTopology {
     ) -> ClusterRoles {
         let mut members: Vec<MemberRole> = gateways
             .iter()
-            .map(|(member, addr)| self.node_role(RunCollection::DEFAULT, *member, addr, is_up(*member)))
+            .map(|(member, addr)| self.node_role(CheckedCollection::DEFAULT, *member, addr, is_up(*member)))
             .collect();
         for coordinator in &self.coordinators {
             let member = MemberName::coordinator(u32::try_from(coordinator.id).unwrap_or(u32::MAX));
@@ -184,7 +187,7 @@ impl ClusterTopology {
     /// Returns a node's role in the collection for which this topology was fetched.
     pub(super) fn node_role(
         &self,
-        collection: RunCollection,
+        collection: CheckedCollection,
         member: MemberName,
         addr: &str,
         is_up: bool,
@@ -226,7 +229,8 @@ pub fn evaluate_trigger(trigger: &FaultTrigger, addrs: &[String]) -> Result<bool
             Ok(progress.is_some_and(|progress| progress.epoch * 100 >= progress.epochs.max(1) * u64::from(*percent)))
         }
         FaultTrigger::Move(MovePhase::Begun) => {
-            let view = fetch_from_any(node_addrs(), RunCollection::DEFAULT).map_err(|error| format!("{error:#}"))?;
+            let view =
+                fetch_from_any(node_addrs(), CheckedCollection::DEFAULT).map_err(|error| format!("{error:#}"))?;
             Ok(!view.moves().is_empty())
         }
         FaultTrigger::Move(phase) => {

@@ -24,9 +24,9 @@ pub(crate) const CHANGE_COST: Cost = cost(CHANGE_LEVEL, 1);
 
 /// The number of replicas, or of leaders, that each node has in each keyspace.
 #[derive(Default)]
-pub(crate) struct ClusterLoad(BTreeMap<(Keyspace, NodeId), i64>);
+pub(crate) struct ShardCountsByNode(BTreeMap<(Keyspace, NodeId), i64>);
 
-impl ClusterLoad {
+impl ShardCountsByNode {
     /// Adds `amount`, which may be negative, for each assignment of a shard to a node.
     pub(crate) fn add(&mut self, assignments: impl IntoIterator<Item = (ShardId, NodeId)>, amount: i64) {
         for (shard, node) in assignments {
@@ -66,7 +66,7 @@ struct CandidateArc {
 
 impl BalanceNetwork {
     /// Creates a network with these nodes and no shards. `others` is the load of the other collections.
-    pub(crate) fn new(nodes: impl Iterator<Item = NodeId>, others: &ClusterLoad) -> BalanceNetwork {
+    pub(crate) fn new(nodes: impl Iterator<Item = NodeId>, others: &ShardCountsByNode) -> BalanceNetwork {
         let mut network = FlowNetwork::default();
         let sink = network.add_vertex();
         let mut loads = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! The initial placement of a cluster or a collection: equal slot ranges, with replicas on distinct nodes and, if there
 //! are enough, in distinct zones.
 
-use crate::balance::ClusterLoad;
+use crate::balance::ShardCountsByNode;
 use crate::leaders::{collection_leaders, first_eligible};
 use crate::moves::{ShardAssignment, stable_placement};
 use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
@@ -101,7 +101,7 @@ pub fn place_in_collection(
     for shard in shards.iter_mut() {
         shard.id.collection = collection;
     }
-    let mut replica_load = ClusterLoad::default();
+    let mut replica_load = ShardCountsByNode::default();
     replica_load.add(existing.iter().flat_map(ShardAssignment::replicas), 1);
     let zones = candidates.iter().map(|candidate| (candidate.node, candidate.zone.as_str())).collect();
     let proposed = shards.iter().map(|shard| (shard.id, shard.replicas.iter().map(|replica| replica.node).collect()));
@@ -113,7 +113,7 @@ pub fn place_in_collection(
         .collect();
 
     let eligible = candidates.iter().map(|candidate| candidate.node).collect();
-    let mut leader_load = ClusterLoad::default();
+    let mut leader_load = ShardCountsByNode::default();
     leader_load.add(existing.iter().filter_map(|assignment| first_eligible(assignment, &eligible)), 1);
     let leaders = collection_leaders(&Vec::from_iter(&assignments), &eligible, &leader_load);
 

@@ -3,7 +3,7 @@
 //! This is an optimal semi-matching of shards and eligible nodes (see `balance`). If an overloaded node has no shard in
 //! common with an underloaded one, augmenting paths find a chain of transfers through other nodes.
 
-use crate::balance::{BalanceNetwork, CHANGE_COST, ClusterLoad, by_collection};
+use crate::balance::{BalanceNetwork, CHANGE_COST, ShardCountsByNode, by_collection};
 use crate::flow::ZERO_COST;
 use crate::moves::ShardAssignment;
 use docent_types::{NodeId, ShardId};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// keyspaces, and the number of shards whose leader is not their first eligible replica. Leader counts in a keyspace
 /// therefore differ by at most 1 whenever the placement allows it. Several collections are decided one after another.
 pub fn preferred_leaders(shards: &[ShardAssignment], eligible: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
-    let mut load = ClusterLoad::default();
+    let mut load = ShardCountsByNode::default();
     load.add(shards.iter().filter_map(|assignment| first_eligible(assignment, eligible)), 1);
     let mut leaders = BTreeMap::new();
     for collection in by_collection(shards) {
@@ -38,7 +38,7 @@ pub(crate) fn first_eligible(assignment: &ShardAssignment, eligible: &BTreeSet<N
 pub(crate) fn collection_leaders(
     shards: &[&ShardAssignment],
     eligible: &BTreeSet<NodeId>,
-    others: &ClusterLoad,
+    others: &ShardCountsByNode,
 ) -> BTreeMap<ShardId, NodeId> {
     let mut network = BalanceNetwork::new(eligible.iter().copied(), others);
     let mut shard_vertices = Vec::new();

@@ -19,7 +19,7 @@
 //! All this holds for one collection. Several are planned one after another, each against the load of the others. Every
 //! balancing plan lowers a sum of squared loads that all of them share, so repeated planning comes to an end.
 
-use crate::balance::{BalanceNetwork, CHANGE_COST, ClusterLoad, by_collection};
+use crate::balance::{BalanceNetwork, CHANGE_COST, ShardCountsByNode, by_collection};
 use crate::flow::ZERO_COST;
 use crate::initial::CandidateNode;
 use docent_types::{NodeId, ShardId};
@@ -69,7 +69,7 @@ pub fn plan(shards: &[ShardAssignment], candidates: &[CandidateNode], replicatio
     for assignment in shards {
         current.entry(assignment.shard).or_default().extend(&assignment.nodes);
     }
-    let mut load = ClusterLoad::default();
+    let mut load = ShardCountsByNode::default();
     load.add(shards.iter().flat_map(ShardAssignment::replicas), 1);
     let mut target = BTreeMap::<ShardId, NodeSet>::new();
     for collection in by_collection(shards) {
@@ -92,7 +92,7 @@ pub(crate) fn stable_placement(
     current: &BTreeMap<ShardId, NodeSet>,
     zones: &ZonesByNode<'_>,
     replication: u8,
-    others: &ClusterLoad,
+    others: &ShardCountsByNode,
 ) -> BTreeMap<ShardId, NodeSet> {
     let mut network = BalanceNetwork::new(zones.keys().copied(), others);
     let mut shard_demands = Vec::new();

@@ -68,9 +68,9 @@ pub(crate) struct SleepingLeader {
 }
 
 /// Marks a call that waits for other replicas, and so needs openraft's timer if a message is lost.
-pub(crate) struct PendingCall<'a>(&'a AtomicUsize);
+pub(crate) struct PendingCallGuard<'a>(&'a AtomicUsize);
 
-impl Drop for PendingCall<'_> {
+impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -117,9 +117,9 @@ impl ReplicaSleep {
     }
 
     /// Wakes a leader at the next heartbeat interval and keeps it awake, unless the result has been dropped by then.
-    pub(crate) fn begin_call(&self) -> PendingCall<'_> {
+    pub(crate) fn begin_call(&self) -> PendingCallGuard<'_> {
         self.pending_call_count.fetch_add(1, Ordering::AcqRel);
-        PendingCall(&self.pending_call_count)
+        PendingCallGuard(&self.pending_call_count)
     }
 
     /// Follows openraft's state, and wakes the replica if its log, its vote or its role has changed.

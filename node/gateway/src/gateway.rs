@@ -12,7 +12,7 @@ mod timing;
 
 use crate::admission::flood_throttle::FloodThrottle;
 use crate::admission::memory_budget::MemoryBudget;
-use crate::admission::shares::SharedPermits;
+use crate::admission::shares::CollectionPermitPool;
 use crate::audit::AuditLog;
 use crate::counters::CollectionMetrics;
 use crate::id_generator::IdGenerator;
@@ -132,7 +132,7 @@ struct GatewayInner {
     recent_alerts: RecentAlerts,
     collection_metrics: CollectionMetrics,
     serving_state: watch::Sender<GatewayServingState>,
-    export_permits: SharedPermits,
+    export_permits: CollectionPermitPool,
     flood_throttle: Arc<FloodThrottle>,
     is_draining: AtomicBool,
     local_not_ready_reason: Mutex<Option<String>>,
@@ -194,7 +194,7 @@ impl Gateway {
             recent_alerts,
             collection_metrics: CollectionMetrics::default(),
             serving_state: watch::Sender::default(),
-            export_permits: SharedPermits::new(settings.exports_max),
+            export_permits: CollectionPermitPool::new(settings.exports_max),
             flood_throttle: Arc::new(FloodThrottle::new(settings.active_queries_max)),
             is_draining: AtomicBool::new(false),
             local_not_ready_reason: Mutex::default(),

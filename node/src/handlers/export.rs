@@ -1,6 +1,6 @@
 //! Exports one shard as a stream of pages. The shard's leader serves the export.
 
-use crate::queries::user_query::{UserQueryService, UserQueryServices};
+use crate::queries::user_query::{UserQueryService, UserQueryServiceFactory};
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplicas, UserReplicaState};
 use crate::replicas::user_snapshots;
 use bytes::Bytes;
@@ -42,12 +42,12 @@ const MAX_SLOTS_WITHOUT_PAGE: u16 = 16;
 #[derive(Clone)]
 pub struct ExportService {
     replicas: Arc<LocalReplicas>,
-    user_queries: Arc<UserQueryServices>,
+    user_queries: Arc<UserQueryServiceFactory>,
 }
 
 impl ExportService {
     /// Creates the service. `user_queries` computes the vectors of users.
-    pub fn new(replicas: Arc<LocalReplicas>, user_queries: Arc<UserQueryServices>) -> ExportService {
+    pub fn new(replicas: Arc<LocalReplicas>, user_queries: Arc<UserQueryServiceFactory>) -> ExportService {
         ExportService { replicas, user_queries }
     }
 

@@ -18,7 +18,7 @@ use crate::queries::audience::AudienceReader;
 use crate::queries::listing;
 use crate::queries::purchases;
 use crate::queries::replica_blocks;
-use crate::queries::user_query::UserQueryServices;
+use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
 use crate::replicas::local_collection::LocalCollections;
@@ -89,7 +89,7 @@ const MAX_INLINE_DIGESTED_ITEMS: usize = 256;
 #[derive(Clone)]
 pub struct ShardService {
     replicas: Arc<LocalReplicas>,
-    user_queries: Arc<UserQueryServices>,
+    user_queries: Arc<UserQueryServiceFactory>,
     staleness: StalenessLimits,
     training_snapshots: Arc<TrainingSnapshots>,
     collections: Arc<LocalCollections>,
@@ -115,7 +115,7 @@ impl ShardService {
     /// Creates the service. Long reads and searches run on the platform's blocking threads.
     pub fn new(
         replicas: Arc<LocalReplicas>,
-        user_queries: Arc<UserQueryServices>,
+        user_queries: Arc<UserQueryServiceFactory>,
         staleness: StalenessLimits,
         training_snapshots: Arc<TrainingSnapshots>,
         collections: Arc<LocalCollections>,

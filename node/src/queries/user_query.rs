@@ -37,7 +37,7 @@ impl ServiceState for QueryCache {
 }
 
 /// Creates the [`UserQueryService`] of a collection from what all collections share.
-pub struct UserQueryServices {
+pub struct UserQueryServiceFactory {
     pub collections: Arc<LocalCollections>,
     pub replicas: Arc<LocalReplicas>,
     pub peer_client: Arc<dyn PeerClient>,
@@ -50,7 +50,7 @@ pub struct UserQueryServices {
     pub long_read_permit: Arc<FairSemaphore>,
 }
 
-impl UserQueryServices {
+impl UserQueryServiceFactory {
     /// Returns a collection's service, or `WrongShard` if this node does not know the collection.
     pub fn in_collection(&self, id: CollectionId) -> Result<UserQueryService> {
         let collection = self.collections.get(id)?;

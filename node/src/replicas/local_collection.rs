@@ -33,7 +33,7 @@ pub struct LocalCollection {
     pub(crate) is_staging_blocked: AtomicBool,
     /// Cancelled when the collection has left the cluster metadata.
     pub(crate) deleted: CancellationToken,
-    /// Its receivers are notified when they should start a round.
+    /// True while the collection's shards do not change. Its background tasks watch this to learn when to resume.
     is_idle: watch::Sender<bool>,
 }
 

@@ -98,16 +98,16 @@ pub struct UserReplicaState {
     /// What the services keep for this replica, such as caches and counts.
     pub(crate) services: ServiceStates,
     /// The number of events that the shard has ever accepted.
-    pub(crate) event_count: PolledRecord<u64>,
+    pub(crate) event_count: CachedShardRecord<u64>,
     /// The users whose merge or erasure has begun and not ended.
-    pub(crate) pending_merges: PolledRecord<Vec<UserId>>,
+    pub(crate) pending_merges: CachedShardRecord<Vec<UserId>>,
 }
 
 /// A value that is polled often, and is read from the store only if the replica has applied an entry since.
 #[derive(Debug, Default)]
-pub(crate) struct PolledRecord<T>(Mutex<Option<(u64, T)>>);
+pub(crate) struct CachedShardRecord<T>(Mutex<Option<(u64, T)>>);
 
-impl<T: Clone> PolledRecord<T> {
+impl<T: Clone> CachedShardRecord<T> {
     pub(crate) fn get(&self, replica: &LocalReplica, read: fn(&dyn StateView) -> Result<T>) -> Result<T> {
         let applied_index = replica.group.applied_index();
         let mut cached = self.0.lock();

@@ -1,7 +1,7 @@
 //! Lets the training worker query the live version, which the nodes already serve from memory.
 
 use super::snapshot::TrainingSnapshots;
-use crate::queries::user_query::UserQueryServices;
+use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::LocalCollection;
 use docent_gateway::Gateway;
 use docent_gateway::data::model_search::{ModelSearch, ModelSearcher};
@@ -30,7 +30,7 @@ const MAX_CANDIDATE_VARIANTS: usize = 4;
 /// Builds queries on this node and sends them to the item shards.
 #[derive(Clone)]
 pub struct ServingRecommender {
-    pub user_queries: Arc<UserQueryServices>,
+    pub user_queries: Arc<UserQueryServiceFactory>,
     pub training_snapshots: Arc<TrainingSnapshots>,
     pub gateway: Gateway,
     /// The runtime that serves clients. Queries run there because they share locks, batches and scan threads with those

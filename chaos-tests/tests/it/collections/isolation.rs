@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const CALLS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/collections/isolation/calls.txt");
-/// A word that is all over the victim's data, and is the name of a third collection.
+/// Marks the victim's data and names a third collection. A response to the intruder that contains it is a leak.
 const SECRET: &str = "classified";
 /// The file that the rows about imports hold in Base64.
 const UPLOADED_FILE: &str = "user_id,item_id\nup,i1\n";

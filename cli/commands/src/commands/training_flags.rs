@@ -14,7 +14,7 @@ pub const MODEL_FLAG_GROUP: &str = "model";
 #[derive(Debug, Default)]
 pub struct ModelArgs(pub RawSettings);
 
-/// Returns the algorithms that a node of this version has.
+/// Returns the names and settings of the training algorithms in this binary.
 pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }

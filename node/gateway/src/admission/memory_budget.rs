@@ -6,7 +6,7 @@
 //! Part of the budget is reserved for small requests, so they succeed when large ones are rejected. Collections
 //! divide the budget as [`super::shares`] describes.
 
-use super::shares::{CollectionShares, SharedPermits};
+use super::shares::{CollectionPermitPool, CollectionShares};
 use docent_runtime::{ConnectionHandle, Deadline, FairPermit, FairSemaphore, RecentAlerts};
 use docent_types::collection::CollectionId;
 use docent_types::{Error, Result};
@@ -61,7 +61,7 @@ struct MemoryBudgetInner {
     limit_name: &'static str,
     table: Mutex<ReservationTable>,
     freed: Notify,
-    waiter_permits: SharedPermits,
+    waiter_permits: CollectionPermitPool,
     /// A single permit, which lets one request at a time be decoded although it does not fit into the budget.
     overdraft: FairSemaphore,
 }
@@ -149,7 +149,7 @@ impl MemoryBudget {
             limit_name,
             table: Mutex::default(),
             freed: Notify::new(),
-            waiter_permits: SharedPermits::new(MAX_WAITERS),
+            waiter_permits: CollectionPermitPool::new(MAX_WAITERS),
             overdraft: FairSemaphore::new(1),
         });
         MemoryBudget { inner, collection: CollectionId::DEFAULT }

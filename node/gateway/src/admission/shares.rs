@@ -48,34 +48,34 @@ impl CollectionShares {
 }
 
 /// Permits that are divided among collections, and that nobody waits for.
-pub(crate) struct SharedPermits {
+pub(crate) struct CollectionPermitPool {
     limit: usize,
     shares: Arc<Mutex<CollectionShares>>,
 }
 
 /// A collection's permit, which is returned when it is dropped.
 #[derive(Debug)]
-pub struct SharedPermit {
+pub struct CollectionPermit {
     collection: CollectionId,
     shares: Arc<Mutex<CollectionShares>>,
 }
 
-impl SharedPermits {
-    pub(crate) fn new(limit: usize) -> SharedPermits {
-        SharedPermits { limit: limit.max(1), shares: Arc::default() }
+impl CollectionPermitPool {
+    pub(crate) fn new(limit: usize) -> CollectionPermitPool {
+        CollectionPermitPool { limit: limit.max(1), shares: Arc::default() }
     }
 
-    pub(crate) fn try_acquire(&self, collection: CollectionId) -> Option<SharedPermit> {
+    pub(crate) fn try_acquire(&self, collection: CollectionId) -> Option<CollectionPermit> {
         let mut shares = self.shares.lock();
         if !shares.fits(collection, 1, self.limit) {
             return None;
         }
         shares.add(collection, 1);
-        Some(SharedPermit { collection, shares: self.shares.clone() })
+        Some(CollectionPermit { collection, shares: self.shares.clone() })
     }
 }
 
-impl Drop for SharedPermit {
+impl Drop for CollectionPermit {
     fn drop(&mut self) {
         self.shares.lock().remove(self.collection, 1);
     }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn one_collection_gets_the_limit_and_the_others_a_bounded_reserve() {
-        let permits = SharedPermits::new(8);
+        let permits = CollectionPermitPool::new(8);
         let take_all = |id| Vec::from_iter(std::iter::from_fn(|| permits.try_acquire(CollectionId(id))));
         let held = [1, 2, 3, 4].map(take_all);
         assert_eq!(held.each_ref().map(Vec::len), [8, 2, 2, 0]);

@@ -2,7 +2,7 @@
 //!
 //! An error ends the stream, so a client can never mistake a partial export for a complete one.
 
-use crate::admission::shares::SharedPermit;
+use crate::admission::shares::CollectionPermit;
 use crate::data::snapshot::{SnapshotAccess, UserSnapshot};
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
@@ -136,7 +136,7 @@ impl<'a> ShardExporter<'a> {
 }
 
 /// Keeps the permit until the stream is dropped.
-fn attach_permit<T: Send + 'static>(permit: SharedPermit, pages: PageStream<T>) -> PageStream<T> {
+fn attach_permit<T: Send + 'static>(permit: CollectionPermit, pages: PageStream<T>) -> PageStream<T> {
     pages
         .map(move |page| {
             let _permit = &permit;

@@ -4,7 +4,7 @@ use super::Gateway;
 use super::pool::PUBLIC_LIMIT_NAME;
 use crate::admission::long_list_queue::ListPermit;
 use crate::admission::request_count::{count_request, metric_code};
-use crate::admission::shares::SharedPermit;
+use crate::admission::shares::CollectionPermit;
 use crate::admission::slot_queue::{CallerKey, RequestSlot};
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
@@ -166,7 +166,7 @@ impl Gateway {
         &self,
         operation: Operation,
         open: impl Future<Output = Result<T>>,
-    ) -> Result<(T, SharedPermit)> {
+    ) -> Result<(T, CollectionPermit)> {
         self.principal.authorize(operation)?;
         self.check_not_dropped(operation)?;
         let started_at = self.inner.clock.monotonic();

@@ -3,7 +3,7 @@
 
 use super::BackupHandlers;
 use docent_api::operations::Operation;
-use docent_gateway::admission::shares::SharedPermit;
+use docent_gateway::admission::shares::CollectionPermit;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::parts::{FetchPartRequest, StorePartRequest};
@@ -50,7 +50,7 @@ struct ModelPartSealer {
     holder: NodeId,
     chunks: ChunkStream,
     hasher: blake3::Hasher,
-    _permit: SharedPermit,
+    _permit: CollectionPermit,
 }
 
 impl ModelPartSealer {

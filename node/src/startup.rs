@@ -701,6 +701,7 @@ impl NodeDependencies {
             item_records: CachePool::new(self.settings.serving.item_cache_bytes),
             preferred_leaders: Arc::default(),
             deleted_replicas: deleted_sender,
+            cancellation_times: Arc::default(),
         };
         let has_reached_coordinators = self.has_reached_coordinators;
         let coordinators = self.coordinators.clone();

@@ -482,24 +482,13 @@ impl MultiRaft {
         })
     }
 
-    /// Stops a group and returns true if its replica is not a voter in the sense of [`MultiRaft::is_voter`]. Returns
-    /// false if the group was not open.
-    ///
-    /// If it returns true, the replica can safely be deleted, even if a leader is about to promote it: a learner's
-    /// acknowledgements never count towards a commit, and once stopped it sends no more. If it returns false, the
-    /// caller must reopen the group.
-    pub async fn close_and_check_non_voter(&self, group: u64, removed_at_index: Option<u64>) -> bool {
-        let Some(open_group) = self.find_open_group(group) else { return false };
+    /// Stops a group and returns the status in which it stopped, or `None` if it was not open.
+    pub async fn close_and_read_status(&self, group: u64) -> Option<GroupStatus> {
+        let open_group = self.find_open_group(group)?;
         self.close_group(group).await;
-        !is_voter_after(&open_group.group, removed_at_index)
-    }
-
-    /// Returns true if the group is open and the latest membership in its log makes this replica a voter.
-    ///
-    /// `removed_at_index` is the index of a committed membership without this replica, if the caller knows of one.
-    /// Memberships up to that index are outdated and do not count.
-    pub fn is_voter(&self, group: u64, removed_at_index: Option<u64>) -> bool {
-        self.find_open_group(group).is_some_and(|open_group| is_voter_after(&open_group.group, removed_at_index))
+        // The published status may lag behind the last entries that the replica has acknowledged.
+        let metrics = open_group.group.raft().metrics();
+        Some(status::from_metrics(group, &metrics.borrow_watched(), &GroupStatus::default()))
     }
 
     /// Stops a group and appends a membership in which `member` is the only voter. Returns the index of that entry.
@@ -604,14 +593,6 @@ async fn send_node_heartbeats(multi_raft: Weak<MultiRaftInner>, interval: Durati
 
 fn storage_error(group: u64, error: std::io::Error) -> GroupError {
     GroupError::Storage { group, message: error.to_string() }
-}
-
-/// Returns true if the latest membership in the group's log comes after `removed_at_index` and makes this replica a
-/// voter.
-fn is_voter_after(group: &RaftGroup, removed_at_index: Option<u64>) -> bool {
-    let status = status::from_metrics(group.id(), &group.raft().metrics().borrow_watched(), &GroupStatus::default());
-    status.membership_index > removed_at_index
-        && status.members.iter().any(|member| member.is_voter && member.member.replica == status.replica)
 }
 
 /// Checks that the state machine or the snapshot covers all purged entries. Otherwise the replica would skip those

@@ -112,7 +112,10 @@ fn next_move_step(
     if !status.members.iter().any(|member| member.member.replica == new_replica_id) {
         return ReconcileStep::AddLearner(replica_move.new);
     }
-    if !is_caught_up(status, new_replica_id) || !is_new_replica_ready {
+    // A replica that does not know that it is a learner is deleted as soon as its node sees the move cancelled.
+    let matched_index = status.matched_indexes.get(&new_replica_id).copied().flatten();
+    let has_own_addition = status.voters.contains(&new_replica_id) || matched_index >= status.membership_index;
+    if !has_own_addition || !is_caught_up(status, new_replica_id) || !is_new_replica_ready {
         return ReconcileStep::Wait;
     }
 

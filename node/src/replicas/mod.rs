@@ -27,7 +27,7 @@ pub(crate) mod long_reads;
 pub mod membership_reconciler;
 pub mod recovery_check;
 pub mod released_stubs;
-pub(crate) mod replica_manager;
+pub mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;
 pub mod state_machine;

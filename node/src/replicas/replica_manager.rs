@@ -4,6 +4,7 @@
 //! acknowledged nothing. The meta store therefore records, for each shard, the replica that has had a log here and a
 //! tombstone with the highest id that was deleted here.
 
+pub mod cancelled_move;
 mod set_aside;
 
 use crate::internal_error;
@@ -34,6 +35,7 @@ use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::PendingDeletion;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId, SlotRange};
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -86,6 +88,8 @@ pub(crate) struct ReplicaManager {
     /// Replicas whose deletion is complete. Heartbeats report them until the cluster metadata drops their pending
     /// deletion.
     pub(crate) deleted_replicas: watch::Sender<BTreeSet<ReplicaId>>,
+    /// The monotonic time at which this process first saw that the move of each of these replicas was cancelled.
+    pub(crate) cancellation_times: Arc<Mutex<BTreeMap<ReplicaId, Duration>>>,
 }
 
 /// The reason a replica failed to open.
@@ -388,7 +392,7 @@ impl ReplicaManager {
                     self.deleted_replicas.send_if_modified(|deleted| deleted.insert(replica));
                     self.replicas.trigger_heartbeat();
                 }
-                // The replica is a voter. Its leader will either remove it or tell the coordinators that it stays.
+                // The replica is a member. Its leader will either remove it or tell the coordinators that it stays.
                 Ok(false) => is_done = false,
                 Err(error) => {
                     tracing::warn!(shard = %deletion.shard, %replica, %error, "could not delete a replica; retrying");
@@ -401,10 +405,11 @@ impl ReplicaManager {
             deleted.retain(|replica| cluster_metadata.pending_deletions.contains_key(replica));
             previous_count != deleted.len()
         });
+        self.cancellation_times.lock().retain(|replica, _| cluster_metadata.pending_deletions.contains_key(replica));
         is_done
     }
 
-    /// Deletes a replica unless it has become a voter. Returns true if it is deleted or set aside.
+    /// Deletes a replica unless its group may need its vote. Returns true if it is deleted or set aside.
     async fn process_pending_deletion(
         &self,
         cluster_metadata: &ClusterMetadata,
@@ -419,8 +424,8 @@ impl ReplicaManager {
         {
             return Ok(true);
         }
-        // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
-        // cancellation, and a voter must not be deleted.
+        // `may_vote` marks the target of a cancelled move. Its leader may make it a voter before learning of the
+        // cancellation.
         if deletion.may_vote
             && let Some(shard) = cluster_metadata.shard(deletion.shard)
             && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
@@ -431,7 +436,7 @@ impl ReplicaManager {
                 None => self.open(cluster_metadata, shard, placement, metadata_watch).await,
             };
             match opened {
-                Ok(()) if self.close_unless_voter(cluster_metadata, shard, placement, metadata_watch).await? => {
+                Ok(()) if self.close_unless_needed(cluster_metadata, shard, placement, metadata_watch).await? => {
                     return Ok(false);
                 }
                 Ok(()) | Err(OpenReplicaError::Lost(_)) => {}
@@ -442,31 +447,6 @@ impl ReplicaManager {
             return Ok(true);
         }
         self.set_aside(deletion.shard, replica).await?;
-        Ok(true)
-    }
-
-    /// Closes a replica unless it is a voter, and returns true if it is. The check is repeated after closing, because
-    /// the replica may become a voter in between; it is then reopened.
-    async fn close_unless_voter(
-        &self,
-        cluster_metadata: &ClusterMetadata,
-        shard: &ShardPlacement,
-        replica: ReplicaPlacement,
-        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
-    ) -> Result<bool> {
-        let group = shard.id.group();
-        // If the group's membership at this index excludes the replica, it no longer counts as a voter, even if no
-        // leader ever tells the replica so.
-        let excluded_at = (!shard.has_replica(replica.id)).then_some(shard.membership_index);
-        if self.multi_raft.is_voter(group, excluded_at) {
-            return Ok(true);
-        }
-        self.replicas.remove(shard.id);
-        if self.multi_raft.close_and_check_non_voter(group, excluded_at).await {
-            return Ok(false);
-        }
-        tracing::info!(shard = %shard.id, replica = %replica.id, "keeping the replica, because it has become a voter");
-        self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
         Ok(true)
     }
 

@@ -78,6 +78,15 @@ fn a_move_adds_a_learner_and_then_swaps_voters() {
 }
 
 #[test]
+fn a_learner_is_promoted_only_when_it_has_the_entry_that_added_it() {
+    let moving = shard(&[1, 2], Some((4, Some(2))));
+    let mut status = GroupStatus { membership_index: Some(100), ..leader_status(&[1, 2], &[4]) };
+    assert_eq!(step(&status, &moving), ReconcileStep::ChangeVoters([1, 4].into()));
+    status.matched_indexes.insert(4, Some(99));
+    assert_eq!(step(&status, &moving), ReconcileStep::Wait);
+}
+
+#[test]
 fn a_leader_that_is_being_removed_transfers_leadership_first() {
     let moving = shard(&[1, 2, 3], Some((4, Some(1))));
     assert!(matches!(step(&leader_status(&[1, 2, 3], &[4]), &moving), ReconcileStep::TransferLeadership(2 | 3)));

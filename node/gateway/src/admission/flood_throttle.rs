@@ -50,7 +50,7 @@ struct RequestLoad {
     last_arrival: Instant,
 }
 
-/// Counts a waiting or running request towards its collection's load until it is dropped.
+/// Counts a waiting or active request towards its collection's load until it is dropped.
 pub(crate) struct UnfinishedRequest<'a> {
     throttle: &'a FloodThrottle,
     source: LoadSource,
@@ -65,7 +65,7 @@ impl FloodThrottle {
         let max_quiet_load = 2.0 * processors;
         FloodThrottle {
             max_quiet_load,
-            min_window: processors / 8.0,
+            min_window: processors / 32.0,
             max_window: 128.0 * processors,
             state: Mutex::new(ThrottleState { loads: BTreeMap::new(), window: max_quiet_load }),
             contention_started: Notify::new(),
@@ -159,13 +159,14 @@ impl Drop for UnfinishedRequest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admission::slot_queue::{CallerKey, SlotLimits, SlotQueue};
 
     const BUSY: CollectionId = CollectionId(1);
     const QUIET: CollectionId = CollectionId(2);
     const LATE: Duration = Duration::from_millis(10);
 
     fn window_after_probes(throttle: &FloodThrottle, collection: CollectionId, lateness: Duration) -> f64 {
-        for _ in 0..400 {
+        for _ in 0..500 {
             throttle.record_probe(lateness);
         }
         throttle.start_request(collection, CallerClass::Backend).window
@@ -179,12 +180,29 @@ mod tests {
 
         throttle.record_shard_query(QUIET);
         assert_eq!(throttle.start_request(BUSY, CallerClass::Backend).window, 4.0);
-        assert_eq!(window_after_probes(&throttle, BUSY, LATE), 0.25);
+        assert_eq!(window_after_probes(&throttle, BUSY, LATE), 0.0625);
         assert_eq!(window_after_probes(&throttle, QUIET, LATE), f64::INFINITY);
         assert_eq!(window_after_probes(&throttle, BUSY, Duration::ZERO), 256.0);
 
         tokio::time::advance(ACTIVITY_LIFETIME).await;
         assert_eq!(window_after_probes(&throttle, BUSY, LATE), f64::INFINITY);
         assert!(!throttle.record_probe(LATE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_wait_for_a_failed_node_do_not_make_a_collection_busy() {
+        let throttle = FloodThrottle::new(32);
+        let queue = SlotQueue::new(SlotLimits { max_running: 50, max_active: 50, max_waiting: 0 });
+        let stuck_requests = (0..20).map(|_| async {
+            let caller = CallerKey { collection: BUSY, key_id: None };
+            let mut slot = queue.acquire(caller, f64::INFINITY, Duration::ZERO).await.unwrap();
+            slot.load = Some(throttle.start_request(BUSY, CallerClass::Backend));
+            slot.run(Box::pin(std::future::pending::<()>())).await;
+        });
+        let mut running = futures::future::join_all(stuck_requests);
+        tokio::time::timeout(Duration::from_secs(1), &mut running).await.unwrap_err();
+
+        throttle.record_shard_query(QUIET);
+        assert_eq!(window_after_probes(&throttle, BUSY, LATE), f64::INFINITY);
     }
 }

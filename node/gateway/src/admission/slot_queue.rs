@@ -5,6 +5,7 @@
 //! has used half of its wait: "adaptive LIFO" in Maurer, "Fail at Scale", ACM Queue 2015. A request is refused only at
 //! the end of its wait, so clients that retry at once cannot keep the node busy with refusals.
 
+use super::flood_throttle::UnfinishedRequest;
 use super::shares::CollectionShares;
 use docent_types::api_key::ApiKeyId;
 use docent_types::collection::CollectionId;
@@ -94,6 +95,8 @@ pub(crate) struct RequestSlot<'a> {
     key: CallerKey,
     is_active: bool,
     window: f64,
+    /// Dropped with the end of the active period, or a collection that waits for a failed node would look like a flood.
+    pub(crate) load: Option<UnfinishedRequest<'a>>,
     /// Zero if a slot was free.
     pub(crate) waited: Duration,
 }
@@ -120,7 +123,7 @@ impl SlotQueue {
             tokio::time::timeout(max_wait, &mut place.granted).await.ok()?.ok()?;
             waited = enqueued_at.elapsed();
         }
-        Some(RequestSlot { queue: self, key, is_active: true, window, waited })
+        Some(RequestSlot { queue: self, key, is_active: true, window, load: None, waited })
     }
 
     /// Returns true if requests wait for `max_active` alone, so that a higher `max_running` would not help.
@@ -261,6 +264,7 @@ impl RequestSlot<'_> {
 
     fn deactivate(&mut self) {
         self.is_active = false;
+        self.load = None;
         let mut state = self.queue.state.lock();
         state.active.remove(self.key.collection, 1);
         state.grant_free_slots(self.queue.limits);

@@ -93,7 +93,8 @@ impl Gateway {
                 .is_collection_traffic(operation)
                 .then(|| self.flood_throttle().start_request(self.collection_id(), self.caller_class()));
             let window = unfinished.as_ref().map_or(f64::INFINITY, |request| request.window);
-            let slot = self.acquire_slot(operation, window, deadline, started_at).await?;
+            let mut slot = self.acquire_slot(operation, window, deadline, started_at).await?;
+            slot.load = unfinished;
             let result = SLOT_WAIT.scope(slot.waited, slot.run(work)).await;
             self.record_request_metrics(operation, started_at, result.as_ref().err());
             result

@@ -95,7 +95,7 @@ pub(crate) struct RequestSlot<'a> {
     key: CallerKey,
     is_active: bool,
     window: f64,
-    /// Dropped with the end of the active period, or a collection that waits for a failed node would look like a flood.
+    /// Dropped once the request seems stuck, or a collection that waits for a failed node would look like a flood.
     pub(crate) load: Option<UnfinishedRequest<'a>>,
     /// Zero if a slot was free.
     pub(crate) waited: Duration,
@@ -248,8 +248,11 @@ impl RequestSlot<'_> {
         let request = poll_fn(|context| {
             let polled = work.as_mut().poll(context);
             let is_still_active = self.is_active && polled.is_pending();
-            if is_still_active && (HAS_ACTIVE_PERIOD_ENDED.with(Cell::get) || timer.as_mut().poll(context).is_ready()) {
+            if is_still_active && HAS_ACTIVE_PERIOD_ENDED.with(Cell::get) {
                 self.deactivate();
+            } else if is_still_active && timer.as_mut().poll(context).is_ready() {
+                self.deactivate();
+                self.load = None;
             }
             polled
         });
@@ -264,7 +267,6 @@ impl RequestSlot<'_> {
 
     fn deactivate(&mut self) {
         self.is_active = false;
-        self.load = None;
         let mut state = self.queue.state.lock();
         state.active.remove(self.key.collection, 1);
         state.grant_free_slots(self.queue.limits);

@@ -190,7 +190,7 @@ typescript-types: setup-web test-binary ## Generate the TypeScript client's type
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
 	echo "The console's bundle is built from these types too: run \`make console\`."
 
-.PHONY: test-clients python-types bench-frames
+.PHONY: test-clients python-types bench-frames bench-own-models
 test-clients: setup-web test-binary ## The Python and TypeScript clients send 100,000 events each while nodes restart and crash; mypy, Jupyter
 	cargo test --locked $(TEST_PACKAGES) --tests --quiet -- _client:: --ignored --nocapture --test-threads 1
 
@@ -201,6 +201,14 @@ python-types: test-binary ## Generate the Python client's types from the OpenAPI
 bench-frames: programs ## A frame of a million events from Python, beside `docent import` of the same events. ARGS=--help
 	python_path=$$(.ci/python-client slow target/python-client)
 	PYTHONPATH="$$python_path" DOCENT_BINARY=target/release/docent python3 clients/python/scripts/benchmark_frames.py $(ARGS)
+
+bench-own-models: $(if $(DOCENT_BINARY),,programs) ## Imported vectors and rankers beside implicit, LightGBM and XGBoost. DATA=DIR that contains gowalla
+	data="$(or $(DATA),$(DOCENT_DATASETS),$(error set DATA to the folder that contains gowalla))"
+	python_path=$$(.ci/python-client slow target/python-client)
+	export PYTHONPATH="$$python_path:clients/python/scripts" OPENBLAS_NUM_THREADS=1
+	compare=(python3 -B bench/own_models.py "$${DOCENT_BINARY:-target/release/docent}")
+	"$${compare[@]}" rankers
+	for nodes in 1 3; do "$${compare[@]}" --nodes "$$nodes" vectors "$$data"; done
 
 OPENAPI_SECONDS ?= 600
 JSONSCHEMA_RS := jsonschema-rs==0.60.3
@@ -301,6 +309,11 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 	    -dict=chaos-tests/fuzz/dictionary -artifact_prefix="target/fuzz/$$target-" \
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -timeout=60 -entropic_scale_per_exec_time=1 -print_final_stats=1
 	done
+
+.PHONY: test-search
+test-search: test-binary ## The guide to personal search, with Debian's Xapian
+	@.ci/setup test-search
+	cargo test --locked $(TEST_PACKAGES) --test cluster -- --ignored --exact search::the_guide_works_with_xapian
 
 .PHONY: test-s3
 test-s3: test-binary ## Imports, exports and backups against a real S3 server. S3_SERVER=PATH of minio or weed; otherwise it needs micromamba

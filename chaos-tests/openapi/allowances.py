@@ -30,7 +30,7 @@ FILE = "the rule is about the content of a file, which the request holds in Base
 
 ALLOWANCES = [
     Allowance(BYTES, "", r"\d+ bytes", needs_in_request=r"[^\x00-\x7f]"),
-    Allowance(GRAMMAR, r"(^|\.)filter$", r"column \d+: "),
+    Allowance(GRAMMAR, r"(^|\.)(filter|boost_formula)$", r"column \d+: "),
     Allowance(GRAMMAR, r"^options\.time_format$", r"strptime|strftime"),
     Allowance(OPAQUE, r"^cursor$", r"^cursor is (damaged|not from an earlier response)|^cursor belongs to"),
     Allowance(OPAQUE, r"^session$", r"^session is not a token from an earlier response"),
@@ -43,6 +43,9 @@ ALLOWANCES = [
     Allowance(COMPARISON, r"(^|\.)attributes$", r"^the attribute values have \d+ bytes in total"),
     Allowance(COMPARISON, r"(^|\.)pins\[", r"is pinned twice$|^two items are pinned"),
     Allowance(COMPARISON, r"(^|\.)reserve\[\d\]\.share$", r"^the shares add up"),
+    Allowance(COMPARISON, r"(^|\.)candidate_scores$", r"; send one score for each candidate$"),
+    Allowance(COMPARISON, r"^samples", r"a value for each feature$"),
+    Allowance(STATE, r"^(data|ids|samples)$", r"32-bit floats for each|^the chunks of a ranker|^a ranker requires"),
     Allowance(COMPARISON, r"^queries$", r"^the batch has \d+ items"),
     Allowance(COMPARISON, r"^space$", r"low must be below high$"),
     Allowance(COMPARISON, r"^arms\[", r"^two arms are named"),

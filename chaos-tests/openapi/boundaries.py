@@ -104,6 +104,7 @@ COMBINATIONS = {
             "category": [None, "books"],
             "window": [None, "1d"],
         },
+        {"list": [None, "popular"], "user_id": ["ann"], "candidates": [None, ["i7"]], "candidate_scores": [[-1e300]]},
     ],
     "change_placement": [
         {
@@ -117,6 +118,13 @@ COMBINATIONS = {
     ],
     "create_key": [
         {"kind": [None, "secret", "signing"], "roles": [None, [], ["query"]], "scenarios": [None, [], ["home"]]}
+    ],
+    "import_model": [
+        {
+            "chunks": [1],
+            "samples": [None, {"features": ["graph"], "rows": [[None]], "scores": [1]}],
+            "settings": [None, {"dim": 8}, {"algorithm": "hybrid"}, {"incremental": True}, {"ranker_from": 1}],
+        }
     ],
     "put_schedule": [{"every": [None, "6h"], "after_events": [None, 10**9]}],
 }
@@ -142,6 +150,7 @@ PATH_VALUES = {
     "token_id": "f" * 32,
     "receipt_id": "f" * 32,
     "job": 99,
+    "upload": 99,
     "version": 99,
 }
 # Larger sizes take too long to send. The gateway's own tests cover some of them.

@@ -323,7 +323,7 @@ impl FaultBackend for DrillBackend {
             FaultKind::TransferLeader => {
                 Err("the API cannot transfer leadership directly; use `drain` instead".to_owned())
             }
-            FaultKind::Train | FaultKind::Activate | FaultKind::RollBack => {
+            FaultKind::Train | FaultKind::ImportVectors | FaultKind::Activate | FaultKind::RollBack => {
                 Err("a drill does not change which model is live".to_owned())
             }
             _ => {

@@ -398,9 +398,9 @@ impl<'a> WorkloadRunner<'a> {
             ClientCall::UserList(call) => {
                 add_prefix(&mut call.user);
                 match &mut call.list {
-                    UserListKind::BuyAgain {} => {}
+                    UserListKind::BuyAgain {} | UserListKind::WithFormula {} => {}
                     UserListKind::BoughtTogether { item } => add_prefix(item),
-                    UserListKind::WithReserve { items } => {
+                    UserListKind::WithReserve { items } | UserListKind::Search { items } => {
                         *items = items.iter().map(|item| format!("{}{item}", self.prefix)).collect();
                     }
                 }

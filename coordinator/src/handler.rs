@@ -177,6 +177,18 @@ impl CoordinatorHandler {
                 let now_ms = self.clock.now_ms();
                 self.propose_update(CoordinatorCommand::ChangeCollections { change, now_ms }, deadline).await
             }
+            CoordinatorRequest::ChangeModelUploads(change) => {
+                let now_ms = self.clock.now_ms();
+                match self.propose(CoordinatorCommand::ChangeModelUploads { change, now_ms }, deadline).await? {
+                    CommandOutput::Job(job) => Ok(CoordinatorResponse::Job(job)),
+                    _ => Ok(self.metadata_index_response()),
+                }
+            }
+            CoordinatorRequest::GetMetadataIndex => {
+                self.proposer.check_leader()?;
+                self.proposer.wait_until_current(deadline.remaining()).await?;
+                Ok(self.metadata_index_response())
+            }
             CoordinatorRequest::ChangeScenarios(changes) => {
                 self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
             }
@@ -811,6 +823,8 @@ request_names! {
     CoordinatorRequest::RecordImport(_) => "record_import",
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
     CoordinatorRequest::ChangeCollections(_) => "change_collections",
+    CoordinatorRequest::ChangeModelUploads(_) => "change_model_uploads",
+    CoordinatorRequest::GetMetadataIndex => "get_metadata_index",
     CoordinatorRequest::AtPosition { .. }
     | CoordinatorRequest::InCollection { .. }
     | CoordinatorRequest::OfferMetadata { .. } => "unexpected",

@@ -6,13 +6,14 @@
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
     CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_live_version,
-    expired_versions, history_limit, is_deletion_due, is_job_finished,
+    expired_uploads, expired_versions, history_limit, is_deletion_due, is_job_finished,
 };
 use crate::moves;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
+use docent_types::model_import::ModelUploadChange;
 use docent_types::schedule::ScheduleState;
 use docent_types::study::StudyState;
 use docent_types::{NodeId, ShardId};
@@ -78,6 +79,12 @@ fn plan_training(
     due.extend(plan_scheduled_jobs(collection, liveness, time.wall_ms));
     due.extend(plan_study_trials(collection, time.wall_ms));
     due.extend(plan_model_rollout(policy, state, collection, liveness, time.monotonic));
+    if !expired_uploads(collection, time.wall_ms).is_empty() {
+        due.push(CoordinatorCommand::ChangeModelUploads {
+            change: ModelUploadChange::RemoveExpired,
+            now_ms: time.wall_ms,
+        });
+    }
     let staged_max = policy.staged_models_max;
     let records_max = history_limit(state.metadata(), policy.model_records_max as usize) as u32;
     if !expired_versions(collection, staged_max, records_max).is_empty() {

@@ -5,6 +5,7 @@ use docent_raft::{ProposeError, RaftGroup, RaftMember};
 use docent_runtime::{Clock, Deadline, entropy};
 use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::metadata::{ClusterMetadata, MetadataPosition, outdated_metadata_error};
+use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -69,6 +70,9 @@ impl CommandProposer {
         // A coordinator of 0.1.0 could not even decode these, so they must not reach the log.
         if matches!(command, CoordinatorCommand::InCollection { .. } | CoordinatorCommand::ChangeCollections { .. }) {
             self.metadata.borrow().require_format(COLLECTIONS_FORMAT, "a change of collections")?;
+        }
+        if matches!(command, CoordinatorCommand::ChangeModelUploads { .. }) {
+            self.metadata.borrow().require_format(MODEL_IMPORT_FORMAT, "an imported model")?;
         }
         let outcome = match self.group.propose(payload, timeout).await {
             Ok(committed) => codec::decode::<CoordinatorOutcome>("a command outcome", &committed.response)

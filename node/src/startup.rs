@@ -1,5 +1,6 @@
 //! Starts a node by building and connecting its components, and shuts it down gracefully.
 
+use crate::handlers::examples::ExampleService;
 use crate::handlers::export::ExportService;
 use crate::handlers::exposure_gauges::ExposureGauges;
 use crate::handlers::monitoring::{self, NodeGauges};
@@ -14,6 +15,7 @@ use crate::housekeeping::purge::{PurgeReadiness, Purger};
 use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
 use crate::housekeeping::scheduled_backup::{BackupWriter, ScheduledBackupTask};
 use crate::housekeeping::split::SplitDriver;
+use crate::housekeeping::user_vector_cleanup::UserVectorCleanup;
 use crate::internal_error;
 use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
 use crate::live_counts::popularity_counter::PopularityCounter;
@@ -173,6 +175,7 @@ struct SharedComponents {
     collections: Arc<LocalCollections>,
     part_store: Arc<PartStore>,
     scratch: Arc<DiskScratchSpace>,
+    disk_reserve: DiskReserve,
     training_snapshots: Arc<TrainingSnapshots>,
 }
 
@@ -462,6 +465,7 @@ impl NodeDependencies {
 
             part_store: storage.part_store.clone(),
             scratch: storage.scratch.clone(),
+            disk_reserve: storage.reserve.clone(),
             training_snapshots: Arc::default(),
         };
         let multi_raft = self.build_multi_raft(&storage)?;
@@ -665,9 +669,13 @@ impl NodeDependencies {
             (ServiceId::Shard, Arc::new(shard_service)),
             (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
+            (ServiceId::Examples, Arc::new(ExampleService { worker: worker.clone(), threads })),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::MetadataWatch, Arc::new(PeerMetadataService(shared.cluster_metadata.clone()))),
-            (ServiceId::Parts, Arc::new(PartsHandler(shared.part_store.clone()))),
+            (
+                ServiceId::Parts,
+                Arc::new(PartsHandler { store: shared.part_store.clone(), disk_reserve: shared.disk_reserve.clone() }),
+            ),
             (ServiceId::Train, Arc::new(TrainService::new(worker, self.background.clone()))),
         ]
     }
@@ -908,6 +916,13 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
+
+        let vector_cleanup = UserVectorCleanup {
+            replicas: shared.replicas.clone(),
+            gateway: gateway.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("user vector cleanup", OnExit::Fatal, vector_cleanup.run());
 
         let split_driver = SplitDriver {
             replicas: shared.replicas.clone(),

@@ -7,6 +7,10 @@ pub fn ingest_events(&mut self, request: impl IntoRequest<crate::v1::IngestEvent
 pub fn put_users(&mut self, request: impl IntoRequest<crate::v1::PutUsersRequest>) -> GrpcCall<crate::v1::PutUsersResponse> {
     self.unary("/docent.v1.Docent/PutUsers", request.into_request())
 }
+#[doc = " Stores users' vectors for imported item vectors.\n"]
+pub fn put_user_vectors(&mut self, request: impl IntoRequest<crate::v1::PutUserVectorsRequest>) -> GrpcCall<crate::v1::PutUserVectorsResponse> {
+    self.unary("/docent.v1.Docent/PutUserVectors", request.into_request())
+}
 #[doc = " Returns a user's profile, consent and block list.\n"]
 pub fn get_user(&mut self, request: impl IntoRequest<crate::v1::GetUserRequest>) -> GrpcCall<crate::v1::User> {
     self.unary("/docent.v1.Docent/GetUser", request.into_request())
@@ -187,6 +191,18 @@ pub fn activate_model(&mut self, request: impl IntoRequest<crate::v1::ActivateMo
 pub fn rollback_model(&mut self, request: impl IntoRequest<crate::v1::RollbackModelRequest>) -> GrpcCall<crate::v1::ActivateModelResponse> {
     self.unary("/docent.v1.Docent/RollbackModel", request.into_request())
 }
+#[doc = " Opens an upload of item vectors or of a ranker.\n"]
+pub fn start_model_upload(&mut self, request: impl IntoRequest<crate::v1::StartModelUploadRequest>) -> GrpcCall<crate::v1::ModelUpload> {
+    self.unary("/docent.v1.Docent/StartModelUpload", request.into_request())
+}
+#[doc = " Stores a chunk of an upload. Chunks may be sent to any node, in any order and more than once.\n"]
+pub fn put_model_chunk(&mut self, request: impl IntoRequest<crate::v1::PutModelChunkRequest>) -> GrpcCall<crate::v1::PutModelChunkResponse> {
+    self.unary("/docent.v1.Docent/PutModelChunk", request.into_request())
+}
+#[doc = " Queues the job that makes a version of an upload. Repeating the call returns the same job, unless that has failed\n or was cancelled.\n"]
+pub fn import_model(&mut self, request: impl IntoRequest<crate::v1::ImportModelRequest>) -> GrpcCall<crate::v1::Job> {
+    self.unary("/docent.v1.Docent/ImportModel", request.into_request())
+}
 #[doc = " Divides the users between a control and other arms. Repeating the call while the experiment runs changes nothing.\n"]
 pub fn start_experiment(&mut self, request: impl IntoRequest<crate::v1::StartExperimentRequest>) -> GrpcCall<crate::v1::Experiment> {
     self.unary("/docent.v1.Docent/StartExperiment", request.into_request())
@@ -351,6 +367,10 @@ pub fn export_recommendations(&mut self, request: impl IntoRequest<crate::v1::Ex
 #[doc = " Streams the stored recommendations of all users who have not opted out of anything, with their probabilities and\n events. Fails with a conflict if the recommendation store is disabled.\n"]
 pub fn export_stored_recommendations(&mut self, request: impl IntoRequest<crate::v1::ExportRequest>) -> GrpcCall<ResponseStream<crate::v1::StoredRecommendationPage>> {
     self.server_streaming("/docent.v1.Docent/ExportStoredRecommendations", request.into_request())
+}
+#[doc = " Returns a page of the examples on which a job with `keep_examples` has fitted its ranker. While `next_cursor` is\n set, repeat the call with it on any node.\n"]
+pub fn export_examples(&mut self, request: impl IntoRequest<crate::v1::ExportExamplesRequest>) -> GrpcCall<crate::v1::ExamplePage> {
+    self.unary("/docent.v1.Docent/ExportExamples", request.into_request())
 }
 #[doc = " Scans users for a limited time, and returns those who should hear of an item, best first. If `next_cursor` is set,\n repeat the call with it on any node, merge the lists by score, and pass the result to CheckAudience.\n"]
 pub fn get_audience(&mut self, request: impl IntoRequest<crate::v1::GetAudienceRequest>) -> GrpcCall<crate::v1::AudienceResponse> {

@@ -142,6 +142,35 @@ pub struct PutUsersRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutUsersResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UserVector {
+    #[prost(string, tag = "1")]
+    pub user_id: ::prost::alloc::string::String,
+    /// As many numbers as each item's vector has.
+    #[prost(float, repeated, tag = "2")]
+    pub vector: ::prost::alloc::vec::Vec<f32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutUserVectorsRequest {
+    /// The id of the item vectors' upload, which is also that of a version's `imported_vectors`.
+    #[prost(uint64, tag = "1")]
+    pub vector_set: u64,
+    /// At most 10,000. Each replaces the user's earlier vector in this set.
+    #[prost(message, repeated, tag = "2")]
+    pub vectors: ::prost::alloc::vec::Vec<UserVector>,
+}
+/// The lists name the users whose vectors were skipped.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutUserVectorsResponse {
+    #[prost(uint32, tag = "1")]
+    pub stored: u32,
+    #[prost(string, repeated, tag = "2")]
+    pub erased: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub opted_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub merged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetUserRequest {
     #[prost(string, tag = "1")]
@@ -373,6 +402,16 @@ pub struct UserExport {
     /// The experiments in which the person is counted.
     #[prost(message, repeated, tag = "7")]
     pub enrollments: ::prost::alloc::vec::Vec<ExportedEnrollment>,
+    #[prost(message, repeated, tag = "8")]
+    pub vectors: ::prost::alloc::vec::Vec<ExportedUserVector>,
+}
+/// A vector that was imported for a person.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedUserVector {
+    #[prost(uint64, tag = "1")]
+    pub vector_set: u64,
+    #[prost(float, repeated, tag = "2")]
+    pub vector: ::prost::alloc::vec::Vec<f32>,
 }
 /// What a merge did with the data of a visitor, whose id is now an alias.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -616,6 +655,9 @@ pub struct RecommendRequest {
     pub exclude_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "4")]
     pub explain: bool,
+    /// Adds the ranker's features to each of the first 100 items. It needs the role for personal data.
+    #[prost(bool, tag = "31")]
+    pub features: bool,
     /// If true, the response reports the time spent in each stage.
     #[prost(bool, tag = "30")]
     pub profile: bool,
@@ -644,6 +686,9 @@ pub struct RecommendRequest {
     /// Ranks only these items, at most 1,000. Empty means all items.
     #[prost(string, repeated, tag = "17")]
     pub candidates: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A search engine's score for each of the `candidates`, where higher is better; see docs/search.md.
+    #[prost(double, repeated, tag = "18")]
+    pub candidate_scores: ::prost::alloc::vec::Vec<f64>,
     /// The request's context, with the same keys as the context of events; see docs/recommending.md.
     #[prost(btree_map = "string, string", tag = "10")]
     pub context: ::prost::alloc::collections::BTreeMap<
@@ -667,6 +712,9 @@ pub struct RecommendRequest {
     /// For `popular` and `trending`: restricts the result to one category.
     #[prost(string, tag = "43")]
     pub category: ::prost::alloc::string::String,
+    /// The user's vector, for a version with imported vectors of the same length. It needs no `user_id`.
+    #[prost(float, repeated, tag = "51")]
+    pub user_vector: ::prost::alloc::vec::Vec<f32>,
     /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
     #[prost(string, tag = "50")]
     pub session_id: ::prost::alloc::string::String,
@@ -829,7 +877,7 @@ pub struct RecommendedItem {
     pub id: ::prost::alloc::string::String,
     #[prost(float, tag = "2")]
     pub score: f32,
-    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored` and `trial`.
+    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial` and `search`.
     #[prost(string, tag = "3")]
     pub source: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
@@ -842,6 +890,12 @@ pub struct RecommendedItem {
     /// Present if the request set `explain`.
     #[prost(message, optional, tag = "6")]
     pub main_reason: ::core::option::Option<MainReason>,
+    /// The ranker's inputs and their parts of the score, if the request set `features`.
+    #[prost(message, repeated, tag = "40")]
+    pub features: ::prost::alloc::vec::Vec<Feature>,
+    /// With `explain` and a `boost_formula`: the factor by which that multiplies the item's odds.
+    #[prost(float, optional, tag = "31")]
+    pub formula_factor: ::core::option::Option<f32>,
 }
 /// Why an item is in a list, in a form that a page can show.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -919,6 +973,9 @@ pub struct BasketEvent {
 pub struct RankingOptions {
     #[prost(message, repeated, tag = "1")]
     pub boost: ::prost::alloc::vec::Vec<Boost>,
+    /// A boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`.
+    #[prost(string, tag = "42")]
+    pub boost_formula: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub pins: ::prost::alloc::vec::Vec<Pin>,
     #[prost(message, repeated, tag = "3")]
@@ -942,6 +999,9 @@ pub struct RankingOptions {
     /// but 0 with `exploration` or `candidates`.
     #[prost(double, optional, tag = "33")]
     pub trials: ::core::option::Option<f64>,
+    /// How far the user's taste may move candidates that have `candidate_scores`, from 0 to 1. Default: 0.3.
+    #[prost(double, optional, tag = "34")]
+    pub personalization: ::core::option::Option<f64>,
     /// The name of an item attribute that holds user ids. Items that list the requesting user there are excluded.
     #[prost(string, tag = "4")]
     pub exclude_own: ::prost::alloc::string::String,
@@ -1723,6 +1783,96 @@ pub struct Model {
     /// the comparison with the previous live version, or the reason why none was made.
     #[prost(string, tag = "12")]
     pub comparison: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "13")]
+    pub imported_vectors: ::core::option::Option<ModelImport>,
+    #[prost(message, optional, tag = "14")]
+    pub imported_ranker: ::core::option::Option<ModelImport>,
+}
+/// Item vectors or a ranker that were trained elsewhere.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelImport {
+    /// The id of the upload. Versions with the same id have the same vectors or ranker.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The number of values in each vector, or 0 for a ranker.
+    #[prost(uint32, tag = "2")]
+    pub dim: u32,
+    /// The number of uploaded vectors, or 0 for a ranker.
+    #[prost(uint64, tag = "3")]
+    pub rows: u64,
+    #[prost(string, tag = "4")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub trained_until_ms: i64,
+    #[prost(int64, tag = "6")]
+    pub uploaded_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartModelUploadRequest {
+    /// `vectors` or `ranker`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The number of values in each vector, 1 to 1,024. A ranker does not take it.
+    #[prost(uint32, optional, tag = "2")]
+    pub dim: ::core::option::Option<u32>,
+    /// A note of at most 256 bytes on where the model comes from.
+    #[prost(string, tag = "3")]
+    pub source: ::prost::alloc::string::String,
+    /// The model was trained only on events before this time. The default is now.
+    #[prost(int64, optional, tag = "4")]
+    pub trained_until_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelUpload {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The most bytes of a chunk's data and ids together.
+    #[prost(uint32, tag = "2")]
+    pub max_chunk_bytes: u32,
+    #[prost(uint32, tag = "3")]
+    pub max_chunk_rows: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutModelChunkRequest {
+    #[prost(uint64, tag = "1")]
+    pub upload: u64,
+    /// The position of the chunk in the upload, 0 to 4,095.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    /// The item of each vector. A ranker has none.
+    #[prost(string, repeated, tag = "3")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A piece of the ranker's file, or one vector after the other as little-endian 32-bit floats.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutModelChunkResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportModelRequest {
+    #[prost(uint64, tag = "1")]
+    pub upload: u64,
+    /// The number of chunks that were sent.
+    #[prost(uint32, tag = "2")]
+    pub chunks: u32,
+    /// The job's algorithm follows from the upload.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<TrainSettings>,
+    /// A ranker requires samples, and vectors do not take them.
+    #[prost(message, optional, tag = "4")]
+    pub samples: ::core::option::Option<RankerSamples>,
+}
+/// Rows of features with the raw scores that the ranker's own library gives them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RankerSamples {
+    #[prost(string, repeated, tag = "1")]
+    pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One row after the other. NaN is a missing value.
+    #[prost(double, repeated, tag = "2")]
+    pub values: ::prost::alloc::vec::Vec<f64>,
+    /// One for each of 1 to 10,000 rows.
+    #[prost(double, repeated, tag = "3")]
+    pub scores: ::prost::alloc::vec::Vec<f64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelPart {
@@ -2109,6 +2259,10 @@ pub struct Job {
     /// Why the job trains from scratch although it asks to continue from an earlier version. Empty otherwise.
     #[prost(string, tag = "13")]
     pub full_run_reason: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "14")]
+    pub imported_vectors: ::core::option::Option<ModelImport>,
+    #[prost(message, optional, tag = "15")]
+    pub imported_ranker: ::core::option::Option<ModelImport>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProgressSample {
@@ -2788,6 +2942,63 @@ pub struct UndoItemImportResponse {
     pub expired: u64,
     #[prost(uint32, optional, tag = "5")]
     pub next_slot: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportExamplesRequest {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    /// The `next_cursor` of the previous page.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// If true, the page has pseudonyms instead of user ids.
+    #[prost(bool, tag = "3")]
+    pub pseudonymous: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExamplePage {
+    /// The same on every page of a job; see docs/ranking-features.md.
+    #[prost(string, repeated, tag = "1")]
+    pub feature_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A page may have no groups although more follow.
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<ExampleGroup>,
+    /// The number of this page's groups that were left out, because their users have opted out or were erased or merged.
+    #[prost(uint32, tag = "3")]
+    pub omitted_groups: u32,
+    /// The approximate share of the examples that have been read, from 0 to 1.
+    #[prost(float, tag = "4")]
+    pub progress: f32,
+    /// Empty on the last page.
+    #[prost(string, tag = "5")]
+    pub next_cursor: ::prost::alloc::string::String,
+}
+/// The candidates of one request, which a ranker learns to order; see docs/own-models.md.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExampleGroup {
+    /// Ascends within an export.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub user_id: ::prost::alloc::string::String,
+    #[prost(int64, tag = "3")]
+    pub timestamp_ms: i64,
+    /// One of `train`, `validation` and `test`, which follow each other in time.
+    #[prost(string, tag = "4")]
+    pub split: ::prost::alloc::string::String,
+    /// One of `replayed`, `varied` and `shown`.
+    #[prost(string, tag = "5")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each item: 0 unless the user went on to like it, and otherwise 1 to 3.
+    #[prost(uint32, repeated, tag = "7")]
+    pub labels: ::prost::alloc::vec::Vec<u32>,
+    /// For each item: its position in a shown list, from 1, and otherwise 0.
+    #[prost(uint32, repeated, tag = "8")]
+    pub positions: ::prost::alloc::vec::Vec<u32>,
+    /// The features of one item after the other, in the order of `feature_names`.
+    #[prost(float, repeated, tag = "9")]
+    pub features: ::prost::alloc::vec::Vec<f32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportVectorsRequest {

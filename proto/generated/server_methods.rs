@@ -3,6 +3,7 @@
 pub trait Docent: Send + Sync {
 async fn ingest_events(&self, request: crate::v1::IngestEventsRequest) -> GrpcResult<crate::v1::IngestEventsResponse>;
 async fn put_users(&self, request: crate::v1::PutUsersRequest) -> GrpcResult<crate::v1::PutUsersResponse>;
+async fn put_user_vectors(&self, request: crate::v1::PutUserVectorsRequest) -> GrpcResult<crate::v1::PutUserVectorsResponse>;
 async fn get_user(&self, request: crate::v1::GetUserRequest) -> GrpcResult<crate::v1::User>;
 async fn list_users(&self, request: crate::v1::ListUsersRequest) -> GrpcResult<crate::v1::ListUsersResponse>;
 async fn delete_user(&self, request: crate::v1::DeleteUserRequest) -> GrpcResult<crate::v1::DeleteUserResponse>;
@@ -48,6 +49,9 @@ async fn get_cluster(&self, request: crate::v1::GetClusterRequest) -> GrpcResult
 async fn list_models(&self, request: crate::v1::ListModelsRequest) -> GrpcResult<crate::v1::ListModelsResponse>;
 async fn activate_model(&self, request: crate::v1::ActivateModelRequest) -> GrpcResult<crate::v1::ActivateModelResponse>;
 async fn rollback_model(&self, request: crate::v1::RollbackModelRequest) -> GrpcResult<crate::v1::ActivateModelResponse>;
+async fn start_model_upload(&self, request: crate::v1::StartModelUploadRequest) -> GrpcResult<crate::v1::ModelUpload>;
+async fn put_model_chunk(&self, request: crate::v1::PutModelChunkRequest) -> GrpcResult<crate::v1::PutModelChunkResponse>;
+async fn import_model(&self, request: crate::v1::ImportModelRequest) -> GrpcResult<crate::v1::Job>;
 async fn start_experiment(&self, request: crate::v1::StartExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
 async fn list_experiments(&self, request: crate::v1::ListExperimentsRequest) -> GrpcResult<crate::v1::ListExperimentsResponse>;
 async fn get_experiment(&self, request: crate::v1::GetExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
@@ -90,6 +94,7 @@ async fn undo_item_import(&self, request: crate::v1::UndoItemImportRequest) -> G
 async fn export_vectors(&self, request: crate::v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<crate::v1::VectorPage>>;
 async fn export_recommendations(&self, request: crate::v1::ExportRecommendationsRequest) -> GrpcResult<GrpcStream<crate::v1::RecommendationPage>>;
 async fn export_stored_recommendations(&self, request: crate::v1::ExportRequest) -> GrpcResult<GrpcStream<crate::v1::StoredRecommendationPage>>;
+async fn export_examples(&self, request: crate::v1::ExportExamplesRequest) -> GrpcResult<crate::v1::ExamplePage>;
 async fn get_audience(&self, request: crate::v1::GetAudienceRequest) -> GrpcResult<crate::v1::AudienceResponse>;
 async fn check_audience(&self, request: crate::v1::CheckAudienceRequest) -> GrpcResult<crate::v1::CheckAudienceResponse>;
 async fn verify_shards(&self, request: crate::v1::VerifyShardsRequest) -> GrpcResult<GrpcStream<crate::v1::ShardVerification>>;
@@ -112,6 +117,7 @@ fn find_method(path: &str) -> Option<GrpcMethod> {
 Some(match path {
 "/docent.v1.Docent/IngestEvents" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.ingest_events(decode_request(bytes)?)))),
 "/docent.v1.Docent/PutUsers" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_users(decode_request(bytes)?)))),
+"/docent.v1.Docent/PutUserVectors" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_user_vectors(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetUser" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_user(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListUsers" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_users(decode_request(bytes)?)))),
 "/docent.v1.Docent/DeleteUser" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.delete_user(decode_request(bytes)?)))),
@@ -157,6 +163,9 @@ Some(match path {
 "/docent.v1.Docent/ListModels" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_models(decode_request(bytes)?)))),
 "/docent.v1.Docent/ActivateModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.activate_model(decode_request(bytes)?)))),
 "/docent.v1.Docent/RollbackModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.rollback_model(decode_request(bytes)?)))),
+"/docent.v1.Docent/StartModelUpload" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_model_upload(decode_request(bytes)?)))),
+"/docent.v1.Docent/PutModelChunk" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_model_chunk(decode_request(bytes)?)))),
+"/docent.v1.Docent/ImportModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_model(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListExperiments" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_experiments(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_experiment(decode_request(bytes)?)))),
@@ -199,6 +208,7 @@ Some(match path {
 "/docent.v1.Docent/ExportVectors" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_vectors(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportRecommendations" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_recommendations(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportStoredRecommendations" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_stored_recommendations(decode_request(bytes)?)))),
+"/docent.v1.Docent/ExportExamples" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.export_examples(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetAudience" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_audience(decode_request(bytes)?)))),
 "/docent.v1.Docent/CheckAudience" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.check_audience(decode_request(bytes)?)))),
 "/docent.v1.Docent/VerifyShards" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.verify_shards(decode_request(bytes)?)))),

@@ -106,6 +106,8 @@ named! {
         TransferLeader = "transfer-leader",
         /// Starts a training job.
         Train = "train",
+        /// Uploads vectors of items and users, and starts the job that imports them.
+        ImportVectors = "import-vectors",
         /// Activates a staged model version.
         Activate = "activate",
         /// Reactivates the previous model version.
@@ -182,6 +184,7 @@ impl FaultKind {
             | FaultKind::RecoverCoordinators
             | FaultKind::TransferLeader
             | FaultKind::Train
+            | FaultKind::ImportVectors
             | FaultKind::Activate
             | FaultKind::RollBack
             | FaultKind::RestartWith => FaultLayer::Operator,
@@ -331,6 +334,7 @@ pub enum Fault {
         to: FaultTarget,
     },
     Train,
+    ImportVectors,
     Activate {
         /// Defaults to the newest staged version.
         version: Option<u64>,
@@ -393,6 +397,7 @@ impl Fault {
             Fault::CancelSplit(_) => FaultKind::CancelSplit,
             Fault::TransferLeader { .. } => FaultKind::TransferLeader,
             Fault::Train => FaultKind::Train,
+            Fault::ImportVectors => FaultKind::ImportVectors,
             Fault::Activate { .. } => FaultKind::Activate,
             Fault::RollBack => FaultKind::RollBack,
             Fault::RestartWith { .. } => FaultKind::RestartWith,
@@ -446,6 +451,7 @@ impl Fault {
             | Fault::TransferLeader { to: on, .. } => Some(on),
             Fault::Join { .. }
             | Fault::Train
+            | Fault::ImportVectors
             | Fault::Activate { .. }
             | Fault::RollBack
             | Fault::SplitShard(_)
@@ -500,6 +506,7 @@ impl Fault {
             | Fault::TransferLeader { to: on, .. } => *on = target,
             Fault::Join { .. }
             | Fault::Train
+            | Fault::ImportVectors
             | Fault::Activate { .. }
             | Fault::RollBack
             | Fault::SplitShard(_)

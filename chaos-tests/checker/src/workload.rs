@@ -273,6 +273,9 @@ impl Workload {
             UserListKind::BuyAgain {},
             UserListKind::BoughtTogether { item: format!("i{}", rng.below(self.items)) },
             UserListKind::WithReserve { items: (0..self.n).map(|_| format!("i{}", rng.below(self.items))).collect() },
+            // These lists are requested only as the last rows of a page.
+            UserListKind::WithFormula {},
+            UserListKind::Search { items: (0..self.n).map(|_| format!("i{}", rng.below(self.items))).collect() },
         ];
         let lists = match rng.below(4) as usize {
             3 => &all_lists[..],

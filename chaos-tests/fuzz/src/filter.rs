@@ -25,16 +25,20 @@ const ATTRIBUTES: [(&str, AttributeType, &str); 6] = [
 static ATTRIBUTE_TYPES: LazyLock<AttributeTypes> =
     LazyLock::new(|| ATTRIBUTES.iter().map(|(name, declared, _)| ((*name).to_owned(), *declared)).collect());
 
-static ITEM: LazyLock<Item> = LazyLock::new(|| Item {
+pub(crate) static ITEM: LazyLock<Item> = LazyLock::new(|| Item {
     categories: vec!["kitchen".to_owned()],
     published_ms: Some(1),
     attributes: ATTRIBUTES.iter().map(|(name, _, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
     ..Item::stub(ItemId::new("i1").expect("a valid id"))
 });
 
+pub(crate) fn parse_context() -> ParseContext<'static> {
+    ParseContext { attribute_types: &ATTRIBUTE_TYPES, now_ms: 1_800_000_000_000 }
+}
+
 pub(crate) fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
-    let context = ParseContext { attribute_types: &ATTRIBUTE_TYPES, now_ms: 1_800_000_000_000 };
+    let context = parse_context();
     let Ok(parsed) = parse(text, context) else { return };
     let filter = combine_conjuncts(&parsed.conjuncts);
     let is_allowed = filter.allows(&ITEM, 1.0);
@@ -49,13 +53,20 @@ pub(crate) fn run(input: &[u8]) {
         let alone = parse(&conjunct.text, context).expect("a conjunct is a filter");
         assert_eq!(combine_conjuncts(&alone.conjuncts).allows(&ITEM, 1.0), conjunct.filter.allows(&ITEM, 1.0));
     }
-    check_references_are_resolved(text, context);
+
+    let scenario = BusinessRules { filter: Some(text.into()), ..BusinessRules::default() };
+    let Some(resolved) = resolve_scenario(&scenario) else { return };
+    assert_eq!(
+        resolved.scan_filter.filter.allows(&ITEM, 1.0),
+        combine_conjuncts(&resolved.conjuncts).allows(&ITEM, 1.0)
+    );
 }
 
-/// Checks that no reference to the user, the history or the viewed item is left in the filter that shards receive.
-fn check_references_are_resolved(text: &str, context: ParseContext<'_>) {
-    let scenario = BusinessRules { filter: Some(text.into()), ..BusinessRules::default() };
-    let Ok(rules) = CompiledRules::new(&BusinessRules::default(), &scenario, context) else { return };
+/// Compiles a scenario if it is valid, and checks that no reference to the user, the history or the viewed item is left
+/// in the rules that shards receive.
+pub(crate) fn resolve_scenario(scenario: &BusinessRules) -> Option<CompiledRules> {
+    let context = parse_context();
+    let rules = CompiledRules::new(&BusinessRules::default(), scenario, context).ok()?;
     let histories = BTreeMap::from([(HistorySelector::default(), HistoryItems::bounded([ITEM.item_id.clone()]))]);
     let values = ReferenceValues {
         attributes: &ITEM.attributes,
@@ -67,8 +78,5 @@ fn check_references_are_resolved(text: &str, context: ParseContext<'_>) {
     };
     let resolved = rules.resolve(values).expect("only a pseudonym can fail");
     assert!(resolved.references().is_empty());
-    assert_eq!(
-        resolved.scan_filter.filter.allows(&ITEM, 1.0),
-        combine_conjuncts(&resolved.conjuncts).allows(&ITEM, 1.0)
-    );
+    Some(resolved)
 }

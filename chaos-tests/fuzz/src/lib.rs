@@ -6,7 +6,9 @@
 
 mod collector;
 mod filter;
+mod formula;
 mod import;
+mod ranker_file;
 mod request;
 mod schema;
 mod token;
@@ -22,13 +24,15 @@ pub struct FuzzTarget {
 
 /// All fuzz targets. The factors allow for the most compact input: a one-byte CSV field becomes a 24-byte
 /// `String`, and a vector needs three times its size while it doubles.
-pub const TARGETS: [FuzzTarget; 6] = [
+pub const TARGETS: [FuzzTarget; 8] = [
     // This target also checks the much tighter memory bound that the gateway reserves for each request.
     FuzzTarget { name: "request", run: request::run, base_bytes: 64 << 10, bytes_per_input_byte: 1_024 },
     FuzzTarget { name: "collector", run: collector::run, base_bytes: 256 << 10, bytes_per_input_byte: 1_024 },
     FuzzTarget { name: "filter", run: filter::run, base_bytes: 128 << 10, bytes_per_input_byte: 512 },
+    FuzzTarget { name: "formula", run: formula::run, base_bytes: 256 << 10, bytes_per_input_byte: 512 },
     FuzzTarget { name: "token", run: token::run, base_bytes: 2 << 20, bytes_per_input_byte: 16 },
     FuzzTarget { name: "import", run: import::run, base_bytes: 2 << 20, bytes_per_input_byte: 256 },
+    FuzzTarget { name: "ranker_file", run: ranker_file::run, base_bytes: 1 << 20, bytes_per_input_byte: 64 },
     FuzzTarget { name: "schema", run: schema::run, base_bytes: 256 << 10, bytes_per_input_byte: 1_024 },
 ];
 

@@ -125,7 +125,7 @@ impl SimClient {
         }
     }
 
-    /// Requests items to buy again, items bought together or a list with reserved positions, or a page with all three.
+    /// Requests items to buy again, items bought together or a list with reserved positions, or a page of several.
     async fn request_user_lists(&mut self, sent_count: &mut u64) {
         *sent_count += 1;
         let page_id = format!("c{}-{sent_count}", self.number);
@@ -134,6 +134,8 @@ impl SimClient {
             UserListKind::BuyAgain {},
             UserListKind::BoughtTogether { item: item(self.rng.below(ITEM_COUNT)) },
             UserListKind::WithReserve { items: (0..4).map(|_| item(self.rng.below(ITEM_COUNT))).collect() },
+            // This list is requested only as the last row of a page.
+            UserListKind::Search { items: (0..ITEM_COUNT).step_by(2).map(item).collect() },
         ];
         let lists = match self.rng.below(4) as usize {
             3 => &all_lists[..],

@@ -100,6 +100,7 @@ fn business_rules_match_brute_force_with_every_algorithm() {
         check_filters(&cluster.client(0), &ranking);
         let algorithm = flags.and_then(|flags| flags.split(' ').next()).unwrap_or("ials");
         check_boosts(&cluster.client(1), algorithm);
+        check_formulas(&cluster.client(2), &ranking);
         check_caps_and_pins(&cluster.client(1), &ranking);
         check_reserves(&cluster.client(0), &ranking);
         check_baskets_candidates_and_batches(&cluster.client(2), algorithm, &ranking);
@@ -152,6 +153,26 @@ fn check_boosts(client: &NodeClient, algorithm: &str) {
         };
         assert!((score - expected).abs() < 1e-4 * expected.abs().max(1.0), "{algorithm}: {id}: {before}, {score}");
     }
+}
+
+/// Checks that a formula gives the scores of the equivalent constant boost, and lifts items from beyond the page.
+fn check_formulas(client: &NodeClient, ranking: &[String]) {
+    for mut constant in [
+        json!({}),
+        json!({ "list": "popular", "window": "3660d" }),
+        json!({ "list": "similar", "item_ids": ["i1"] }),
+        json!({ "list": "similar", "item_ids": ["i1"], "user_id": null }),
+    ] {
+        constant["n"] = json!(1_000);
+        let mut computed = constant.clone();
+        constant["boost"] = json!([{ "filter": "price >= 70", "factor": 8 }]);
+        computed["boost_formula"] = json!("1 + 7 * min(1, max(0, price - 69))");
+        assert_eq!(scored(&recommend(client, computed.clone())), scored(&recommend(client, constant)), "{computed}");
+    }
+
+    let favoured = &ranking[12];
+    let lifted = recommend(client, json!({ "n": 1, "boost_formula": format!("if(id == '{favoured}', 1e9, 1e-9)") }));
+    assert_eq!(&item_ids(&lifted)[0], favoured, "{lifted}");
 }
 
 fn check_caps_and_pins(client: &NodeClient, ranking: &[String]) {
@@ -535,6 +556,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("pin", &["1 ┆ mug", "┆ pinned"], &[]),
     ("reserve", &["2 ┆ espresso", "is short by 1"], &[]),
     ("cap", &["only 3 of 10"], &[]),
+    ("formula", &["1 ┆ kettle", "┆ factor", "multiplies its odds by 45"], &[]),
     ("own", &["┆ sencha"], &["┆ cosy"]),
     ("backfill", &["3 filled in by popularity", "only 0 of 3"], &[]),
     (

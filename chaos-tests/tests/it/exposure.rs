@@ -215,6 +215,14 @@ fn wait_until_the_well_clicked_item_is_ahead(client: &NodeClient) {
     });
 }
 
+fn check_that_a_formula_multiplies_the_click_rate(client: &NodeClient) {
+    let score = |formula: &str| {
+        let explanation = must(client.get(&format!("/v1/explain/stranger/2?boost_formula={formula}")));
+        explanation["scored"]["score"].as_f64().unwrap()
+    };
+    poll_until(|| score("8") - score("1"), |gap| (gap - 8f64.ln()).abs() < 1e-3);
+}
+
 fn check_that_ignoring_is_personal(client: &NodeClient) {
     // The users 24 and 36 have the same history. Neither was shown the new item.
     let ignored_item = 4;
@@ -266,6 +274,7 @@ fn lists_follow_click_rates_without_training_once_impressions_arrive() {
 
     send(&client, &log.impressions);
     wait_until_the_well_clicked_item_is_ahead(&client);
+    check_that_a_formula_multiplies_the_click_rate(&client);
     check_that_ignoring_is_personal(&client);
     check_that_opt_out_and_erasure_remove_counts(&client);
 }

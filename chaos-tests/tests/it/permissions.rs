@@ -58,6 +58,8 @@ const MATRIX: &str = "
     PUT /v1/users/{id}/consent                     | personal-data
     GET /v1/users/{id}/blocks                      | personal-data
     PUT /v1/users/{id}/blocks                      | ingest personal-data
+    POST /v1/user-vectors                          | train
+    PutUserVectors                                 | train
     PutUsers                                       | ingest personal-data
     GetUser                                        | personal-data
     ListUsers                                      | operate personal-data
@@ -153,6 +155,7 @@ const MATRIX: &str = "
     GET /v1/jobs                                   | train operate
     GET /v1/jobs/{job}                             | train operate
     POST /v1/jobs                                  | train
+    GET /v1/jobs/{job}/examples                    | train operate personal-data
     POST /v1/jobs/{job}:cancel                     | train
     GET /v1/schedules                              | train operate personal-data
     PUT /v1/schedules/{name}                       | train operate
@@ -163,9 +166,13 @@ const MATRIX: &str = "
     GET /v1/models                                 | train operate personal-data
     POST /v1/models/{version}:activate             | train
     POST /v1/models:rollback                       | train
+    POST /v1/model-uploads                         | train
+    POST /v1/model-uploads/{upload}/chunks         | train
+    POST /v1/model-uploads/{upload}:import         | train
     ListJobs                                       | train operate
     GetJob                                         | train operate
     StartTraining                                  | train
+    ExportExamples                                 | train operate personal-data
     CancelJob                                      | train
     ListSchedules                                  | train operate personal-data
     SetSchedule                                    | train operate
@@ -176,6 +183,9 @@ const MATRIX: &str = "
     ListModels                                     | train operate personal-data
     ActivateModel                                  | train
     RollbackModel                                  | train
+    StartModelUpload                               | train
+    PutModelChunk                                  | train
+    ImportModel                                    | train
 
     POST /v1/experiments                           | train
     GET /v1/experiments                            | train operate personal-data

@@ -49,7 +49,7 @@ fn the_client_passes_its_own_tests() {
 }
 
 #[test]
-fn the_evaluation_notebook_leads_from_a_data_frame_to_a_chart() {
+fn the_evaluation_notebook_and_the_guides_to_own_models_run() {
     InstalledClient::install("slow").assert_tests_pass("long");
 }
 

@@ -122,6 +122,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "docent-fuzz",
         &[
             "types",
+            "model",
             "api",
             "proto",
             "ingest",

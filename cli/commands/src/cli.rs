@@ -135,7 +135,7 @@ enum CliCommand {
     /// Show or change the schema of event types and attributes
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
-    /// List, activate or roll back model versions
+    /// List, import, activate or roll back model versions
     Models {
         #[command(subcommand)]
         command: Option<models::ModelsCommand>,

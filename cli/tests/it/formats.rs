@@ -10,6 +10,7 @@ use docent_proto::internal::{coordinator, shard};
 use docent_rules::cursor::PageCursor;
 use docent_rules::field::ItemField;
 use docent_rules::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
+use docent_rules::formula::{BinaryOperator, BoostFormula, FormulaStep, UnaryOperator};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
@@ -22,6 +23,7 @@ use docent_types::health::HealthProblemKind;
 use docent_types::item::ItemState;
 use docent_types::merge::{MergeActivity, MergeState, MergeStep, VisitorState};
 use docent_types::metadata::{JobState, ModelState};
+use docent_types::model_import::{ModelImportKind, ModelUploadChange};
 use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
@@ -109,9 +111,11 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         experiment::ExperimentChange
     );
     inner!(FieldName, FieldValue, PriorState);
+    inner!(ModelImportKind, ModelUploadChange);
     inner!(docent_types::api_key::ApiKeyKind, docent_types::collection::CollectionChange);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
     inner!(docent_rules::filter::ReferenceComparison, docent_proto::internal::reasons::ExplainedHistory);
+    inner!(UnaryOperator, BinaryOperator, FormulaStep);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     let registry = tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}"));
@@ -283,6 +287,7 @@ fn current_layouts() -> BTreeSet<String> {
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),
+        layout::<BoostFormula>(),
         layout::<(ScanFilter, PageCursor, shard::FoldInResponse, shard::RerankFeatures)>(),
         layout::<shard::ExportShardRequest>(),
         layout::<shard::ExportPage>(),

@@ -95,7 +95,7 @@ mod tests {
     fn the_largest_scenarios_are_within_the_limit() {
         use docent_types::rules::{MAX_BOOSTS, MAX_FILTER_BYTES, MAX_PINS, MAX_RESERVES, MAX_SCENARIOS};
         let scenario_bytes =
-            (1 + MAX_BOOSTS + MAX_RESERVES) * MAX_FILTER_BYTES + MAX_PINS * docent_types::limits::MAX_ID_BYTES;
+            (2 + MAX_BOOSTS + MAX_RESERVES) * MAX_FILTER_BYTES + MAX_PINS * docent_types::limits::MAX_ID_BYTES;
         let scenarios = r"\u0001".repeat(MAX_SCENARIOS * scenario_bytes);
         let settings =
             BackupSettings { schema: String::new(), scenarios, schedules: String::new(), imports: Vec::new() };

@@ -1,19 +1,16 @@
 //! Runs the scan for an item's audience to its end, and merges the responses.
 
-use crate::cluster_client::{ClusterClient, GrpcClient, GrpcMethod};
+use crate::cluster_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_types::Error;
 use docent_types::audience::{
     DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SIZE, size_with_replacements,
 };
-use docent_types::{Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The time for which each call scans if the request does not say. It is the interval between reports of progress.
 const SCAN_TIME: Duration = Duration::from_secs(2);
-/// How often a call is repeated once a scan has made progress that a failure would waste.
-const MAX_RETRIES: u32 = 15;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ClusterClient {
     /// Returns the best `request.n` users for an item among all users, best first. `report_progress` is called with each
@@ -73,17 +70,5 @@ impl ClusterClient {
         }
         users.truncate(size as usize);
         Ok(v1::AudienceResponse { users, ..response })
-    }
-
-    async fn call_with_retries<R: Clone, T>(&self, method: GrpcMethod<R, T>, request: &R) -> Result<T, Error> {
-        for _ in 0..MAX_RETRIES {
-            match self.call_idempotent(method, request.clone()).await {
-                Err(error) if error.kind.is_retryable() || error.kind == ErrorKind::DeadlineExceeded => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                result => return result,
-            }
-        }
-        self.call_idempotent(method, request.clone()).await
     }
 }

@@ -1,7 +1,7 @@
 //! The connections to a cluster's nodes and the failover between them.
 
 use crate::address::NodeAddress;
-use crate::error::{AddressError, root_cause, server_error, tls_error, unreachable_error};
+use crate::error::{AddressError, is_transient, root_cause, server_error, tls_error, unreachable_error};
 use crate::options::{ClientOptions, KeyInterceptor};
 use crate::tls::{self, CONNECT_TIMEOUT, CaCertificates, TlsSetupError};
 use docent_proto::client::{DocentClient, EncodedRequest, EncodedResponse, GrpcCall};
@@ -26,6 +26,9 @@ use tonic::{Code, Response, Status};
 
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// How often [`ClusterClient::call_with_retries`] repeats a call.
+const MAX_RETRIES: u32 = 15;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Names the node of [`ClusterClient::from_connection`] in requests and errors. Nothing connects to it.
 const IN_PROCESS_URL: &str = "http://this-node:80";
 
@@ -158,6 +161,21 @@ impl ClusterClient {
     ) -> impl Future<Output = Result<T, Error>> {
         let first_index = self.preferred_index.load(Ordering::Relaxed);
         self.send(first_index, CallRetryPolicy::Idempotent, method(&mut GrpcClient::disconnected(), request))
+    }
+
+    /// Like [`ClusterClient::call_idempotent`], but outlasts an election or a short overload. It suits one step of a
+    /// long task, whose progress a failure would waste.
+    ///
+    /// # Errors
+    /// See [`ClusterClient::call_starting_at`].
+    pub async fn call_with_retries<R: Clone, T>(&self, method: GrpcMethod<R, T>, request: &R) -> Result<T, Error> {
+        for _ in 0..MAX_RETRIES {
+            match self.call_idempotent(method, request.clone()).await {
+                Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+        self.call_idempotent(method, request.clone()).await
     }
 
     /// Calls `method` with a request that must not be applied twice. It fails over only when a node certainly did not

@@ -49,6 +49,7 @@ mod address;
 mod audience;
 mod cluster_client;
 mod error;
+mod model_upload;
 mod options;
 mod tls;
 
@@ -59,5 +60,6 @@ pub use docent_proto::v1;
 pub use docent_types::collection::CollectionName;
 pub use docent_types::{Error, ErrorKind};
 pub use error::{AddressError, is_cluster_unreachable, is_refusal, is_tls_misconfigured, is_transient, server_error};
+pub use model_upload::ModelUploader;
 pub use options::{ClientKey, ClientOptions, KeyInterceptor, MalformedKeyError};
 pub use tls::{CaCertificates, MalformedCaError};

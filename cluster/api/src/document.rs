@@ -265,6 +265,7 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             (_, "version") => (u64::schema(), "Version of the model"),
             (_, "token_id") => (String::schema(), "The 32 hexadecimal digits with which the join token starts"),
             (_, "receipt_id") => (String::schema(), "Id of the receipt"),
+            (_, "upload") => (u64::schema(), "Id of the upload"),
             (_, "job") => (u64::schema(), "Id of the job"),
             (_, "name") => (String::schema(), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
             // A test fails for a parameter that is not described here.

@@ -13,13 +13,14 @@ const BUILT_IN_ITEM_FIELDS: [&str; 6] = ["id", "item_id", "title", "description"
 /// Adds the conditions to `schemas`, the named schemas of the document.
 pub(crate) fn add_to(schemas: &mut Value) {
     for (name, condition) in [
-        ("RecommendRequest", fields_of_each_list()),
+        ("RecommendRequest", all_of([fields_of_each_list(), scores_belong_to_candidates()])),
         ("Reserve", count_or_share()),
         ("ChangePlacementRequest", fields_of_each_placement_action()),
         ("CreateKeyRequest", fields_of_each_kind_of_key()),
         ("StartExperimentRequest", purchases_are_not_default_refunds()),
         ("ArmRequest", any_of([lacks(&["version"]), lacks(&["schedule"])])),
         ("SetScheduleRequest", any_of([has("every"), has("after_events")])),
+        ("StartModelUploadRequest", only_vectors_have_dim()),
         ("SearchRangeSpec", interval_or_choice()),
         ("Schema", product_attribute_is_not_built_in()),
         ("EventType", only_positive_types_have_thresholds()),
@@ -34,7 +35,7 @@ pub(crate) fn add_to(schemas: &mut Value) {
 fn fields_of_each_list() -> Value {
     let has_user = any_of([has("user_id"), has("session_id")]);
     let user_or_basket = any_of([
-        all_of([has_user.clone(), lacks(&["item_ids", "events"])]),
+        all_of([any_of([has_user.clone(), has("user_vector")]), lacks(&["item_ids", "events"])]),
         all_of([has("item_ids"), lacks(&["events"])]),
         all_of([has("events"), lacks(&["item_ids"])]),
     ]);
@@ -44,22 +45,34 @@ fn fields_of_each_list() -> Value {
             user_or_basket,
             lacks(&["event_types", "category", "window"]),
         ]),
-        all_of([equals("list", "buy_again"), has_user, lacks(&["item_ids", "events", "category", "window"])]),
+        all_of([
+            equals("list", "buy_again"),
+            has_user,
+            lacks(&["item_ids", "events", "category", "window", "user_vector"]),
+        ]),
         all_of([
             equals("list", "bought_together"),
             has_matching("item_ids", json!({"type": "array", "minItems": 1})),
-            lacks(&["events", "event_types", "category", "window"]),
+            lacks(&["events", "event_types", "category", "window", "user_vector"]),
         ]),
         all_of([
             equals("list", "similar"),
             has_matching("item_ids", json!({"type": "array", "minItems": 1, "maxItems": 1})),
-            lacks(&["events", "event_types", "category", "window"]),
+            lacks(&["events", "event_types", "category", "window", "user_vector"]),
         ]),
         all_of([
             has_matching("list", json!({"enum": ["popular", "trending"]})),
-            lacks(&["item_ids", "events", "event_types"]),
+            lacks(&["item_ids", "events", "event_types", "user_vector"]),
         ]),
     ])
+}
+
+fn scores_belong_to_candidates() -> Value {
+    any_of([lacks(&["candidate_scores"]), all_of([has("candidates"), lacks_or_equals("list", "recommendations")])])
+}
+
+fn only_vectors_have_dim() -> Value {
+    any_of([all_of([equals("kind", "vectors"), has("dim")]), all_of([equals("kind", "ranker"), lacks(&["dim"])])])
 }
 
 fn count_or_share() -> Value {

@@ -1,6 +1,7 @@
 //! Request and response bodies for training jobs.
 
 use crate::external_schemas;
+use crate::model_uploads::ModelImport;
 use docent_types::metadata::{self, JobState};
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,12 @@ pub struct Job {
     pub state: JobState,
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
+    /// The imported item vectors that it uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_vectors: Option<ModelImport>,
+    /// The imported ranker that it uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_ranker: Option<ModelImport>,
     /// Number of the current attempt. A job starts a new attempt when one of its nodes fails.
     pub attempt: u64,
     /// Id of the node that drives the attempt.
@@ -149,6 +156,8 @@ impl From<metadata::TrainingJob> for Job {
             version: job.version,
             created_ms: job.created_ms,
             schema_revision: job.schema_revision,
+            imported_vectors: job.settings.imports.vectors.map(Into::into),
+            imported_ranker: job.settings.imports.ranker.map(Into::into),
             progress_history: Vec::new(),
         }
     }

@@ -12,12 +12,15 @@
 //! | [`collector`] | the responses to Segment's and RudderStack's SDKs |
 //! | [`data_quality`] | warnings about the stored data |
 //! | [`user_export`] | everything about one person |
+//! | [`user_vectors`] | user vectors that were computed elsewhere |
 //! | [`attributes`] | the JSON form of attribute values |
 //! | [`recommendations`] | recommendation requests and responses |
 //! | [`audience`] | the users who should hear of an item |
 //! | [`rules`] | business rules and scenarios |
 //! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
+//! | [`ranker_examples`] | the export of the ranker's training examples |
+//! | [`model_uploads`] | importing item vectors and rankers |
 //! | [`experiments`] | experiments and their results |
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
@@ -63,6 +66,7 @@ pub mod join_tokens;
 pub mod keys;
 mod limits;
 mod list;
+pub mod model_uploads;
 pub mod models;
 pub mod operations;
 pub mod overview;
@@ -71,6 +75,7 @@ mod path;
 mod patterns;
 mod permission;
 pub mod purges;
+pub mod ranker_examples;
 mod read_only;
 pub mod recommendation_store;
 pub mod recommendations;
@@ -87,6 +92,7 @@ mod time;
 mod training_combinations;
 pub mod uploads;
 pub mod user_export;
+pub mod user_vectors;
 pub mod users;
 
 pub use document::document;

@@ -22,6 +22,8 @@ use docent_types::limits::{
     MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
+use docent_types::model_import::{MAX_IMPORTED_DIM, MAX_IMPORTED_VALUE};
+use docent_types::model_import::{MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SAMPLE_FEATURES, MAX_SOURCE_BYTES};
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
@@ -127,6 +129,7 @@ const USER_ATTRIBUTES: Limit =
 const EVENT_CONTEXT: Limit = All(&[ATTRIBUTE_NAMES, Each(&Text(0, MAX_TEXT_BYTES))]);
 const CATEGORIES: Limit = All(&[Entries(0, MAX_CATEGORIES), Each(&LABEL)]);
 const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|| has("item_id")))]);
+const USER_VECTOR: Limit = All(&[Entries(1, MAX_IMPORTED_DIM as usize), Each(&Keywords(imported_value_range))]);
 const EVENT_TYPES: Limit = All(&[Entries(0, MAX_TYPES), Each(&LABEL)]);
 const DECLARATIONS: Limit = All(&[Entries(0, MAX_TYPES), Keys(&LABEL)]);
 const PROPERTY_PATH: Limit = All(&[Text(1, MAX_TRACKED_NAME_BYTES), Pattern(patterns::PROPERTY_PATH)]);
@@ -136,6 +139,12 @@ const ORIGIN: Limit = All(&[
     Keywords(|| not_matching(patterns::ORIGIN_WITH_DEFAULT_PORT)),
 ]);
 const FILE_CHUNK: Limit = All(&[Text(4, 4 * MAX_CHUNK_BYTES.div_ceil(3)), Pattern(patterns::BASE64)]);
+
+/// Returns the range of the numbers that are within the limit of imported values once they are rounded to an `f32`.
+fn imported_value_range() -> Value {
+    let bound = f64::from(MAX_IMPORTED_VALUE).midpoint(MAX_IMPORTED_VALUE.next_up().into());
+    json!({"exclusiveMinimum": -bound, "exclusiveMaximum": bound})
+}
 
 /// The name of a schema, the name of one of its fields, and that field's limit.
 pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
@@ -156,6 +165,10 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("ItemChange", "description", Text(0, MAX_DESCRIPTION_BYTES)),
     ("ItemChange", "attributes", All(&[Keys(&LABEL), ITEM_ATTRIBUTE_VALUES])),
     ("PutUsersRequest", "users", Entries(0, MAX_BATCH_SIZE)),
+    ("PutUserVectorsRequest", "vector_set", AtLeast(0)),
+    ("PutUserVectorsRequest", "vectors", Entries(0, MAX_BATCH_SIZE)),
+    ("UserVector", "vector", USER_VECTOR),
+    ("RecommendRequest", "user_vector", USER_VECTOR),
     ("Profile", "attributes", USER_ATTRIBUTES),
     ("User", "attributes", USER_ATTRIBUTES),
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
@@ -173,6 +186,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "events", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "candidates", Entries(0, MAX_RESPONSE_ITEMS as usize)),
+    ("RecommendRequest", "candidate_scores", Entries(0, MAX_RESPONSE_ITEMS as usize)),
     ("RecommendRequest", "context", All(&[EVENT_CONTEXT, Keywords(context_with_valid_place)])),
     ("RecommendRequest", "exclude_ids", Entries(0, MAX_EXCLUDED_ITEMS)),
     ("RecommendRequest", "boost", Entries(0, MAX_BOOSTS)),
@@ -280,6 +294,16 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("CreateKeyRequest", "scenarios", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&NAME)])),
     ("CreateKeyRequest", "event_types", EVENT_TYPES),
     ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_ATTRIBUTES), Each(&LABEL)])),
+    ("StartModelUploadRequest", "dim", Integer(1, MAX_IMPORTED_DIM as u32)),
+    ("StartModelUploadRequest", "source", Text(0, MAX_SOURCE_BYTES)),
+    ("StartModelUploadRequest", "trained_until", TIME_FROM_1970),
+    ("ModelChunk", "index", Integer(0, MAX_MODEL_CHUNKS - 1)),
+    ("ModelChunk", "ids", Entries(0, MAX_BATCH_SIZE)),
+    ("ModelChunk", "data", All(&[Text(4, 4 * MAX_MODEL_CHUNK_BYTES.div_ceil(3)), Pattern(patterns::BASE64)])),
+    ("ImportModelRequest", "chunks", Integer(1, MAX_MODEL_CHUNKS)),
+    ("RankerSamples", "features", Entries(1, MAX_SAMPLE_FEATURES)),
+    ("RankerSamples", "rows", All(&[Entries(1, MAX_BATCH_SIZE), Each(&Entries(1, MAX_SAMPLE_FEATURES))])),
+    ("RankerSamples", "scores", Entries(1, MAX_BATCH_SIZE)),
     ("UploadRequest", "data", FILE_CHUNK),
     ("UploadChunkRequest", "data", FILE_CHUNK),
     ("UndoImportRequest", "number", Integer(0, u32::MAX)),
@@ -317,7 +341,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         (_, "event_types") => BuiltPattern(patterns::event_type_list),
         (_, "context.place") => All(&[Text(0, MAX_TEXT_BYTES), BuiltPattern(patterns::place)]),
         (_, "at") => REQUEST_TIME,
-        (_, "job" | "version") => AtLeast(0),
+        (_, "job" | "version" | "upload") => AtLeast(0),
         (_, "cursor") => Pattern(patterns::CURSOR),
         (_, "session") => Pattern(patterns::SESSION_TOKEN),
         (_, "key_id") => Pattern(patterns::KEY_ID),

@@ -1,6 +1,7 @@
 //! Model versions and their activation.
 
 use crate::external_schemas;
+use crate::model_uploads::ModelImport;
 use docent_types::Keyspace;
 use docent_types::metadata::{self, ModelState};
 use docent_types::quality::COMPARISON_METRIC;
@@ -31,6 +32,12 @@ pub struct Model {
     /// Settings that it was trained with.
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
+    /// The imported item vectors that it uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_vectors: Option<ModelImport>,
+    /// The imported ranker that it uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_ranker: Option<ModelImport>,
     /// Quality metrics, such as `ndcg@20`, and dataset counts.
     pub metrics: BTreeMap<String, f64>,
     /// The main quality figure beside its baselines. Absent if nothing was held out.
@@ -72,6 +79,8 @@ impl From<metadata::RegisteredModel> for Model {
             held_back: None,
             comparison: None,
             error: model.error,
+            imported_vectors: model.settings.imports.vectors.map(Into::into),
+            imported_ranker: model.settings.imports.ranker.map(Into::into),
         }
     }
 }

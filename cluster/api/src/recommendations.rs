@@ -50,6 +50,9 @@ with_request_options! {
         /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub events: Option<Vec<BasketEvent>>,
+        /// The user's vector, for a version with imported vectors of the same length. It needs no `user_id`.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        pub user_vector: Option<Vec<f32>>,
         /// For `buy_again`: the event types that count instead of purchases, such as `play`.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub event_types: Option<Vec<String>>,
@@ -63,6 +66,10 @@ with_request_options! {
         #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<Vec<ids::Id>>)]
         pub candidates: Option<Vec<String>>,
+        /// A search engine's score for each of the `candidates`, on any scale where higher is better.
+        /// `personalization` weighs them against the user's taste.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        pub candidate_scores: Option<Vec<f64>>,
         /// Context of the request, with the same keys that events have. `place` is a latitude and a longitude.
         #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
         #[schema(value_type = BTreeMap<String, AttributeValue>)]
@@ -80,6 +87,9 @@ with_request_options! {
         /// Adds `main_reason` to each item, and in `reasons` the items that contributed most to its score.
         #[serde(default)]
         pub explain: bool,
+        /// Adds the ranker's `features` to each of the first 100 items. It needs the role for personal data.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub features: bool,
         /// Adds the milliseconds that each stage took.
         #[serde(default)]
         pub profile: bool,
@@ -202,6 +212,12 @@ pub struct RecommendedItem {
     /// Why the item is in the list. Present if the request set `explain`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub main_reason: Option<MainReason>,
+    /// Inputs of the ranker and their parts of the score. Present if the request set `features`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub features: Vec<Feature>,
+    /// With `explain` and a `boost_formula`: the factor by which that multiplies the item's odds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub formula_factor: Option<f32>,
     /// With `exploration`: the probability of this item in this position, given the items above it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probability: Option<f32>,
@@ -394,7 +410,7 @@ pub struct Explanation {
 /// One input of the ranker for a request and an item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Feature {
-    /// One of the names in docs/recommending.md.
+    /// One of the names in docs/ranking-features.md.
     pub name: String,
     /// Value that the ranker read.
     pub value: f32,
@@ -422,13 +438,16 @@ impl Explanation {
     /// Converts an explanation. `types` are the schema's item attributes.
     pub fn new(explanation: query::ItemExplanation, types: &AttributeTypes) -> Explanation {
         let query::ItemExplanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
-        let features = features
-            .into_iter()
-            .map(|query::FeatureContribution { name, value, contribution }| Feature { name, value, contribution })
-            .collect();
+        let features = features.into_iter().map(Into::into).collect();
         let scored = scored.map(|item| RecommendedItem::new(item, types));
         let model = ModelRef { version: model.version };
         Explanation { verdict, message, clause, rank, scored, features, model, coverage: coverage.into() }
+    }
+}
+
+impl From<query::FeatureContribution> for Feature {
+    fn from(query::FeatureContribution { name, value, contribution }: query::FeatureContribution) -> Feature {
+        Feature { name, value, contribution }
     }
 }
 
@@ -474,6 +493,8 @@ impl RecommendedItem {
             probability: item.probability,
             reasons: item.reasons.into_iter().map(Into::into).collect(),
             main_reason: item.main_reason.map(|reason| (*reason).into()),
+            features: item.features.into_iter().map(Into::into).collect(),
+            formula_factor: item.formula_factor,
             item: item.item.map(|metadata| Item::from_metadata(metadata, types)),
         }
     }

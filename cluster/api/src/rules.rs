@@ -35,7 +35,8 @@ with_request_options! {
 pub struct Boost {
     /// Expression in the language of `filter`.
     pub filter: String,
-    /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them.
+    /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. To compute a factor for each item,
+    /// use `boost_formula`.
     pub factor: f64,
 }
 

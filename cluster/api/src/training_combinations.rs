@@ -4,10 +4,11 @@
 //! names none. The few rules between two settings are code in the algorithms, and are restated here by key.
 //! `chaos-tests/openapi/boundaries.py` compares the result with what a cluster accepts.
 
-use crate::conditions::{all_of, any_of, equals, has_matching, if_present, lacks, lacks_or_equals, require};
+use crate::conditions::{all_of, any_of, equals, has, has_matching, if_present, lacks, lacks_or_equals, require};
 use crate::document::JSON;
 use crate::limits::LARGEST_F32_UNDERFLOW;
 use crate::operations::Route;
+use docent_types::model_import::ModelImportKind;
 use docent_types::training::{
     ALGORITHM_KEY, AlgorithmRegistry, AlgorithmSpec, COMMON_SETTINGS, RawSettings, SettingDefault, SettingRange,
     SettingSpec, SettingValue,
@@ -61,6 +62,16 @@ pub(crate) fn add_to(document: &mut Value, algorithms: &AlgorithmRegistry) {
     let study = any_variant(document, "study", &variants, |variant| variant.study_condition(&shared_ranges));
     let space = if_present("space", json!({"properties": searched_ranges}));
     require(&mut document["components"]["schemas"]["StartStudyRequest"], all_of([space, study]));
+
+    let mut imports = Vec::new();
+    for kind in ModelImportKind::ALL {
+        if let Ok(importer) = algorithms.importer(kind) {
+            imports.push(AlgorithmVariant::new(algorithms, importer, None).into_import_condition(kind, &shared_ranges));
+        }
+    }
+    if !imports.is_empty() {
+        require(&mut document["components"]["schemas"]["ImportModelRequest"], any_of(imports));
+    }
 }
 
 /// Adds a named condition for each variant to the document, and returns the condition that one of them is met. They
@@ -201,6 +212,9 @@ impl AlgorithmVariant {
             let full_run = all_of([lacks_or_equals("incremental", false), lacks(&CONTINUATION_KEYS)]);
             conditions.push(any_of([full_run, all_of([equals("incremental", true), refits.clone()])]));
         }
+        if self.has_setting("keep_examples") {
+            conditions.push(any_of([lacks_or_equals("keep_examples", false), lacks_or_equals("incremental", false)]));
+        }
         if self.has_setting("warm_epochs") {
             let full_run = all_of([lacks_or_equals("warm_epochs", 0), lacks(&CONTINUATION_KEYS)]);
             conditions.push(any_of([full_run, all_of([has_warm_start(), any_of([refits, equals("holdout", 0)])])]));
@@ -212,6 +226,18 @@ impl AlgorithmVariant {
             conditions.push(any_of([lacks_or_equals("popularity_bias", 0), has_dim_for_bias()]));
         }
         all_of(conditions)
+    }
+
+    /// Returns the condition under which a request is a valid import of `kind` with this variant.
+    fn into_import_condition(mut self, kind: ModelImportKind, shared_ranges: &SharedRanges) -> Value {
+        self.selection = lacks_or_equals(ALGORITHM_KEY, self.name.as_str());
+        let settings = all_of([
+            self.job_condition(shared_ranges),
+            lacks_or_equals("incremental", false),
+            lacks(&[kind.setting_key()]),
+        ]);
+        let samples = if kind == ModelImportKind::Ranker { has("samples") } else { lacks(&["samples"]) };
+        all_of([samples, if_present("settings", settings)])
     }
 
     /// Returns the numeric settings that have a value even if a request gives none, which are those that a study can

@@ -22,6 +22,9 @@ pub struct UserExport {
     pub recommendations: Vec<StoredRecommendation>,
     /// The experiments in which the person is counted.
     pub enrollments: Vec<ExportedEnrollment>,
+    /// The vectors that were imported for the person.
+    #[serde(default)]
+    pub vectors: Vec<ExportedUserVector>,
     /// Up to 10,000 events, in an arbitrary but stable order. They include those that were sent under an alias.
     pub events: Vec<Event>,
     /// Value of `cursor` for the next page. It is absent on the last page, and only there.
@@ -51,6 +54,15 @@ pub struct ExportedEnrollment {
     pub enrolled_ms: i64,
 }
 
+/// A vector that was imported for a person.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedUserVector {
+    /// Id of the imported item vectors to which it belongs.
+    pub vector_set: u64,
+    /// The vector as it was sent.
+    pub vector: Vec<f32>,
+}
+
 /// What remains of an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExportedErasure {
@@ -67,7 +79,9 @@ pub struct ExportedErasure {
 impl UserExport {
     /// Converts a page for a response. `types` are the schema's user attributes.
     pub fn from_page(page: UserExportPage, types: &AttributeTypes) -> UserExport {
-        let UserRecords { user, merges, erasures, recommendations, enrollments } = page.records;
+        let UserRecords { user, merges, erasures, recommendations, enrollments, vectors } = page.records;
+        let vectors =
+            vectors.into_iter().map(|(vector_set, vector)| ExportedUserVector { vector_set, vector: vector.to_vec() });
         let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| ExportedEnrollment {
             experiment: names.map(|names| ExperimentRef { name: names.name, arm: names.arm }),
             enrolled_ms: enrollment.enrolled_ms,
@@ -90,6 +104,7 @@ impl UserExport {
             erasures: erasures.collect(),
             recommendations: recommendations.into_iter().map(Into::into).collect(),
             enrollments: enrollments.collect(),
+            vectors: vectors.collect(),
             events: page.events.into_iter().map(Into::into).collect(),
             next_cursor: page.next_cursor,
         }

@@ -46,6 +46,7 @@
 //! | [`properties`] | items from tables with one line per property |
 //! | [`feeds`] | items from the exports of shop systems, Google Merchant feeds and stock files |
 //! | [`item_files`] | choosing the reader for each file of items |
+//! | [`model_imports`] | vectors with ids, and the sample rows of a ranker |
 //! | [`upload`] | reading a file that arrives in chunks |
 //! | [`stream`] | reading the messages of a stream, such as a Kafka topic |
 //! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
@@ -73,6 +74,7 @@ pub mod item_files;
 pub mod json;
 pub mod lines;
 pub mod messages;
+pub mod model_imports;
 pub mod multi_item;
 pub mod nested;
 mod nested_attributes;

@@ -52,7 +52,7 @@ impl TrafficClass {
             | ServiceId::MetadataWatch
             | ServiceId::Statistics
             | ServiceId::Collector => TrafficClass::Query,
-            ServiceId::Parts | ServiceId::Export => TrafficClass::Bulk,
+            ServiceId::Parts | ServiceId::Export | ServiceId::Examples => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,
         }
     }

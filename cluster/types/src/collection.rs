@@ -7,6 +7,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
 use crate::metadata::{ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement, TrainingJob};
+use crate::model_import::ModelUpload;
 use crate::rules::Scenario;
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
@@ -107,6 +108,8 @@ pub struct CollectionState {
     pub progress_history: BTreeMap<u64, Vec<ProgressSample>>,
     /// The backups from which the collection descends, and whether it is being restored.
     pub restore: RestoreState,
+    /// The uploads of vectors and rankers that are not imported yet, by id.
+    pub model_uploads: BTreeMap<u64, ModelUpload>,
 }
 
 impl CollectionState {

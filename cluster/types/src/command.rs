@@ -17,6 +17,7 @@ use crate::retention::ExpiryProgress;
 use crate::shard::SlotRange;
 use crate::split::{SplitCommand, SplitCommandOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
+use crate::user_vector::{SkippedUserVectors, UserVectorRow};
 use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
@@ -199,6 +200,10 @@ pub enum UserCommand {
     },
     /// Records that a whole order is refunded although none of its purchases has arrived. `session_id` is the order.
     RefundOrder { user_id: UserId, session_id: String, timestamp_ms: i64 },
+    /// Stores users' vectors for one set of imported item vectors, creating the users if necessary. Since format 34.
+    PutVectors { vector_set: u64, rows: Vec<UserVectorRow> },
+    /// Removes vectors, each named by its user and its vector set. Since format 34.
+    RemoveVectors { vectors: Vec<(UserId, u64)> },
 }
 
 impl UserCommand {
@@ -218,7 +223,7 @@ impl UserCommand {
     pub fn adds_data(&self) -> bool {
         match self.innermost() {
             UserCommand::Append { .. } | UserCommand::ImportEvents { .. } | UserCommand::ReplaceEvents { .. } => true,
-            UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } => true,
+            UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } | UserCommand::PutVectors { .. } => true,
             UserCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.user.attributes.is_empty())
             }
@@ -286,6 +291,8 @@ pub enum UserOutcome {
     NotServing,
     /// Nothing was done, because the write is late and a newer one has changed one of its ids.
     Superseded,
+    /// `PutVectors` was applied, except to the rows at these indexes.
+    VectorsStored(SkippedUserVectors<u32>),
 }
 
 /// A command of an item shard's log.

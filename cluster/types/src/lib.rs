@@ -13,9 +13,11 @@
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
 //! | [`user_export`] | the export of everything about one person |
+//! | [`user_vector`] | user vectors that were computed elsewhere |
 //! | [`ancillary`] | postage, bags and fees, which lists leave out |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`reason`] | the main reason for an item's place in a list |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
@@ -48,6 +50,7 @@
 //! | [`visit`] | the division of a user's events into visits |
 //! | [`write_timing`] | the age of a write that has waited |
 //! | [`training`] | the settings of a training job |
+//! | [`model_import`] | item vectors and rankers that were trained elsewhere |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
 //! | [`quality`] | the quality gate that compares a new model with the live one |
 //! | [`error`] | the error type that crosses process boundaries |
@@ -82,12 +85,14 @@ pub mod list_kind;
 pub mod listing;
 pub mod merge;
 pub mod metadata;
+pub mod model_import;
 pub mod placement;
 pub mod product;
 pub mod pseudonym;
 pub mod purge;
 pub mod quality;
 pub mod query;
+pub mod ranker_examples;
 pub mod reason;
 pub mod recommendation_store;
 pub mod request_options;
@@ -107,6 +112,7 @@ pub mod training;
 pub mod upgrade;
 pub mod user;
 pub mod user_export;
+pub mod user_vector;
 pub mod visit;
 pub mod write_timing;
 

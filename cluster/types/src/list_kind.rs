@@ -6,6 +6,7 @@ use crate::id::{ItemId, UserId};
 use crate::limits::{MAX_BASKET_SIZE, MAX_BUY_AGAIN_TYPES};
 use crate::query::{BasketEvent, PopularityScope, QuerySubject, RecommendRequest};
 use crate::rules::validate_list;
+use crate::user_vector::{UserVector, validate_user_vector};
 use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
@@ -38,6 +39,7 @@ impl FromStr for ListKind {
 pub struct SubjectFields {
     pub list: ListKind,
     pub user_id: Option<UserId>,
+    pub user_vector: Option<UserVector>,
     pub item_ids: Option<Vec<ItemId>>,
     pub events: Option<Vec<BasketEvent>>,
     pub event_types: Option<Vec<String>>,
@@ -51,10 +53,17 @@ impl SubjectFields {
     /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
     pub fn into_request(self) -> Result<RecommendRequest> {
         self.reject_fields_of_other_lists()?;
-        let SubjectFields { list, user_id, item_ids, events, event_types, category } = self;
+        let SubjectFields { list, user_id, user_vector, item_ids, events, event_types, category } = self;
         let subject = match list {
             ListKind::Recommendations => {
-                return QuerySubject::from_request_fields(user_id, item_ids, events).map(RecommendRequest::new);
+                if let Some(vector) = &user_vector {
+                    validate_user_vector("user_vector", vector)?;
+                }
+                let subject = match (user_id, item_ids, events) {
+                    (None, None, None) if user_vector.is_some() => QuerySubject::Basket(Vec::new(), None),
+                    (user_id, item_ids, events) => QuerySubject::from_request_fields(user_id, item_ids, events)?,
+                };
+                return Ok(RecommendRequest { user_vector, ..RecommendRequest::new(subject) });
             }
             ListKind::BuyAgain => {
                 let user_id = user_id.ok_or_else(|| Error::invalid("user_id", "the list buy_again needs a user_id"))?;
@@ -73,7 +82,8 @@ impl SubjectFields {
 
     fn reject_fields_of_other_lists(&self) -> Result<()> {
         use ListKind::{BoughtTogether, BuyAgain, Popular, Recommendations, Similar, Trending};
-        let fields: [(&str, bool, &[ListKind]); 4] = [
+        let fields: [(&str, bool, &[ListKind]); 5] = [
+            ("user_vector", self.user_vector.is_some(), &[Recommendations]),
             ("item_ids", self.item_ids.is_some(), &[Recommendations, BoughtTogether, Similar]),
             ("events", self.events.is_some(), &[Recommendations]),
             ("event_types", self.event_types.is_some(), &[BuyAgain]),

@@ -17,6 +17,7 @@ pub use rollback_target::{reloading_error, reloading_version};
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::ClusterBackupState;
+use crate::codec::FieldSince34;
 use crate::collection::{CollectionMap, CollectionState};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
@@ -190,6 +191,9 @@ pub struct RegisteredModel {
     pub activate: bool,
     /// The reason for [`ModelState::Failed`].
     pub error: Option<String>,
+    /// Whether a schedule queued its job.
+    #[serde(with = "FieldSince34::<19>")]
+    pub is_scheduled: bool,
 }
 
 /// An immutable, content-addressed file that holds a part of a model.

@@ -8,11 +8,14 @@
 pub mod baselines;
 pub mod exposure;
 pub mod headline;
+pub mod imported_ranker;
+pub mod imported_vectors;
 pub mod replay;
 pub mod sequence;
 
 use crate::collection::CollectionState;
 use crate::metadata::{ModelState, RegisteredModel};
+use crate::model_import::SEEN_HOLDOUT_METRIC;
 use exposure::{ExposureBaseline, ExposureComparison};
 use headline::QualityHeadline;
 
@@ -159,7 +162,7 @@ impl RegisteredModel {
     /// semicolons. Returns `None` if nothing was held out.
     pub fn describe_quality(&self) -> Option<String> {
         let title = &self.settings.algorithm.title;
-        if self.is_content_only() {
+        if self.is_content_only() && self.settings.imports.vectors.is_none() {
             return Some(format!("{title}: there were no likes, so it ranks by content; train again once there are"));
         }
         let headline = self.headline()?;
@@ -173,7 +176,7 @@ impl RegisteredModel {
             notes.push(format!("by kind of request: {}", parts.join(", ")));
         }
         notes.push(format!("algorithm: {title}"));
-        notes.extend(self.describe_ranker());
+        notes.extend(imported_ranker::describe(&self.metrics).or_else(|| self.describe_ranker()));
         notes.extend(sequence::describe(&self.metrics));
         Some(notes.join("; "))
     }
@@ -255,7 +258,7 @@ impl RegisteredModel {
 
 impl CollectionState {
     /// Returns the reason why a version is not activated automatically, if there is one: a newer version is live, an
-    /// operator has chosen a version since, or it loses to popularity or to the live version.
+    /// operator has chosen a version since, it would undo an import, or it loses to popularity or to the live version.
     pub fn held_back_reason(&self, model: &RegisteredModel) -> Option<String> {
         if !model.activate || !has_never_been_live(model) {
             return None;
@@ -269,6 +272,9 @@ impl CollectionState {
                 return Some(format!("a rollback to version {target} was requested after this one was trained"));
             }
             return Some(format!("version {} was activated manually after this one was trained", live.version));
+        }
+        if let Some(reason) = self.undone_import_reason(model) {
+            return Some(reason);
         }
         // An expired chain may hold the data of erased users, so even a worse model replaces it.
         if self.ends_expired_chain(model) {
@@ -295,6 +301,7 @@ impl CollectionState {
         let descriptions = [
             model.describe_quality(),
             model.describe_increment(),
+            imported_vectors::describe(&model.metrics),
             self.compare_with_live(model).map(QualityVerdict::into_text),
             self.describe_ancillary_items(model),
         ];
@@ -326,6 +333,9 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
         |reason: &str| QualityVerdict::Inconclusive(format!("not compared with version {version}: {reason}"));
     if model.is_content_only() && baseline.positives() > 0.0 {
         return QualityVerdict::Worse(format!("it was trained without any likes, unlike version {version}"));
+    }
+    if baseline.metrics.contains_key(SEEN_HOLDOUT_METRIC) {
+        return inconclusive("that version was imported, and may have been trained on its held-out events");
     }
     if model.is_incremental() || baseline.is_incremental() {
         return inconclusive(&format!(
@@ -401,6 +411,7 @@ mod tests {
             anonymity_threshold: 1,
             product_attribute: None,
             full_run_ms: 0,
+            is_scheduled: false,
             snapshot_positions: Vec::new(),
             parts: Vec::new(),
             global: part,
@@ -458,6 +469,15 @@ mod tests {
 
     fn staged(figures: &[(&str, f64)]) -> RegisteredModel {
         model(6, ModelState::Staged, figures)
+    }
+
+    #[test]
+    fn a_figure_that_may_have_leaked_holds_no_later_version_back() {
+        let honest = staged(&measured(0.1, 1_000.0));
+        let mut collection = catalog(0);
+        assert!(collection.held_back_reason(&honest).is_some());
+        collection.models.get_mut(&5).unwrap().metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
+        assert_eq!(collection.held_back_reason(&honest), None);
     }
 
     /// Metrics fall as a catalog grows. Without the paired comparison, a first model that was trained on 100 items

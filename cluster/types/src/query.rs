@@ -8,6 +8,7 @@ use crate::item::Item;
 use crate::reason::MainReason;
 use crate::rules::{BusinessRules, validate_list};
 use crate::shard::ShardId;
+use crate::user_vector::UserVector;
 use crate::{event, limits};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,8 @@ pub struct RecommendRequest {
     pub subject: QuerySubject,
     /// The user who sees a list whose subject is items or popularity. Their blocks, seen items and consent apply.
     pub viewer: Option<UserId>,
+    /// Takes the place of the user's vector in a version with imported vectors.
+    pub user_vector: Option<UserVector>,
     /// The time for which the model ranks, in milliseconds since 1970. By default it is the cursor's, or else now.
     /// Availability, filters, hidden items and stored recommendations always follow the clock.
     pub at_ms: Option<i64>,
@@ -27,12 +30,16 @@ pub struct RecommendRequest {
     pub context: RequestContext,
     /// The only items to rank, at most 1,000.
     pub candidates: Option<Vec<ItemId>>,
+    /// A search engine's score for each of the `candidates`. Higher is better.
+    pub candidate_scores: Option<Vec<f64>>,
     /// Items not to return, at most 10,000.
     pub exclude_ids: Vec<ItemId>,
     /// The cursor from the previous page.
     pub cursor: Option<String>,
     /// Whether to give the reasons for each item.
     pub explain: bool,
+    /// Whether to give the ranker's features of each item.
+    pub features: bool,
     /// Whether to report the time of each stage.
     pub profile: bool,
     /// Milliseconds until the caller gives up; 0 for the default.
@@ -47,14 +54,17 @@ impl RecommendRequest {
         RecommendRequest {
             subject,
             viewer: None,
+            user_vector: None,
             at_ms: None,
             scenario: None,
             rules: BusinessRules::default(),
             context: RequestContext::new(),
             candidates: None,
+            candidate_scores: None,
             exclude_ids: Vec::new(),
             cursor: None,
             explain: false,
+            features: false,
             profile: false,
             deadline_ms: 0,
             session: None,
@@ -248,6 +258,8 @@ pub enum ItemSource {
     Explored,
     /// The item's click rate is still uncertain, and it is shown to learn that rate.
     Trial,
+    /// The item is ranked by its entry of `candidate_scores`, without a score from the model or from popularity.
+    Search,
 }
 
 /// The contribution of one history item to a recommendation.
@@ -286,6 +298,10 @@ pub struct RecommendedItem {
     pub reasons: Vec<RecommendationReason>,
     /// `None` unless requested. It is boxed so that the candidates of other requests stay small.
     pub main_reason: Option<Box<MainReason>>,
+    /// The ranker's features, if the request asked for them.
+    pub features: Vec<FeatureContribution>,
+    /// The factor by which the boost formula multiplies the item's odds; `None` unless reasons were requested.
+    pub formula_factor: Option<f32>,
     /// The probability that exploration chose this item for this position, given the items above it. It is `None`
     /// without exploration.
     pub probability: Option<f32>,

@@ -23,7 +23,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<17>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<19>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -34,6 +34,12 @@ macro_rules! with_request_options {
 
                 /// Expression that every item must satisfy, such as `price < 20 and in_stock`.
                 filter: String { allowed: FilterExpression, scope: AllLists }
+
+                /// Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It
+                /// reorders about the best 200 items. An item that lacks a value has the factor 1.
+                boost_formula: String {
+                    allowed: FilterExpression, scope: AllLists, stored: "crate::codec::FieldSince34::<18>"
+                }
 
                 /// Counts only the likes of this much time before now. Default: 1d for trending items; all time for
                 /// popular items, favouring recent likes.
@@ -71,6 +77,12 @@ macro_rules! with_request_options {
                 /// Code of a store or market. Only the items that it lists are returned, and its attributes, such as
                 /// `price` and `in_stock`, replace the catalog's in rules and in the response.
                 store: String { allowed: StoreCode, scope: AllLists, stored: "crate::codec::FieldSince34::<16>" }
+
+                /// How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search
+                /// engine's order, and 1 gives Docent's. Default: 0.3.
+                personalization: f64 {
+                    allowed: Number { min: 0.0, max: 1.0 }, scope: UserLists, stored: "crate::codec::FieldSince34::<17>"
+                }
             ]
             $($($arguments)+)?
         }

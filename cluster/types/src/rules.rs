@@ -137,7 +137,7 @@ impl BusinessRules {
 pub(crate) fn check_filter_size(field: &str, text: &str) -> Result<()> {
     match text.len() {
         ..=MAX_FILTER_BYTES => Ok(()),
-        bytes => Err(Error::invalid(field, format!("the filter has {bytes} bytes; at most {MAX_FILTER_BYTES}"))),
+        bytes => Err(Error::invalid(field, format!("the {field} has {bytes} bytes; at most {MAX_FILTER_BYTES}"))),
     }
 }
 

@@ -17,7 +17,9 @@ pub use table::{
     positive,
 };
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
+use crate::model_import::ModelImports;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -41,6 +43,9 @@ pub struct TrainSettings {
     pub refit: bool,
     /// Whether to activate the version as soon as it is staged.
     pub activate: bool,
+    /// What the job takes from an upload or from other versions. The coordinator sets it when it queues the job.
+    #[serde(with = "FieldSince34::<8>")]
+    pub imports: Box<ModelImports>,
 }
 
 /// Limits on a model's items and on the history length per user. An excluded item is treated as if nobody liked it:

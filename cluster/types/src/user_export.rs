@@ -1,11 +1,13 @@
 //! The export of everything that is stored about one person, for a data-subject access request.
 
+use crate::codec::FieldSince34;
 use crate::event::Event;
 use crate::experiment::{Enrollment, ExperimentRef};
 use crate::id::{EventId, UserId};
 use crate::merge::MergeCounts;
 use crate::recommendation_store::RecommendationWithEvents;
 use crate::user::{Consent, User};
+use crate::user_vector::UserVector;
 use serde::{Deserialize, Serialize};
 
 /// What is stored about an id or a person, apart from the events.
@@ -19,6 +21,9 @@ pub struct UserRecords {
     /// The stored recommendations, newest first, including expired ones that have not been removed yet.
     pub recommendations: Vec<RecommendationWithEvents>,
     pub enrollments: Vec<Enrollment>,
+    /// The imported vectors, each with the id of its vector set.
+    #[serde(with = "FieldSince34::<6>")]
+    pub vectors: Vec<(u64, UserVector)>,
 }
 
 /// The contents of an erasure mark, with the id that it was found under.

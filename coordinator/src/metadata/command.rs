@@ -12,6 +12,7 @@ use docent_types::collection::CollectionChange;
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
+use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{MoveCause, NodeState};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
@@ -237,6 +238,8 @@ pub enum CoordinatorCommand {
     DeleteCollection { id: CollectionId, now_ms: i64 },
     /// Records the limit on stored bytes that a collection has reached, or that it is below its limit.
     SetReachedStoredBytes { id: CollectionId, reached: Option<u64> },
+    /// Changes the uploads of vectors and rankers at this time, by the proposer's clock.
+    ChangeModelUploads { change: ModelUploadChange, now_ms: i64 },
 }
 
 impl CoordinatorCommand {

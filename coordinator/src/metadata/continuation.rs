@@ -116,7 +116,8 @@ pub(crate) fn expired_live_version(collection: &CollectionState, now_ms: i64) ->
     let recent_ms = due_ms.max(now_ms.saturating_sub(FULL_RUN_RETRY_MS));
     let is_current_full_run = |job: &TrainingJob| {
         let is_full_run = !job.settings.algorithm.is_warm_start() || job.full_run_reason.is_some();
-        is_full_run && job.settings.activate && (!job.state.is_finished() || job.created_ms >= recent_ms)
+        let can_go_live = job.settings.activate && job.settings.imports == live.settings.imports;
+        is_full_run && can_go_live && (!job.state.is_finished() || job.created_ms >= recent_ms)
     };
     let is_being_replaced =
         collection.version_going_live().is_some() || collection.jobs.values().any(is_current_full_run);

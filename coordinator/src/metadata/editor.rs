@@ -88,6 +88,7 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {
                 self.queue_scheduled_job(&name, run, now_ms, events)
             }
+            CoordinatorCommand::ChangeModelUploads { change, now_ms } => self.change_model_uploads(change, now_ms),
             CoordinatorCommand::QueueSplits(target) => self.queue_splits(target),
             _ => Err(Error::invalid("collection", "this change cannot be made within one collection")),
         }

@@ -57,6 +57,11 @@ impl CollectionEditor<'_> {
             schema_revision: self.collection.schema.revision,
             low_cpu_shares: Default::default(),
         };
+        // The job fails rather than the command, so that a schedule shows the reason and waits for its next turn.
+        if let Err(error) = self.collection.resolve_imports(&mut job.settings) {
+            job.state = JobState::Failed;
+            job.error = Some(error.message);
+        }
         self.accept_named_parent(&mut job)?;
         self.last_job_id = job.id;
         self.collection_mut().jobs.insert(job.id, job.clone());

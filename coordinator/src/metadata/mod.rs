@@ -24,6 +24,7 @@
 //! | `schedules` | recurring training |
 //! | `studies` | hyperparameter studies |
 //! | `experiments` | the lifecycle of an experiment |
+//! | `model_uploads` | uploads of vectors and rankers |
 //! | `models` | the lifecycle of a model version |
 
 mod admission;
@@ -37,6 +38,7 @@ mod experiments;
 mod imports;
 mod jobs;
 mod members;
+mod model_uploads;
 mod models;
 mod placement;
 #[cfg(test)]
@@ -57,6 +59,7 @@ pub(crate) use continuation::expired_live_version;
 pub(crate) use jobs::can_queue_job;
 pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
 pub use members::FIRST_NODE_ID;
+pub(crate) use model_uploads::expired_uploads;
 pub(crate) use models::expired_versions;
 pub(crate) use placement::shards_on_node;
 pub(crate) use schedules::can_queue_scheduled_job;

@@ -4,11 +4,13 @@
 //! Nodes store the parts of staged and live versions, of the rollback target ([`ModelActivation::previous`]) and of
 //! the versions that experiments use. Any other retired version cannot be activated again.
 
+use super::model_uploads::needed_import_carriers;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{JobState, ModelActivation, ModelState, RegisteredModel, reloading_error};
+use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::{Error, NodeId, ShardId};
 
 impl CollectionEditor<'_> {
@@ -24,7 +26,7 @@ impl CollectionEditor<'_> {
         let finished = self.job_for_attempt(attempt)?.clone();
         let version = self.bookkeeping.last_version + 1;
         let job_schema = self.collection.schema_at_revision(finished.schema_revision);
-        let model = RegisteredModel {
+        let mut model = RegisteredModel {
             version,
             state: ModelState::Validated,
             job: attempt.job,
@@ -43,6 +45,7 @@ impl CollectionEditor<'_> {
             created_ms: now_ms,
             staged: Default::default(),
             error: None,
+            is_scheduled: false,
         };
         if let Err(error) = self.check_model_size(&model) {
             return self.fail_job_attempt(attempt, error.message, false);
@@ -57,6 +60,10 @@ impl CollectionEditor<'_> {
         let schedule = self.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
         if let Some(scheduled) = schedule {
             self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
+            model.is_scheduled = self.cluster.format() >= MODEL_IMPORT_FORMAT;
+        }
+        if let Some(upload) = model.settings.upload_id() {
+            self.collection_mut().model_uploads.remove(&upload);
         }
         self.collection_mut().models.insert(version, model);
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
@@ -330,6 +337,7 @@ fn displaced_versions(collection: &CollectionState, staged: &[u64], staged_max: 
 pub(crate) fn expired_versions(collection: &CollectionState, staged_max: u32, records_max: u32) -> ExpiredVersions {
     let mut protected = collection.experiment_versions();
     protected.extend(collection.live.and_then(|live| live.previous));
+    protected.extend(needed_import_carriers(collection));
     if collection.is_restore_pending() {
         // The experiments that need these versions have not been restored yet.
         protected.extend(collection.models.values().filter(|model| model.is_restored()).map(|model| model.version));

@@ -6,6 +6,8 @@ use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::graph::{GraphAlgorithm, GraphChannel};
 use crate::channels::ials::IalsAlgorithm;
+use crate::channels::imported::ImportedAlgorithm;
+use crate::channels::imported::channel::ImportedChannel;
 use crate::channels::nearby::NearbyChannel;
 use crate::channels::orders::OrdersChannel;
 use crate::channels::popular::PopularChannel;
@@ -33,6 +35,7 @@ pub static HYBRID: CompositePreset = CompositePreset {
         &TrendingChannel,
         &RepeatsChannel,
         &FreshChannel,
+        &ImportedChannel,
     ],
     ranker: RankerKind::Learned,
     extra_features: &[],
@@ -58,5 +61,13 @@ pub static BLEND: CompositePreset = CompositePreset {
 /// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
 ///
 /// A model of one channel needs no ranker, so its algorithm trains and serves it directly, and its results are exact.
-pub static ALGORITHMS: &[&dyn Algorithm] =
-    &[&HYBRID, &BLEND, &IalsAlgorithm, &GraphAlgorithm, &SoftmaxAlgorithm, &SequenceAlgorithm, &TransitionsAlgorithm];
+pub static ALGORITHMS: &[&dyn Algorithm] = &[
+    &HYBRID,
+    &BLEND,
+    &IalsAlgorithm,
+    &GraphAlgorithm,
+    &SoftmaxAlgorithm,
+    &SequenceAlgorithm,
+    &TransitionsAlgorithm,
+    &ImportedAlgorithm,
+];

@@ -9,7 +9,7 @@
 //! | [`segment`] | [`VectorSegment`], the trait that search engines implement |
 //! | [`exact`] | the exact engine: a quantized AVX2 scan, then exact scores for the remaining rows |
 //! | `hnsw` | the approximate engine (feature `faiss`), with a recall floor |
-//! | [`ivf`] | [`IvfIndex`]: inverted lists of 4-bit codes, read by faiss's fast scan |
+//! | [`ivf`] | [`IvfIndex`]: inverted lists of 4-bit codes, read by faiss's fast scan, and an engine on them |
 //! | [`score`] | the definition of a score and of a valid vector |
 //! | [`sparse_scores`] | sums of scores for the few items that a query reaches |
 //! | [`top_k`] | collecting the best k hits, and the rule for ties |
@@ -33,7 +33,6 @@ mod ids;
 pub mod items;
 pub mod ivf;
 pub mod limits;
-#[cfg(any(test, feature = "testing", feature = "faiss"))]
 mod sample;
 pub mod score;
 pub mod segment;

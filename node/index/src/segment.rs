@@ -2,6 +2,7 @@
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
+use crate::ivf::IvfCalibration;
 use crate::score::check_vector;
 use crate::top_k::SearchHit;
 use std::sync::Arc;
@@ -44,6 +45,11 @@ pub trait VectorSegment: Send + Sync {
 
     /// Returns true if searches return the true top k.
     fn is_exact(&self) -> bool;
+
+    /// Returns what the build has measured, if the engine has inverted lists.
+    fn calibration(&self) -> Option<IvfCalibration> {
+        None
+    }
 
     fn len(&self) -> usize;
 

@@ -10,6 +10,7 @@
 //! | [`settings`] | the hyperparameters of iALS and their ranges |
 //! | [`half_pass`] | one half pass of iALS: refines or solves many rows against a fixed table |
 //! | [`fold_in`] | a user's iALS vector at query time, and the contributions to a score |
+//! | [`discriminant`] | the same for item vectors that were trained elsewhere |
 //! | [`gramian`], [`init`] | Gramians and random initial rows |
 //! | [`graph`] | the item-item graph filter: co-occurrence counts, edge weights and scores |
 //! | [`softmax`] | sampled softmax over users' histories, trained on a parameter server |
@@ -21,6 +22,7 @@
 //! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
 //! | [`trend`] | decayed counts of likes, and how an item's recent likes compare with its earlier ones |
 //! | [`ranker`] | learning to rank with a listwise loss: linear weights and boosted trees |
+//! | [`tree_ensemble`] | reading and scoring the trees of LightGBM and XGBoost |
 //! | [`full_ranking`], [`metrics`] | ranking all items, and recall, NDCG, hit rate, MRR and MAP |
 //! | [`evaluation`] | confidence intervals, breakdowns by popularity, and catalog coverage |
 //! | [`kernel`] | SIMD kernels, selected at run time: matrix products, Cholesky and conjugate gradients |
@@ -33,6 +35,7 @@ pub mod bf16;
 pub mod blend;
 pub mod category_means;
 pub mod content;
+pub mod discriminant;
 pub mod embedding;
 pub mod evaluation;
 pub mod fold_in;
@@ -51,6 +54,7 @@ pub mod sequence;
 pub mod settings;
 pub mod softmax;
 pub mod term_priors;
+pub mod tree_ensemble;
 pub mod trend;
 
 pub use adjacency::AdjacencyMatrix;

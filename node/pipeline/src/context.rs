@@ -12,13 +12,16 @@ use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::experiment::ExperimentState;
 use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
+use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
+use docent_types::user_vector::UserVector;
 use docent_types::{Error, ErrorKind, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -121,6 +124,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let collection = backend.collection();
 
         docent_types::context::validate(&request.context)?;
+        if request.user_vector.is_some() {
+            metadata.require_format(MODEL_IMPORT_FORMAT, "user_vector")?;
+        }
         let scenario_names = scenario_names(request, assignment);
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
@@ -131,6 +137,12 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
         rules.check_cluster_format(metadata)?;
+        if let Some(scores) = &request.candidate_scores {
+            validate_candidate_scores(request, scores)?;
+            metadata.require_format(NUMBERED_FIELDS_FORMAT, "candidate_scores")?;
+        } else if request.rules.personalization.is_some() {
+            rules.warnings.push("personalization has no effect without candidate_scores".to_owned());
+        }
         rules.replace_user_ids(&collection.schema.attributes.items, |named| {
             backend.authorize_named_owner(named)?;
             backend.pseudonymize_owner(named)
@@ -221,20 +233,28 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         self.fixed_version.or(of_arm).or(live).unwrap_or(0)
     }
 
+    /// Returns the request's vector if it fits the version. One that does not is no error, because a rollback or an
+    /// experiment changes the version without the client.
+    pub(crate) fn user_vector(&self) -> Option<UserVector> {
+        let vector = self.request.user_vector.as_ref()?;
+        let set = self.backend.collection().vector_set_of_version(self.model_version())?;
+        (vector.len() == usize::from(set.dim)).then(|| vector.clone())
+    }
+
     /// Returns the number of items that the page should have.
     pub fn page_size(&self) -> u32 {
         self.page_size
     }
 
-    /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only the model, the
+    /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only scores, the
     /// events of a basket and the date of a stored list may depend on it, because a client could otherwise see items
     /// that are not available.
     pub(crate) fn at_ms(&self) -> Option<i64> {
         self.cursor.at_ms
     }
 
-    /// Returns the time at which the events of a basket end, unless they have their own.
-    pub(crate) fn basket_end_ms(&self) -> i64 {
+    /// Returns the stated time, or else the present. A basket's events end at it, and a formula's ages count up to it.
+    pub(crate) fn request_time_ms(&self) -> i64 {
         self.at_ms().unwrap_or(self.now_ms)
     }
 
@@ -326,6 +346,24 @@ fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssig
     let mut names: Vec<&str> = of_arm.into_iter().chain(request.scenario.as_deref().filter(|_| !is_replaced)).collect();
     names.dedup();
     names
+}
+
+fn validate_candidate_scores(request: &RecommendRequest, scores: &[f64]) -> Result<()> {
+    let field = "candidate_scores";
+    if !matches!(request.subject, QuerySubject::User(_) | QuerySubject::Basket(..)) {
+        return Err(Error::invalid(field, "candidate_scores is for recommendations, not for other kinds of list"));
+    }
+    let Some(candidate_count) = request.candidates.as_ref().map(Vec::len) else {
+        return Err(Error::invalid(field, "candidate_scores needs candidates"));
+    };
+    if scores.len() != candidate_count {
+        let lengths = format!("candidates has length {candidate_count}, but candidate_scores {}", scores.len());
+        return Err(Error::invalid(field, format!("{lengths}; send one score for each candidate")));
+    }
+    match scores.iter().position(|score| !score.is_finite()) {
+        Some(index) => Err(Error::invalid(field, format!("candidate_scores[{index}] must be a finite number"))),
+        None => Ok(()),
+    }
 }
 
 fn validate_request_time(at_ms: i64, now_ms: i64) -> Result<()> {

@@ -20,6 +20,8 @@ pub(crate) struct CoverageTracker {
     pub(crate) absent_attributes: BTreeSet<String>,
     /// The kinds of values that any shard has for each attribute that a rule names.
     pub(crate) value_kinds: BTreeMap<String, ValueKinds>,
+    /// True if the boost formula had no result for some candidate.
+    pub(crate) has_missing_factors: bool,
 }
 
 impl CoverageTracker {
@@ -35,6 +37,7 @@ impl CoverageTracker {
         for (attribute, kinds) in &hits.value_kinds {
             self.value_kinds.entry(attribute.clone()).or_default().0 |= kinds;
         }
+        self.has_missing_factors |= hits.has_missing_factors;
         if hits.has_incomplete_counts {
             self.replicas_with_incomplete_counts.insert(shard, node);
         }
@@ -117,6 +120,7 @@ mod tests {
             has_incomplete_counts: false,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            has_missing_factors: false,
             clicks: None,
         }
     }

@@ -67,11 +67,19 @@ pub async fn explain_item(
         Some(finding) => finding,
         None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
     };
-    if finding.scored.is_some() {
+    if let Some(scored) = &mut finding.scored {
+        if context.rules.formula.is_some() {
+            // An item that is not on the page has not been hydrated, and its factor needs its values.
+            scored.item.get_or_insert_with(|| state.item.clone());
+        }
+        finding.message.extend(query.personal_search.as_ref().and_then(|search| search.note(item_id)));
         finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
         finding.message.extend(rerank_note(context, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice(), &mut report).in_span("reasons").await;
+    if let Some(factor) = finding.scored.as_ref().and_then(|scored| scored.formula_factor) {
+        finding.message.push_str(&format!("; the boost formula multiplies its odds by {factor}"));
+    }
     let mut features = match reads::features(context, &query, std::slice::from_ref(item_id)).await {
         Ok(mut by_item) => by_item.remove(item_id).unwrap_or_default(),
         Err(error) => {
@@ -191,6 +199,9 @@ async fn explain_eligible_item(
     };
     let finding = match &scored {
         Some(scored) => explain_unselected_item(context, query, &page, item, scored, rank, report),
+        None if query.personal_search.is_some() && report.coverage.is_complete() => {
+            Finding::new(ExplainVerdict::Outranked, "another variant of its product matches the search better")
+        }
         None => Finding::new(ExplainVerdict::Unscored, "the model has no score for it, and back-fill did not offer it"),
     };
     Ok(Finding { rank, scored, ..finding })
@@ -240,6 +251,9 @@ fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, posi
         ItemSource::Pinned => "by a pin",
         ItemSource::Explored => "by exploration",
         ItemSource::Trial => "as a trial, because its click rate is still uncertain",
+        ItemSource::Search => "by its search score",
+        ItemSource::Model if query.personal_search.is_some() => "by its search score and the model's score",
+        ItemSource::Popular if query.personal_search.is_some() => "by its search score and its popularity",
         ItemSource::Popular => "by its popularity",
         ItemSource::History => "by the user's earlier purchases",
         ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",
@@ -287,6 +301,12 @@ fn explain_unselected_item(
     if was_skipped && repeats::is_limited(context, query, &item.item_id) {
         let message = "the user has bought it, and the page has its share of such items; include_seen allows more";
         return Finding::new(ExplainVerdict::Capped, message);
+    }
+
+    let is_chosen_by_score = context.rerank_requirements.is_none() && context.rules.reserves.is_empty();
+    if was_skipped && is_chosen_by_score && context.rules.formula.is_some() {
+        let message = "without the boost formula, it ranks too low to be among the items that the formula reorders";
+        return Finding::new(ExplainVerdict::Outranked, message);
     }
 
     let rank = rank.map_or_else(|| format!("beyond {MAX_RESPONSE_ITEMS}"), |rank| rank.to_string());

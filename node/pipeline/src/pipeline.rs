@@ -54,6 +54,9 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
         Box::pin(explain::add_reasons(context, &query, &mut page.items, &mut report)).in_span("reasons").await;
         report.record_stage_time(context, "reasons");
     }
+    if context.request.features {
+        Box::pin(explain::add_features(context, &query, &mut page.items, &mut report)).await;
+    }
     let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);
     Ok(respond::build_response(context, &query, page, recommendation_id, report))
 }

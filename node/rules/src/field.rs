@@ -31,7 +31,7 @@ pub enum ItemField {
     UserAttribute(String),
     /// A field of the viewed item, written `item.NAME`. Like a user attribute, it is the same for all items.
     ViewedItem(String),
-    /// A quoted text in the place of a field, as in `"intro" in history`.
+    /// A quoted text in the place of a field, as in `"intro" in history`, or a value that a formula referred to.
     Literal(String),
 }
 

@@ -116,7 +116,7 @@ impl ComparisonOperator {
 
 /// Returns the distance between two points, each a latitude and longitude in degrees. The haversine formula that it
 /// uses is within 0.5 % of the distance on the ellipsoid.
-fn distance_km(from: [f64; 2], to: [f64; 2]) -> f64 {
+pub(crate) fn distance_km(from: [f64; 2], to: [f64; 2]) -> f64 {
     let haversine = |axis: usize| ((to[axis] - from[axis]).to_radians() / 2.0).sin().powi(2);
     let central = haversine(0) + from[0].to_radians().cos() * to[0].to_radians().cos() * haversine(1);
     2.0 * EARTH_RADIUS_KM * central.min(1.0).sqrt().asin()

@@ -1,7 +1,8 @@
-//! Parses the filter language that the guide to business rules describes.
+//! Parses the filters and formulas that the guide to business rules describes.
 
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, VIEWED_ITEM_PREFIX};
 use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison, ViewedItemValue};
+use crate::formula::{BinaryOperator, BoostFormula, FormulaStep, MAX_FORMULA_STEPS, MS_PER_DAY, UnaryOperator};
 use crate::value_kinds::AttributeComparison;
 use docent_types::history_items::HistorySelector;
 use docent_types::limits::MAX_NAME_BYTES;
@@ -9,6 +10,8 @@ use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
 use docent_types::schema::attribute::{parse_number, parse_time_ms};
 use docent_types::{Error, Result};
+use peg::error::ParseError;
+use peg::str::LineCol;
 use std::cell::{OnceCell, RefCell};
 use std::ops::{BitAnd, BitOr};
 
@@ -54,24 +57,40 @@ pub fn combine_conjuncts(conjuncts: &[FilterConjunct]) -> ItemFilter {
 /// # Errors
 /// `Invalid` for the field `filter`, with the column (in characters, from 1) and what was expected there.
 pub fn parse(text: &str, context: ParseContext<'_>) -> Result<ParsedFilter> {
-    let state = ParserState { text, context, type_mismatch: OnceCell::new(), comparisons: RefCell::default() };
-    let conjuncts = language::filter(text, &state).map_err(|error| {
-        let excerpt: String = text[error.location.offset..].chars().take(16).collect();
-        let found = if excerpt.is_empty() { "the end".to_owned() } else { format!("`{excerpt}`") };
-        let expected = error.expected.to_string().replace("EOF", "the end");
-        state.error_at(error.location.offset, &format!("expected {expected}; found {found}"))
-    })?;
-
-    let clause_count = conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count();
-    if clause_count > MAX_CLAUSES {
-        let message =
-            format!("the filter has {clause_count} comparisons; at most {MAX_CLAUSES}, and `in [...]` counts as one");
-        return Err(Error::invalid("filter", message));
-    }
+    let state = ParserState::new("filter", text, context);
+    let conjuncts = language::filter(text, &state).map_err(|error| state.syntax_error(&error))?;
+    state.check_clause_count(conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count())?;
     Ok(ParsedFilter {
         conjuncts,
         type_mismatch: state.type_mismatch.into_inner(),
         comparisons: state.comparisons.into_inner(),
+    })
+}
+
+/// A syntactically valid formula, with findings like those of a [`ParsedFilter`].
+pub(crate) struct ParsedFormula {
+    pub formula: BoostFormula,
+    pub type_mismatch: Option<Error>,
+    pub comparisons: Vec<AttributeComparison>,
+    /// The fields in the first argument of a `default`.
+    pub fields_with_default: Vec<ItemField>,
+}
+
+/// Parses a formula. Errors are like those of [`parse`], for the field `boost_formula`.
+pub(crate) fn parse_formula(text: &str, context: ParseContext<'_>) -> Result<ParsedFormula> {
+    let state = ParserState::new("boost_formula", text, context);
+    let formula = language::formula(text, &state).map_err(|error| state.syntax_error(&error))?;
+    state.check_clause_count(formula.clauses().count())?;
+    let step_count = formula.steps.len();
+    if step_count > MAX_FORMULA_STEPS {
+        let message = format!("the formula has {step_count} values and operations; at most {MAX_FORMULA_STEPS}");
+        return Err(Error::invalid(state.request_field, message));
+    }
+    Ok(ParsedFormula {
+        formula,
+        type_mismatch: state.type_mismatch.into_inner(),
+        comparisons: state.comparisons.into_inner(),
+        fields_with_default: state.fields_with_default.into_inner(),
     })
 }
 
@@ -100,13 +119,61 @@ impl ParsedReference {
 /// The data that the grammar's actions collect besides their results. They get only a shared reference, so the fields
 /// are cells.
 struct ParserState<'a> {
+    /// The field of the request that errors name.
+    request_field: &'static str,
     text: &'a str,
     context: ParseContext<'a>,
     type_mismatch: OnceCell<Error>,
     comparisons: RefCell<Vec<AttributeComparison>>,
+    fields_with_default: RefCell<Vec<ItemField>>,
 }
 
-impl ParserState<'_> {
+impl<'a> ParserState<'a> {
+    fn new(request_field: &'static str, text: &'a str, context: ParseContext<'a>) -> ParserState<'a> {
+        ParserState {
+            request_field,
+            text,
+            context,
+            type_mismatch: OnceCell::new(),
+            comparisons: RefCell::default(),
+            fields_with_default: RefCell::default(),
+        }
+    }
+
+    fn syntax_error(&self, error: &ParseError<LineCol>) -> Error {
+        let excerpt: String = self.text[error.location.offset..].chars().take(16).collect();
+        let found = if excerpt.is_empty() { "the end".to_owned() } else { format!("`{excerpt}`") };
+        let expected = error.expected.to_string().replace("EOF", "the end");
+        self.error_at(error.location.offset, &format!("expected {expected}; found {found}"))
+    }
+
+    fn check_clause_count(&self, count: usize) -> Result<()> {
+        if count <= MAX_CLAUSES {
+            return Ok(());
+        }
+        let field = self.request_field;
+        let message =
+            format!("the {field} has {count} comparisons; at most {MAX_CLAUSES}, and `in [...]` counts as one");
+        Err(Error::invalid(field, message))
+    }
+
+    /// Resolves a field that a formula reads as a number, a time or a place, and records the same as a clause does.
+    fn formula_field(&self, (name, offset): FieldName<'_>, expected_type: AttributeType) -> ItemField {
+        let field = self.operand(name).field;
+        if let Some(field_type) = field.value_type(self.context.attribute_types)
+            && field_type != expected_type
+        {
+            let example = formula_example(name, field_type);
+            let message = format!("{name} has the type {field_type}; use it as in {example}");
+            self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
+        }
+        if let ItemField::Attribute(attribute) = &field {
+            let comparison = AttributeComparison { attribute: attribute.clone(), literal_type: expected_type };
+            self.comparisons.borrow_mut().push(comparison);
+        }
+        field
+    }
+
     /// Resolves the left side of a clause. A declared attribute keeps its meaning even if it is called `item.NAME`.
     fn operand(&self, name: &str) -> FieldOperand {
         let declared_types = self.context.attribute_types;
@@ -218,7 +285,7 @@ impl ParserState<'_> {
         let lines = self.text[..offset].split('\n');
         let column = 1 + lines.clone().next_back().map_or(0, |line| line.chars().count());
         let line = if self.text.contains('\n') { format!("line {}, ", lines.count()) } else { String::new() };
-        Error::invalid("filter", format!("{line}column {column}: {message}"))
+        Error::invalid(self.request_field, format!("{line}column {column}: {message}"))
     }
 }
 
@@ -242,6 +309,21 @@ fn usage_example(name: &str, field_type: AttributeType) -> String {
         Place => format!("distance({name}, 52.5, 13.4) < 10km"),
         Vector(_) => format!("has({name})"),
     }
+}
+
+fn formula_example(name: &str, field_type: AttributeType) -> String {
+    match field_type {
+        Number => format!("log(1 + {name})"),
+        Time => format!("decay(age({name}), 7d)"),
+        Place => format!("decay(distance({name}, 52.5, 13.4), 10km)"),
+        Text | Tags | User | Flag | Vector(_) => format!("if({}, 2, 1)", usage_example(name, field_type)),
+    }
+}
+
+/// Builds the decay of an age or a distance, which halves at `half_value`.
+fn constant_decay(measure: FormulaStep, half_value: f64) -> BoostFormula {
+    let steps = vec![measure, FormulaStep::Constant(half_value), FormulaStep::Binary(BinaryOperator::Decay)];
+    BoostFormula { steps }
 }
 
 fn flag_predicate(value: bool) -> TypedPredicate {
@@ -421,6 +503,73 @@ peg::parser! {
                 }
             } }
             / expected!("user.NAME")
+
+        pub(super) rule formula() -> BoostFormula = _ formula:sum(0) { formula }
+
+        rule sum(depth: usize) -> BoostFormula = first:product(depth) rest:(
+            "+" _ right:product(depth) { (BinaryOperator::Add, right) }
+            / "-" _ right:product(depth) { (BinaryOperator::Subtract, right) }
+        )* { first.chain(rest) }
+
+        rule product(depth: usize) -> BoostFormula = first:operand(depth) rest:(
+            "*" _ right:operand(depth) { (BinaryOperator::Multiply, right) }
+            / "/" _ right:operand(depth) { (BinaryOperator::Divide, right) }
+        )* { first.chain(rest) }
+
+        // No two alternatives descend into the same text, or nesting would take exponential time.
+        rule operand(depth: usize) -> BoostFormula
+            = number:number() { BoostFormula::new(FormulaStep::Constant(number), []) }
+            / name:name() !"(" { BoostFormula::new(FormulaStep::Number(state.formula_field(name, Number)), []) }
+            / "(" _ inner:argument(depth) ")" _ { inner }
+            / "-" _ check_depth(depth) inner:operand(depth + 1) {
+                BoostFormula::new(FormulaStep::Unary(UnaryOperator::Negate), [inner])
+            }
+            / word("if") "(" _ condition:disjunction(depth) "," _ branches:two_arguments(depth) ")" _ {
+                BoostFormula::new(FormulaStep::If(combine_conjuncts(&condition)), branches)
+            }
+            / operator:unary_function() "(" _ inner:argument(depth) ")" _ {
+                BoostFormula::new(FormulaStep::Unary(operator), [inner])
+            }
+            / operator:(word("min") { BinaryOperator::Min } / word("max") { BinaryOperator::Max })
+              "(" _ first:argument(depth) rest:("," _ next:argument(depth) { (operator, next) })+ ")" _ {
+                first.chain(rest)
+            }
+            / word("default") "(" _ arguments:two_arguments(depth) ")" _ {
+                state.fields_with_default.borrow_mut().extend(arguments[0].numeric_fields().cloned());
+                BoostFormula::new(FormulaStep::Binary(BinaryOperator::Default), arguments)
+            }
+            / word("decay") "(" _ age:age() "," _ ms:positive(<duration()>) ")" _ {
+                constant_decay(age, ms / MS_PER_DAY)
+            }
+            / word("decay") "(" _ distance:distance() "," _ km:positive(<kilometres()>) ")" _ {
+                constant_decay(distance, km)
+            }
+            / operator:(word("decay") { BinaryOperator::Decay } / word("pow") { BinaryOperator::Power })
+              "(" _ arguments:two_arguments(depth) ")" _ { BoostFormula::new(FormulaStep::Binary(operator), arguments) }
+            / measure:(age() / distance()) { BoostFormula::new(measure, []) }
+
+        rule argument(depth: usize) -> BoostFormula = check_depth(depth) inner:sum(depth + 1) { inner }
+
+        rule two_arguments(depth: usize) -> [BoostFormula; 2]
+            = first:argument(depth) "," _ second:argument(depth) { [first, second] }
+
+        rule unary_function() -> UnaryOperator
+            = word("log") { UnaryOperator::Log }
+            / word("sqrt") { UnaryOperator::Sqrt }
+            / word("abs") { UnaryOperator::Abs }
+
+        rule age() -> FormulaStep
+            = word("age") "(" _ name:name() ")" _ { FormulaStep::Age(state.formula_field(name, Time)) }
+
+        rule distance() -> FormulaStep
+            = word("distance") "(" _ from:location() "," _ to:location() ")" _ { FormulaStep::Distance([from, to]) }
+
+        rule location() -> ItemField
+            = name:name() { state.formula_field(name, Place) }
+            / place:place() { ItemField::Literal(format!("{},{}", place[0], place[1])) }
+
+        rule positive(amount: rule<f64>) -> f64
+            = value:amount() {? (value > 0.0).then_some(value).ok_or("an amount above 0 before this") }
 
         rule word(keyword: &'static str)
             = quiet!{ found:$([c if is_name_char(c)]+) _ {? found.eq_ignore_ascii_case(keyword).then_some(()).ok_or("") } }

@@ -7,11 +7,12 @@
 //! |---|---|
 //! | [`field`] | the properties of an item that rules can name |
 //! | [`filter`] | compiled filters and their evaluation |
-//! | [`grammar`] | the parser of the filter language |
+//! | [`grammar`] | the parser of filters and formulas |
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
 //! | [`boost`] | the effect of a boost on each kind of score |
+//! | [`formula`] | boosts whose factor is computed for each item |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |
 //! | [`cursor`] | the state that a client carries from page to page |
@@ -20,6 +21,7 @@ pub mod boost;
 pub mod cursor;
 pub mod field;
 pub mod filter;
+pub mod formula;
 pub mod grammar;
 pub mod page;
 pub mod references;

@@ -390,6 +390,8 @@ mod tests {
             item,
             reasons: Vec::new(),
             main_reason: None,
+            features: Vec::new(),
+            formula_factor: None,
             probability: None,
         }
     }

@@ -7,6 +7,7 @@
 
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, NumericValue, VIEWED_ITEM_PREFIX, split_tags};
 use crate::filter::{FilterClause, ItemFilter, Predicate, ReferenceComparison};
+use crate::formula::BoostFormula;
 use crate::rules::CompiledRules;
 use crate::value_kinds::ValueKind;
 use docent_types::codec::NUMBERED_FIELDS_FORMAT;
@@ -56,7 +57,8 @@ pub struct ReferenceValues<'a> {
 impl CompiledRules {
     /// Returns everything that any rule refers to.
     pub fn references(&self) -> BTreeSet<RuleReference<'_>> {
-        self.all_clauses().flat_map(clause_references).collect()
+        let formula_fields = self.formula.iter().flat_map(BoostFormula::numeric_fields);
+        self.all_clauses().flat_map(clause_references).chain(formula_fields.filter_map(field_reference)).collect()
     }
 
     /// Returns the names of the user attributes that any rule reads.
@@ -73,10 +75,11 @@ impl CompiledRules {
         self.scan_filter.filter.clauses().flat_map(clause_references).any(|named| named == reference)
     }
 
-    /// Returns true if a rule tests the value with `has`, which shows that it expects requests without it.
+    /// Returns true if a rule tests the value with `has` or gives it a `default`, and so expects requests without it.
     pub fn tests_presence_of(&self, reference: RuleReference<'_>) -> bool {
-        self.all_clauses()
-            .any(|clause| clause.predicate == Predicate::Exists && left_reference(clause) == Some(reference))
+        let tests = self.all_clauses().filter(|clause| clause.predicate == Predicate::Exists);
+        let mut fields = tests.map(|clause| &clause.operand.field).chain(&self.fields_with_default);
+        fields.any(|field| field_reference(field) == Some(reference))
     }
 
     /// Returns true if `name` has the form `item.NAME`, and a rule reads that field of the viewed item.
@@ -88,8 +91,12 @@ impl CompiledRules {
     /// Checks that every member of the cluster can parse and evaluate these rules.
     ///
     /// # Errors
-    /// `Conflict` for the field `filter`, if they have syntax that 0.1.0 lacks and the upgrade is not finalized.
+    /// `Conflict`, naming the field, if they have syntax that 0.1.0 lacks and the upgrade is not finalized.
     pub fn check_cluster_format(&self, metadata: &ClusterMetadata) -> Result<()> {
+        if self.formula.is_some() {
+            let support = metadata.require_format(NUMBERED_FIELDS_FORMAT, "a boost formula");
+            support.map_err(|error| error.with_field_prefix("boost_formula"))?;
+        }
         if !self.all_clauses().any(needs_format_34) {
             return Ok(());
         }
@@ -116,8 +123,15 @@ impl CompiledRules {
         let values =
             if values.can_personalize { values } else { ReferenceValues { attributes: &no_attributes, ..values } };
         let boosts = rules.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
-        for filter in boosts.chain(rules.reserves.iter_mut().map(|(filter, _)| filter)) {
+        let conditions = rules.formula.iter_mut().flat_map(BoostFormula::conditions_mut);
+        for filter in boosts.chain(conditions).chain(rules.reserves.iter_mut().map(|(filter, _)| filter)) {
             *filter = filter.replace_clauses(|clause| values.resolve_clause(clause))?;
+        }
+        for field in rules.formula.iter_mut().flat_map(BoostFormula::numeric_fields_mut) {
+            let Some(reference) = field_reference(field) else { continue };
+            let text = values.whole_text(reference);
+            // A longer text is no number, time or place, and need not be sent to the shards.
+            *field = ItemField::Literal(if text.len() <= MAX_LITERAL_BYTES { text } else { String::new() });
         }
         Ok(rules)
     }
@@ -174,7 +188,8 @@ impl CompiledRules {
     fn all_clauses(&self) -> impl Iterator<Item = &FilterClause> {
         let boosts = self.scan_filter.boosts.iter().map(|(filter, _)| filter);
         let reserves = self.reserves.iter().map(|(filter, _)| filter);
-        boosts.chain(reserves).chain([&self.scan_filter.filter]).flat_map(ItemFilter::clauses)
+        let filters = boosts.chain(reserves).chain([&self.scan_filter.filter]);
+        filters.flat_map(ItemFilter::clauses).chain(self.formula.iter().flat_map(BoostFormula::clauses))
     }
 }
 
@@ -189,8 +204,8 @@ fn needs_format_34(clause: &FilterClause) -> bool {
     }
 }
 
-fn left_reference(clause: &FilterClause) -> Option<RuleReference<'_>> {
-    match &clause.operand.field {
+fn field_reference(field: &ItemField) -> Option<RuleReference<'_>> {
+    match field {
         ItemField::UserAttribute(name) => Some(RuleReference::UserAttribute(name)),
         ItemField::ViewedItem(name) => Some(RuleReference::ViewedItem(name)),
         _ => None,
@@ -207,7 +222,7 @@ fn right_reference(clause: &FilterClause) -> Option<(RuleReference<'_>, Referenc
 }
 
 fn clause_references(clause: &FilterClause) -> impl Iterator<Item = RuleReference<'_>> {
-    left_reference(clause).into_iter().chain(right_reference(clause).map(|(reference, _)| reference))
+    field_reference(&clause.operand.field).into_iter().chain(right_reference(clause).map(|(reference, _)| reference))
 }
 
 impl ReferenceValues<'_> {
@@ -215,7 +230,7 @@ impl ReferenceValues<'_> {
     fn resolve_clause(&self, clause: &FilterClause) -> Result<ItemFilter> {
         let operand = clause.operand.clone();
         let predicate = self.resolve_predicate(clause)?;
-        let texts = match (&clause.operand.field, left_reference(clause)) {
+        let texts = match (&clause.operand.field, field_reference(&clause.operand.field)) {
             (_, Some(reference)) => self.texts(reference),
             (ItemField::Literal(text), None) => BTreeSet::from([text.clone()]),
             (_, None) => return Ok(ItemFilter::new(operand, predicate)),

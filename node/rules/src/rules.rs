@@ -5,7 +5,8 @@
 
 use crate::field::{FieldOperand, ItemField};
 use crate::filter::{ItemFilter, ScanFilter};
-use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse};
+use crate::formula::BoostFormula;
+use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse, parse_formula};
 use crate::value_kinds::AttributeComparison;
 use docent_types::rules::{BusinessRules, Cap, Pin, Reserve};
 use docent_types::schema::AttributeTypes;
@@ -23,6 +24,10 @@ pub struct CompiledRules {
     pub conjuncts: Vec<FilterConjunct>,
     /// The filter and the boosts that shards apply.
     pub scan_filter: ScanFilter,
+    /// The boost that shards compute for the best hits of their scans.
+    pub formula: Option<BoostFormula>,
+    /// The fields for which the formula has a `default`.
+    pub(crate) fields_with_default: Vec<ItemField>,
     /// The comparisons of attributes in the filters and boosts, to be checked against the values that shards hold.
     pub comparisons: Vec<AttributeComparison>,
     pub pins: Vec<Pin>,
@@ -79,6 +84,17 @@ impl CompiledRules {
                 .parse_filter(&boost.filter, boost_origin, context)
                 .map_err(|error| error.with_field_prefix(&format!("boost[{index}]")))?;
             rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
+        }
+
+        if let Some(text) = &options.boost_formula
+            && !text.trim().is_empty()
+        {
+            let origin = if request.boost_formula.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
+            let parsed = parse_formula(text, context)?;
+            rules.report_type_mismatch(parsed.type_mismatch, origin, "the formula")?;
+            rules.comparisons.extend(parsed.comparisons);
+            rules.fields_with_default = parsed.fields_with_default;
+            rules.formula = Some(parsed.formula);
         }
 
         let reserve_origin = if request.reserve.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
@@ -142,7 +158,8 @@ impl CompiledRules {
         let conjuncts = self.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
         let boosts = self.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         let reserves = self.reserves.iter_mut().map(|(filter, _)| filter);
-        for filter in conjuncts.chain(boosts).chain(reserves).chain([&mut self.scan_filter.filter]) {
+        let conditions = self.formula.iter_mut().flat_map(BoostFormula::conditions_mut);
+        for filter in conjuncts.chain(boosts).chain(reserves).chain(conditions).chain([&mut self.scan_filter.filter]) {
             filter
                 .replace_user_ids(declared, &replace)
                 .map_err(|error| Error { field: Some("filter".to_owned()), ..error })?;
@@ -150,8 +167,7 @@ impl CompiledRules {
         Ok(())
     }
 
-    /// Parses a filter and records its comparisons. A type mismatch is an error in a request and a warning in a
-    /// scenario.
+    /// Parses a filter and records its comparisons.
     fn parse_filter(
         &mut self,
         text: &str,
@@ -159,14 +175,19 @@ impl CompiledRules {
         context: ParseContext<'_>,
     ) -> Result<Vec<FilterConjunct>> {
         let parsed = parse(text, context)?;
-        if let Some(error) = parsed.type_mismatch {
-            match origin {
-                RuleOrigin::Request => return Err(error),
-                RuleOrigin::Scenario => self.warnings.push(format!("a filter of the scenario, {}", error.message)),
-            }
-        }
+        self.report_type_mismatch(parsed.type_mismatch, origin, "a filter")?;
         self.comparisons.extend(parsed.comparisons);
         Ok(parsed.conjuncts)
+    }
+
+    /// Turns a type mismatch into an error in a request, and into a warning in a scenario.
+    fn report_type_mismatch(&mut self, mismatch: Option<Error>, origin: RuleOrigin, rule: &str) -> Result<()> {
+        let Some(error) = mismatch else { return Ok(()) };
+        match origin {
+            RuleOrigin::Request => return Err(error),
+            RuleOrigin::Scenario => self.warnings.push(format!("{rule} of the scenario, {}", error.message)),
+        }
+        Ok(())
     }
 }
 

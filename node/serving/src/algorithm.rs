@@ -12,6 +12,7 @@ use docent_types::item::{Item, ItemState};
 use docent_types::query::FeatureContribution;
 use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSpec;
+use docent_types::user_vector::UserVector;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -39,6 +40,8 @@ pub struct UserFeedback {
     pub disliked: Vec<Interaction>,
     /// The user's attributes.
     pub attribute_features: Vec<ContextFeature>,
+    /// The request's vector, or else the imported one. Only a version with imported vectors of that length gets one.
+    pub user_vector: Option<UserVector>,
 }
 
 /// Model rows by item. An item without a row in the version has no entry.
@@ -217,6 +220,11 @@ pub trait Retriever: Debug + Send + Sync {
     /// follows the number of items and the size of the query. It decides on which thread the search runs.
     fn unfiltered_work(&self) -> Option<usize> {
         None
+    }
+
+    /// Estimates what a costly ranker adds to every search, in the units of [`Self::unfiltered_work`].
+    fn ranking_work(&self) -> usize {
+        0
     }
 
     /// Returns true if no item is searchable.

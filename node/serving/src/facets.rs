@@ -9,12 +9,13 @@ use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
 use docent_rules::field::{ItemField, NumericValue};
 use docent_rules::filter::{FilterClause, Predicate};
+use docent_rules::formula::BatchValue;
 use docent_rules::value_kinds::{ValueKind, ValueKinds};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::TAG_SEPARATOR;
 use docent_types::store_row::StoreRow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The filterable metadata of one shard. Items are numbered as they arrive and keep their number, deleted or not.
@@ -27,6 +28,15 @@ pub(crate) struct FacetIndex {
     stores: StoreIndex,
     /// Increases whenever the values of an item change.
     revision: u64,
+}
+
+/// What a shard holds of the attributes that a rule names. The gateway turns it into warnings.
+#[derive(Debug, Default)]
+pub(crate) struct AttributeSummary {
+    /// The attributes that no item has, sorted.
+    pub(crate) absent_attributes: Vec<String>,
+    /// The bits of the [`ValueKinds`] of each attribute that the catalog has.
+    pub(crate) value_kinds: Vec<(String, u16)>,
 }
 
 #[derive(Debug)]
@@ -284,6 +294,59 @@ impl FacetIndex {
     pub(crate) fn value_kinds(&self, field: &ItemField) -> Option<ValueKinds> {
         let column = self.columns.get(field)?;
         Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())
+    }
+
+    /// Summarizes those of `fields` that are attributes.
+    pub(crate) fn summarize_attributes(
+        &self,
+        fields: BTreeSet<&ItemField>,
+        store_code: Option<&str>,
+    ) -> AttributeSummary {
+        let mut summary = AttributeSummary::default();
+        for field in fields {
+            let ItemField::Attribute(name) = field else { continue };
+            match self.value_kinds(field) {
+                Some(kinds) => summary.value_kinds.push((name.clone(), kinds.0)),
+                None if store_code.is_some_and(|code| self.stores.may_have_field(code, field)) => {}
+                None => summary.absent_attributes.push(name.clone()),
+            }
+        }
+        summary
+    }
+
+    /// Returns the numbers of a batch of items, and prefetches their values. Reading those is mostly waiting for memory.
+    pub(crate) fn look_up_batch(&self, ids: &[&ItemId]) -> Vec<Option<u32>> {
+        let item_numbers: Vec<Option<u32>> = ids.iter().map(|id| self.item_number(id.as_str())).collect();
+        for item_number in item_numbers.iter().flatten() {
+            docent_index::prefetch(&*self.items[*item_number as usize].values);
+        }
+        item_numbers
+    }
+
+    /// Returns the values that a batch of items has for a field, in the catalog or in a store.
+    pub(crate) fn batch_values(
+        &self,
+        item_numbers: &[Option<u32>],
+        field: &ItemField,
+        store_code: Option<&str>,
+    ) -> Vec<BatchValue<'_>> {
+        let store_code = store_code.filter(|code| self.stores.may_have_field(code, field));
+        let shared_field = self.columns.get_key_value(field).map(|(shared_field, _)| shared_field);
+        let mut texts = Vec::with_capacity(item_numbers.len());
+        for (index, item_number) in item_numbers.iter().enumerate() {
+            let Some(item_number) = *item_number else { continue };
+            if let Some(text) = store_code.and_then(|code| self.stores.value(code, item_number, field)) {
+                texts.push((index, text));
+            } else if let Some(shared_field) = shared_field {
+                let item_values = self.items[item_number as usize].values.iter();
+                let of_field = item_values.filter(|value| Arc::ptr_eq(&value.field, shared_field));
+                for value in of_field {
+                    docent_index::prefetch(&*value.text);
+                    texts.push((index, &*value.text));
+                }
+            }
+        }
+        texts.into_iter().map(|(index, text)| BatchValue::from_text(index, text)).collect()
     }
 
     /// Returns the items, among the first `item_count` numbers, whose metadata satisfies a clause.

@@ -3,7 +3,7 @@
 //! The allowed items are split into tiers of equal boost, and each tier is searched separately. A factor preserves the
 //! order within its tier, so merging the tiers gives the true top k, and no algorithm has to know about boosts.
 
-use crate::facets::FacetIndex;
+use crate::facets::{AttributeSummary, FacetIndex};
 use crate::popularity::PopularityIndex;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset};
 use docent_proto::internal::query::EncodedQuery;
@@ -237,16 +237,7 @@ impl FilterEvaluator {
             popularity: popularity_revision,
             store: store_code.map(|code| (code.to_owned(), facets.stores().store_revision(code))),
         };
-        let mut absent_attributes = Vec::new();
-        let mut value_kinds = Vec::new();
-        for field in fields {
-            let ItemField::Attribute(name) = field else { continue };
-            match facets.value_kinds(field) {
-                Some(kinds) => value_kinds.push((name.clone(), kinds.0)),
-                None if store_code.is_some_and(|code| facets.stores().may_have_field(code, field)) => {}
-                None => absent_attributes.push(name.clone()),
-            }
-        }
+        let AttributeSummary { absent_attributes, value_kinds } = facets.summarize_attributes(fields, store_code);
         drop(facets);
 
         let has_several_clauses = scan_filter.fields().count() > 1;

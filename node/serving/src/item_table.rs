@@ -2,9 +2,11 @@
 //! The indexes that rank by live counts also follow the popularity counts.
 
 mod click_search;
+mod formula_rescoring;
 mod products;
 
 pub use click_search::ClickRequest;
+pub use formula_rescoring::FormulaRescorer;
 
 use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ShardItems};
 use crate::availability::AvailabilityTracker;

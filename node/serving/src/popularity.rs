@@ -692,6 +692,11 @@ impl PopularityIndex {
         ranking.into_iter().take(n).map(|(Reverse(score), key)| to_scored_item(&key.id, score)).collect()
     }
 
+    /// Returns an item's score as in [`PopularityIndex::top_items`] without a window.
+    pub(crate) fn score(&self, id: &ItemId) -> f32 {
+        self.items.get(&id.into()).map_or(0.0, |entry| score_in_likes(entry.score))
+    }
+
     /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].
     pub(crate) fn scores(&self) -> impl Iterator<Item = (&ItemId, f32)> {
         self.ranked.iter().map(|(Reverse(score), key)| (&key.id, score_in_likes(*score)))

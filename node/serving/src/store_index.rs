@@ -94,6 +94,13 @@ impl StoreIndex {
         }
     }
 
+    /// Returns the value that an item has in a store in place of the catalog's, if any.
+    pub(crate) fn value(&self, store_code: &str, item_number: u32, field: &ItemField) -> Option<&str> {
+        let ItemField::Attribute(name) = field else { return None };
+        let values = self.stores.get(store_code)?.rows.get(&item_number)?;
+        values.iter().find(|value| *value.name == **name).map(|value| &*value.text)
+    }
+
     /// Corrects the items that match a clause in the catalog, for those that have a value of their own in a store.
     pub(crate) fn override_matches(&self, store_code: &str, clause: &FilterClause, matching: &mut Bitmap) {
         let ItemField::Attribute(name) = &clause.operand.field else { return };

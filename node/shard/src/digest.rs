@@ -44,6 +44,7 @@ impl ContentHashChain {
             RecordKind::User
             | RecordKind::Blocks
             | RecordKind::Enrollments
+            | RecordKind::UserVector
             | RecordKind::Item
             | RecordKind::Erased
             | RecordKind::Deleted

@@ -170,6 +170,7 @@ impl UserShard {
             event_id_hashes = removed.newest_id_hashes;
             tx.delete(self.key(RecordKind::User, user_id));
             tx.delete(self.key(RecordKind::Blocks, user_id));
+            self.clear_vectors(tx, user_id)?;
             self.stored_recommendations(user_id).expire(tx, i64::MAX)?;
         }
         self.clear_enrollments(tx, user_id)?;

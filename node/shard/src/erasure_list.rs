@@ -121,7 +121,7 @@ impl UserShard {
     }
 
     /// Returns the time of the erasure mark of the user whose data a record holds. Returns `None` if the user has no
-    /// mark, or if the record is not a profile, a block list, an event or a list of enrollments.
+    /// mark, or if the record is not a profile, a block list, an event, a vector or a list of enrollments.
     fn erasure_time_of_owner(
         &self,
         view: &dyn StateView,
@@ -132,7 +132,14 @@ impl UserShard {
             return Ok(current.erased_ms);
         }
         let parsed = key::parse(record_key).ok_or_else(|| corruption_error("a key in a backup is malformed"))?;
-        if !matches!(parsed.kind, RecordKind::User | RecordKind::Blocks | RecordKind::Event | RecordKind::Enrollments) {
+        if !matches!(
+            parsed.kind,
+            RecordKind::User
+                | RecordKind::Blocks
+                | RecordKind::Event
+                | RecordKind::Enrollments
+                | RecordKind::UserVector
+        ) {
             return Ok(None);
         }
         let (user_id, after_id) = key::split_id(parsed.suffix)?;

@@ -110,6 +110,7 @@ impl UserShard {
         if self.user_record(view, user_id)? != Some(UserRecord::default())
             || view.contains(&self.key(RecordKind::Blocks, user_id))?
             || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?
+            || !self.vectors(view, user_id)?.is_empty()
         {
             return Ok(true);
         }

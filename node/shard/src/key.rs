@@ -73,6 +73,8 @@ pub enum RecordKind {
     Enrollments = 34,
     /// The times of the latest writes in one slot, by hashes of their ids.
     UserWriteTimes = 35,
+    /// A user's imported vector. The id of its vector set follows the user id in the key. Since format 34.
+    UserVector = 36,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -122,6 +124,7 @@ impl RecordKind {
             RecommendationWindow,
             Enrollments,
             UserWriteTimes,
+            UserVector,
             IngestCount,
             UserSplit,
             Purge,

@@ -30,6 +30,7 @@
 //! | [`item`] | [`ItemShard`]: item metadata, take-downs and deletions |
 //! | [`item_import`] | partial updates of items by imports, their undo log, and the rows of stores |
 //! | `user_import` | partial updates of users by imports |
+//! | [`user_vectors`] | the vectors that were imported for users |
 //! | `conditional_write` | writes that apply only at an expected revision |
 //! | `idempotency` | deduplication of retried writes |
 //! | [`late_writes`] | the rejection of writes that have waited while newer ones were applied |
@@ -91,6 +92,7 @@ mod training_exposure;
 pub mod user;
 mod user_export;
 mod user_import;
+pub mod user_vectors;
 pub mod view;
 
 pub use digest::ShardDigest;

@@ -291,6 +291,8 @@ impl UserShard {
         tx.delete(self.key(RecordKind::Blocks, &link.visitor));
         self.stored_recommendations(&link.visitor).expire(tx, i64::MAX)?;
         self.clear_enrollments(tx, &link.visitor)?;
+        // The account does not inherit a vector, which would hide the rest of its history.
+        self.clear_vectors(tx, &link.visitor)?;
 
         visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();

@@ -17,6 +17,7 @@ use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::event::validate_name;
 use docent_types::experiment::Enrollment;
+use docent_types::user_vector::validate_user_vector;
 use docent_types::{EventId, ItemId, Keyspace, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
@@ -149,7 +150,7 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         }
         UserSplit | ItemSplit | UserWriteTimes | ItemWriteTimes => true,
         User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo
-        | StoreRow => false,
+        | StoreRow | UserVector => false,
     }
 }
 
@@ -310,6 +311,8 @@ fn has_valid_slot_and_suffix(hasher: SlotHasher, parsed: &key::ParsedKey<'_>) ->
             };
             let is_valid_rest = if kind == RecordKind::Event {
                 std::str::from_utf8(rest).is_ok_and(|event_id| EventId::new(event_id).is_ok())
+            } else if kind == RecordKind::UserVector {
+                rest.len() == size_of::<u64>()
             } else if kind == RecordKind::StoreRow {
                 std::str::from_utf8(rest).is_ok_and(|code| validate_name("store_code", code).is_ok())
             } else {
@@ -337,6 +340,8 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         RecordKind::Erased | RecordKind::ImportedErasure => {
             decode::<ErasedRecord>("mark of an erased user", value).is_ok()
         }
+        RecordKind::UserVector => decode::<Vec<f32>>("user's vector", value)
+            .is_ok_and(|vector| validate_user_vector("vector", &vector).is_ok()),
         RecordKind::Enrollments => decode::<Vec<Enrollment>>("list of enrollments", value).is_ok(),
         RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
         RecordKind::MergeActivity

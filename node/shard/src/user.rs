@@ -184,6 +184,14 @@ impl UserShard {
                 }
                 Ok((UserOutcome::Done, ApplyEffects::default()))
             }
+            UserCommand::PutVectors { vector_set, rows } => self.put_vectors(tx, vector_set, rows),
+            UserCommand::RemoveVectors { vectors } => {
+                for (user_id, vector_set) in vectors {
+                    tx.delete(self.vector_key(&user_id, vector_set));
+                }
+                // No version uses these vectors, so no cached query is affected.
+                Ok((UserOutcome::Done, ApplyEffects::default()))
+            }
             UserCommand::ExpireEvents { events, progress } => self.expire_events(tx, events, &progress),
             UserCommand::RefundOrder { user_id, session_id, timestamp_ms } => {
                 self.refund_order(tx, user_id, &session_id, timestamp_ms)

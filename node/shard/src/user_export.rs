@@ -39,6 +39,7 @@ impl UserShard {
                 erasures: erasures.for_export(user_id),
                 recommendations: store.read_with_events(view, i64::MIN, usize::MAX)?,
                 enrollments: self.enrollments(view, user_id)?,
+                vectors: self.vectors(view, user_id)?,
             };
         }
         let (events, next) = self.events_after(view, user_id, after, (MAX_PAGE_EVENTS, MAX_PAGE_BYTES))?;
@@ -64,6 +65,8 @@ mod tests {
     use docent_types::experiment::{Enrollment, ExperimentId};
     use docent_types::merge::{MergeLink, MergeStep};
     use docent_types::recommendation_store::StoredRecommendation;
+    use docent_types::user::User;
+    use docent_types::user_vector::UserVectorRow;
     use std::ops::ControlFlow;
 
     /// Returns true if the export shows the records of a kind. There is no wildcard, so this stops compiling when a
@@ -72,7 +75,7 @@ mod tests {
         use RecordKind::*;
         match kind {
             User | Blocks | Event | Erased | StoredRecommendation | RecommendationWindow | Enrollments => true,
-            ImportedErasure | ImportedErasureKeys => true,
+            ImportedErasure | ImportedErasureKeys | UserVector => true,
             // These name a person only during a merge or an erasure, which the gateway finishes before an export.
             PendingErasures | MergeActivity => false,
             // These name no person.
@@ -143,6 +146,10 @@ mod tests {
         };
         let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
         apply(&mut view, UserCommand::Enroll { user_id: person(), enrollment });
+        let users = shard().user(&view, &person()).unwrap().map(|user| User { last_erased_ms: None, ..user });
+        apply(&mut view, UserCommand::ImportUsers { users: users.into_iter().collect(), restore_deleted: true });
+        let rows = vec![UserVectorRow { user_id: person(), vector: [0.5].into() }];
+        apply(&mut view, UserCommand::PutVectors { vector_set: 1, rows });
         let recommendations = vec![(person(), recommendation)];
         apply(
             &mut view,

@@ -129,6 +129,7 @@ impl UserVectorExport {
     async fn pages_for_slot(&self, slot: u16) -> Result<Vec<ExportPage>> {
         let user_ids = list_user_ids(&*self.view, SlotRange { first: slot, end: slot + 1 })?;
         let schema = self.user_queries.schema();
+        let vector_set = self.user_queries.vector_set(self.version);
         let mut pages = Vec::new();
         for page_user_ids in user_ids.chunks(USERS_PER_PAGE) {
             let mut histories = Vec::new();
@@ -137,7 +138,8 @@ impl UserVectorExport {
                 if let Some(history) = self.users.machine.history(&*self.view, user_id, interpretation)?
                     && history.consent.recommend
                 {
-                    histories.push((user_id.clone(), history));
+                    let stored = vector_set.map(|set| self.users.machine.usable_vector(&*self.view, user_id, set));
+                    histories.push((user_id.clone(), history, stored.transpose()?.flatten()));
                 }
             }
             let deadline = Deadline::after(PAGE_TIMEOUT);

@@ -6,11 +6,13 @@
 //! | `stubs` | filters out requests to create items that already exist |
 //! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
 //! | `export` | exports of a shard |
+//! | `examples` | serves the ranker's examples that this node's worker has kept |
 //! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
 //! | `exposure_gauges` | the gauges of what lists have shown |
 //! | `monitoring` | creates the counters at zero, and reports this node's own view of its health |
 //! | `readiness` | decides whether this node is ready for requests |
 
+pub(crate) mod examples;
 pub mod export;
 pub(crate) mod exposure_gauges;
 pub(crate) mod monitoring;

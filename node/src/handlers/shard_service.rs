@@ -4,6 +4,7 @@
 mod append_batch;
 mod click_search;
 mod exposure_summary;
+mod formula_search;
 mod history_items;
 mod product_search;
 mod request_span;
@@ -185,6 +186,7 @@ impl ShardService {
                 context,
                 at_ms,
                 experiment,
+                user_vector,
             } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 self.flood_throttle.record_shard_query(shard.collection);
@@ -198,6 +200,7 @@ impl ShardService {
                         max_history_sample,
                         &attribute_names,
                         requested,
+                        user_vector,
                         at_ms,
                         deadline,
                     )
@@ -562,9 +565,12 @@ impl ShardService {
     }
 
     /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
-    async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
+    async fn search(&self, mut search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
         let service = self.clone();
         let Some(collection) = search.shards.first().map(|first| first.shard.collection) else { return Ok(Vec::new()) };
+        if let Some(formula) = search.formula.take() {
+            return Box::pin(self.search_with_formula(collection, search, *formula, deadline)).await;
+        }
         self.flood_throttle.record_shard_query(collection);
         let priority = match self.search_priority(&search) {
             ScanPriority::Normal if self.is_search_cached(&search) => ScanPriority::Inline,
@@ -645,6 +651,7 @@ impl ShardService {
                     let retriever = index.retriever();
                     let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
                     work += retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan);
+                    work += retriever.ranking_work();
                 }
                 if work <= MAX_INLINE_WORK { ScanPriority::Inline } else { ScanPriority::Normal }
             }
@@ -925,6 +932,7 @@ impl ShardService {
             has_incomplete_counts,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            has_missing_factors: false,
             clicks: None,
         };
         Ok((result, template))

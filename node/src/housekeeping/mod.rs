@@ -7,6 +7,7 @@
 //! | `erasure_list` | writes the list of erasures and opt-outs to the backup location |
 //! | `recommendation_expiry` | removes expired stored recommendations |
 //! | `event_expiry` | deletes events at the end of their retention period |
+//! | `user_vector_cleanup` | removes the users' vectors that no version can use |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
 //! | `disk_monitor` | handles a full or corrupt disk |
@@ -23,3 +24,4 @@ pub(crate) mod purge;
 pub(crate) mod recommendation_expiry;
 pub mod scheduled_backup;
 pub mod split;
+pub(crate) mod user_vector_cleanup;

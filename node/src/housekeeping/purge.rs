@@ -375,7 +375,7 @@ impl Purger {
         }
     }
 
-    /// Drops the histories that training has cached, and deletes the checkpoints of finished jobs.
+    /// Drops the histories that training has cached, and deletes the checkpoints and examples of finished jobs.
     fn clear_caches(&self) -> Result<()> {
         let metadata = self.cluster_metadata.borrow().clone();
         self.worker.purge(|job| self.training_snapshots.may_be_running(&metadata, job)).map_err(internal_error)

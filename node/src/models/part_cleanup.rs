@@ -2,10 +2,8 @@
 
 use crate::internal_error;
 use crate::models::part_store::PartStore;
-use crate::models::staging::stored_versions;
 use docent_runtime::BlockingExecutor;
 use docent_types::Result;
-use docent_types::collection::CollectionView;
 use docent_types::metadata::{ClusterMetadata, JobState};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -44,8 +42,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Removes the parts that no stored version has and no restore may be waiting for, unless the time of their arrival
-/// `is_recent`. Returns true if any was kept only for that reason.
+/// Removes the parts that no stored version or upload has and no restore may be waiting for, unless the time of their
+/// arrival `is_recent`. Returns true if any was kept only for that reason.
 pub fn remove_unused_parts(
     part_store: &PartStore,
     metadata: &Arc<ClusterMetadata>,
@@ -53,8 +51,10 @@ pub fn remove_unused_parts(
 ) -> Result<bool> {
     let mut referenced: HashSet<&[u8; 32]> = HashSet::new();
     for collection in metadata.collections.iter() {
-        let view = CollectionView { cluster: metadata.clone(), collection: collection.clone() };
-        for model in stored_versions(&view).iter().filter_map(|version| collection.models.get(version)) {
+        for upload in collection.model_uploads.values() {
+            referenced.extend(upload.chunks.values().map(|chunk| &chunk.hash));
+        }
+        for model in collection.stored_models() {
             referenced.extend(model.parts.iter().chain([&model.global]).map(|part| &part.hash));
         }
     }

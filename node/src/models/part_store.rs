@@ -7,7 +7,7 @@ use docent_proto::internal::ServiceId;
 use docent_proto::internal::parts::{FetchPartRequest, StorePartRequest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{PeerClient, RpcHandler};
-use docent_runtime::disk::{Disk, DiskFile, atomic_file};
+use docent_runtime::disk::{Disk, DiskFile, DiskReserve, DiskSpaceLevel, atomic_file};
 use docent_runtime::{BlockingExecutor, Deadline, Platform};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::StreamExt;
@@ -309,24 +309,29 @@ impl PartStore {
     }
 }
 
-/// Streams this node's model parts to other nodes, and receives those of a backup.
-#[derive(Debug)]
-pub struct PartsHandler(pub Arc<PartStore>);
+/// Streams this node's model parts to other nodes, and receives those of a backup and the chunks of uploads.
+pub struct PartsHandler {
+    pub store: Arc<PartStore>,
+    pub disk_reserve: DiskReserve,
+}
 
 impl RpcHandler for PartsHandler {
     fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        let store = self.0.clone();
+        let store = self.store.clone();
+        let is_disk_low = self.disk_reserve.space_level() <= DiskSpaceLevel::Low;
         Box::pin(async move {
-            let piece: StorePartRequest = codec::decode("a piece of a model part", &body)?;
+            if is_disk_low {
+                return Err(Error::new(ErrorKind::Unavailable, "a node's disk is nearly full; see `docent status`"));
+            }
             let threads = store.threads;
-            let stored_bytes =
-                threads.run_blocking(move || store.put_piece(&piece)).await.map_err(internal_error)??;
+            let write = move || store.put_piece(&codec::decode("a piece of a model part", &body)?);
+            let stored_bytes = threads.run_blocking(write).await.map_err(internal_error)??;
             Ok(codec::encode(&stored_bytes))
         })
     }
 
     fn fetch(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
-        let store = self.0.clone();
+        let store = self.store.clone();
         Box::pin(async move {
             let request: FetchPartRequest = codec::decode("a request for a model part", &body)?;
             let path = store.path(&request.hash);

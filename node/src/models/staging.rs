@@ -313,13 +313,6 @@ impl EvictionTimer {
     }
 }
 
-/// Returns the versions whose parts stay on disk: the required ones and an evicted rollback target.
-pub fn stored_versions(view: &CollectionView) -> BTreeSet<u64> {
-    let mut versions = required_versions(view);
-    versions.extend(view.collection.evicted_rollback_target(&view.cluster));
-    versions
-}
-
 /// Returns the recorded holders of a part, followed by every alive node.
 fn possible_holders(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> Vec<NodeId> {
     let alive_nodes = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id);

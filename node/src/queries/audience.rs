@@ -29,10 +29,11 @@ impl AudienceReader<'_> {
         let end_slot = replica.slots.end;
         let item_ids = self.with_other_variants(item_id, deadline).await?;
         let user_queries = self.user_queries.clone();
+        let machine = users.machine;
         let scanned = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
             let schema = user_queries.schema();
             let interpretation = user_queries.event_interpretation(&schema);
-            let eligibility = AudienceEligibility { shard: &users.machine, view, item_ids: &item_ids, interpretation };
+            let eligibility = AudienceEligibility { shard: &machine, view, item_ids: &item_ids, interpretation };
             eligibility.scan(list_scope(&page, end_slot))
         })
         .await?;
@@ -41,7 +42,8 @@ impl AudienceReader<'_> {
         let mut candidates = Vec::new();
         for ScannedUser { user_id, history } in scanned.entries {
             let Some(history) = history else { continue };
-            candidates.extend(self.user_queries.audience_candidate(user_id, history, version, deadline).await?);
+            let vector = self.user_queries.stored_vector(&replica, &users, &user_id, version)?;
+            candidates.extend(self.user_queries.audience_candidate(user_id, history, vector, version, deadline).await?);
             // Fold-in runs on a serving thread, where other requests must not wait for a whole page.
             tokio::task::yield_now().await;
         }

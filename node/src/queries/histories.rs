@@ -318,7 +318,7 @@ impl HistoryReader {
         UserFeedback {
             liked: keep_newest(positives, self.history_max),
             disliked: keep_newest(negatives, MAX_DISLIKES),
-            attribute_features: Vec::new(),
+            ..UserFeedback::default()
         }
     }
 

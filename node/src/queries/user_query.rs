@@ -22,7 +22,9 @@ use docent_shard::recommendation_store::UserRecommendationStore;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
+use docent_types::user_vector::UserVector;
 use docent_types::{CollectionId, ItemId, LogPosition, Result, UserId};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -93,6 +95,7 @@ impl UserQueryService {
         max_history_sample: u32,
         attribute_names: &[String],
         requested: CacheVersion,
+        request_vector: Option<UserVector>,
         at_ms: Option<i64>,
         deadline: Deadline,
     ) -> Result<UserState> {
@@ -131,6 +134,7 @@ impl UserQueryService {
             return Ok(state);
         }
         let history = match history {
+            None if request_vector.is_some() => Arc::default(),
             None => return Ok(state),
             Some(Ok(history)) => history,
             Some(Err(error)) => {
@@ -171,14 +175,23 @@ impl UserQueryService {
         }
 
         let cache_key = user_id.as_arc();
-        if let Some(query) = query_cache.get(cache_key, cache_version) {
+        let version = cache_version.model_version;
+        let is_cacheable = request_vector.is_none();
+        if is_cacheable && let Some(query) = query_cache.get(cache_key, cache_version) {
             return Ok(UserState { query, ..state });
         }
+        let user_vector = match request_vector {
+            Some(vector) => Some(vector),
+            None => self.stored_vector(replica, users, user_id, version)?,
+        };
+        let feedback = with_user_vector(&history.feedback, user_vector);
         // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
         let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
-        match self.build_query(&history.feedback, cache_version.model_version, fold_in_deadline).await {
+        match self.build_query(&feedback, version, fold_in_deadline).await {
             Ok(query) => {
-                query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
+                if is_cacheable {
+                    query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
+                }
                 Ok(UserState { query, ..state })
             }
             Err(error) => {
@@ -186,6 +199,23 @@ impl UserQueryService {
                 Ok(UserState { has_fold_in_failed: true, ..state })
             }
         }
+    }
+
+    /// Returns the id of a version's imported vectors, if it has any.
+    pub(crate) fn vector_set(&self, version: u64) -> Option<u64> {
+        self.collection.state().vector_set_of_version(version).map(|set| set.id)
+    }
+
+    /// Reads the vector that was imported for a user and a version. The caller must have passed the read barrier.
+    pub(crate) fn stored_vector(
+        &self,
+        replica: &LocalReplica,
+        users: &UserReplicaState,
+        user_id: &UserId,
+        version: u64,
+    ) -> Result<Option<UserVector>> {
+        let Some(vector_set) = self.vector_set(version) else { return Ok(None) };
+        users.machine.usable_vector(&*replica.view()?, user_id, vector_set)
     }
 
     /// Applies a request's context and time to the query in `state`, unless the user opted out of recommendations.
@@ -279,16 +309,27 @@ impl UserQueryService {
         let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
             return Ok(vec![Vec::new(); candidates.len()]);
         };
-        self.compute_reasons(&user.history?.feedback, version, candidates, options, deadline).await
+        let history = user.history?;
+        let feedback = with_user_vector(&history.feedback, self.stored_vector(replica, users, user_id, version)?);
+        self.compute_reasons(&feedback, version, candidates, options, deadline).await
     }
 
     /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
     /// candidates if it has any.
     pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
-        let FoldInRequest { version, signals, context, candidates, reasons: options, is_bought_together, at_ms } =
-            basket;
+        let FoldInRequest {
+            version,
+            signals,
+            context,
+            candidates,
+            reasons: options,
+            is_bought_together,
+            user_vector,
+            at_ms,
+        } = basket;
         let history = UserHistoryView::from_signals(&signals)?;
-        let feedback = self.histories.build_feedback(history.positives, history.negatives);
+        let feedback =
+            UserFeedback { user_vector, ..self.histories.build_feedback(history.positives, history.negatives) };
         if is_bought_together {
             let loaded = self.collection.models.get(version)?;
             let rows = self.fetch_history_rows(&feedback, &loaded, deadline).await?;
@@ -324,7 +365,10 @@ impl UserQueryService {
         let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
             return Ok(MeasuredReasons::default());
         };
-        self.measure_reasons(&user.history?.feedback, request, deadline).await
+        let history = user.history?;
+        let feedback =
+            with_user_vector(&history.feedback, self.stored_vector(replica, users, user_id, request.version)?);
+        self.measure_reasons(&feedback, request, deadline).await
     }
 
     /// Measures which items of a basket or a cart raised the rows of a list.
@@ -386,7 +430,7 @@ impl UserQueryService {
     /// Computes the vectors of a page of users, for an export. Users for whom the model yields no vector are omitted.
     pub async fn user_vectors(
         &self,
-        histories: Vec<(UserId, UserHistoryView)>,
+        histories: Vec<(UserId, UserHistoryView, Option<UserVector>)>,
         version: u64,
         deadline: Deadline,
     ) -> Result<Vec<(String, Vec<f32>)>> {
@@ -394,8 +438,9 @@ impl UserQueryService {
         // Fail even for an empty page if the algorithm has no user vectors.
         loaded.model.user_vector(&UserFeedback::default(), &RowsByItem::new())?;
         let mut vectors = Vec::new();
-        for (user_id, history) in histories {
-            let feedback = self.histories.build_feedback(history.positives, history.negatives);
+        for (user_id, history, user_vector) in histories {
+            let feedback =
+                UserFeedback { user_vector, ..self.histories.build_feedback(history.positives, history.negatives) };
             let rows = self.fetch_history_rows(&feedback, &loaded, deadline).await?;
             if let Some(vector) = loaded.model.user_vector(&feedback, &rows)? {
                 vectors.push((user_id.to_string(), vector));
@@ -405,19 +450,21 @@ impl UserQueryService {
     }
 
     /// Builds a user's query for an audience. It has no context, because nobody knows when and where the user will hear
-    /// of the item. Returns `None` if the model can infer nothing, or if the user has no likes: scores that rest on
-    /// attributes alone are not on the same scale.
+    /// of the item. Returns `None` if the model can infer nothing, or if the user has neither likes nor a vector:
+    /// scores that rest on attributes alone are not on the same scale.
     pub async fn audience_candidate(
         &self,
         user_id: UserId,
         history: UserHistoryView,
+        user_vector: Option<UserVector>,
         version: u64,
         deadline: Deadline,
     ) -> Result<Option<AudienceCandidate>> {
-        if history.positives.is_empty() {
+        if history.positives.is_empty() && user_vector.is_none() {
             return Ok(None);
         }
-        let summary = self.histories.summarize(history)?;
+        let mut summary = self.histories.summarize(history)?;
+        summary.feedback.user_vector = user_vector;
         let loaded = self.collection.models.get(version)?;
         let rows = self.fetch_history_rows(&summary.feedback, &loaded, deadline).await?;
         let now_ms = self.event_interpretation(&self.schema()).now_ms;
@@ -439,6 +486,14 @@ impl UserQueryService {
     pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
         self.histories.event_interpretation(schema)
     }
+}
+
+/// Adds a vector to a cached history, which is copied only if there is one.
+fn with_user_vector(feedback: &UserFeedback, user_vector: Option<UserVector>) -> Cow<'_, UserFeedback> {
+    if user_vector.is_none() {
+        return Cow::Borrowed(feedback);
+    }
+    Cow::Owned(UserFeedback { user_vector, ..feedback.clone() })
 }
 
 /// Returns up to `limit` items of a history, each with whether it is liked. Likes are sampled at even intervals, and

@@ -238,12 +238,16 @@ impl ItemInput for SnapshotInput {
         scan_deleted_labels(&*shard.view, slots, visit).map_err(input_error)
     }
 
+    fn product_id(&self, item_id: &str) -> Option<Arc<str>> {
+        Some(self.products.product_id(item_id)?.as_arc().clone())
+    }
+
     fn schema(&self) -> Arc<Schema> {
         self.schema.clone()
     }
 }
 
-/// Reads the parts of earlier versions, for a warm start, downloading those that are missing.
+/// Reads the parts of earlier versions and the chunks of uploads, downloading those that are missing.
 pub struct ModelPartFetcher {
     pub part_store: Arc<PartStore>,
     pub peer_client: Arc<dyn PeerClient>,
@@ -254,7 +258,9 @@ impl PartSource for ModelPartFetcher {
         let holders: Vec<NodeId> = part.holders.iter().copied().map(NodeId).collect();
         async move {
             let result = self.part_store.fetch(&part.blake3, part.bytes, &holders, &*self.peer_client).await;
-            result.map_err(|error| input_error(format!("an earlier model version cannot be read: {}", error.message)))
+            result.map_err(|error| {
+                input_error(format!("an earlier version or an upload cannot be read: {}", error.message))
+            })
         }
         .boxed()
     }

@@ -17,15 +17,17 @@ use docent_train::algorithm::TrainableAlgorithms;
 use docent_train::driver::TrainingDriver;
 use docent_train::plan::{DatasetCounts, TrainingPhase};
 use docent_train::{
-    CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
-    ParentVersion, PartRef, PopularityBaseline, PublishedPart, TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
+    CheckpointPlan, EvaluationSettings, HoldoutStrategy, ImportedFiles, ImportedInput, ImportedInputs, JobPlan,
+    JobResult, JobSettings, LiveBaseline, LiveComparison, ParentVersion, PartRef, PopularityBaseline, PublishedPart,
+    TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
 };
 use docent_types::collection::CollectionState;
 use docent_types::collection::CollectionView;
 use docent_types::metadata::{
     ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
 };
-use docent_types::quality::{BASELINE_METRICS, LIVE_COMPARISON_METRICS};
+use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
+use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS};
 use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
@@ -243,6 +245,10 @@ impl JobRunner {
             settings: job_settings(&job.settings),
             cluster_format: view.cluster.format(),
             parent: parent_version(&view, &job.settings.algorithm)?,
+            imports: ImportedInputs {
+                vectors: imported_input(&view, &job.settings, ModelImportKind::Vectors)?,
+                ranker: imported_input(&view, &job.settings, ModelImportKind::Ranker)?,
+            },
             live_baseline: live_baseline(&view.collection, &job.settings, product_attribute),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
@@ -275,7 +281,11 @@ impl JobRunner {
 
         let result = driver.run(plan, transport, on_progress, cancel).await.map_err(train_error)?;
         let global_hash = self.part_store.put(&result.global)?;
-        to_trained_model(self.node, input.snapshot_positions, &result, global_hash)
+        let mut model = to_trained_model(self.node, input.snapshot_positions, &result, global_hash)?;
+        if may_have_seen_holdout(&job.settings, &model.metrics) {
+            model.metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
+        }
+        Ok(model)
     }
 
     /// Identifies what a checkpoint depends on: the training snapshot, the parent, which a later attempt may give up,
@@ -345,11 +355,47 @@ fn parent_version(view: &CollectionView, algorithm: &AlgorithmSettings) -> Resul
     }))
 }
 
+/// Locates a job's import of one kind: in a version that carries it, or else in its upload.
+fn imported_input(
+    view: &CollectionView,
+    settings: &TrainSettings,
+    kind: ModelImportKind,
+) -> Result<Option<ImportedInput>> {
+    let Some(import) = settings.imports.get(kind).cloned() else { return Ok(None) };
+    let files = if let Some(version) = settings.algorithm.import_source(kind) {
+        let (_, carrier) = view.collection.import_carrier(kind, version)?;
+        ImportedFiles::Version {
+            algorithm: carrier.settings.algorithm.name.clone(),
+            parts: carrier.parts.iter().map(|part| to_part_ref(&view.cluster, part)).collect(),
+            global: to_part_ref(&view.cluster, &carrier.global),
+        }
+    } else {
+        let holders: Vec<u64> = alive_nodes(&view.cluster).collect();
+        let chunks = view.collection.model_upload(import.id)?.chunks.values();
+        let chunks = chunks.map(|chunk| PartRef { blake3: chunk.hash, bytes: chunk.bytes, holders: holders.clone() });
+        ImportedFiles::Upload(chunks.collect())
+    };
+    Ok(Some(ImportedInput { import, files }))
+}
+
+/// Returns true if a job has an import, and held out events that are not known to be later than its training data.
+fn may_have_seen_holdout(settings: &TrainSettings, metrics: &BTreeMap<String, f64>) -> bool {
+    let Some(trained_until_ms) = settings.imports.trained_until_ms() else { return false };
+    // An incremental job holds out only what has arrived since its parent, which had the same imports.
+    if settings.holdout <= 0.0 || job_settings(settings).is_incremental() {
+        return false;
+    }
+    metrics.get(HOLDOUT_START_METRIC).is_none_or(|start_ms| *start_ms < trained_until_ms as f64)
+}
+
 /// Describes a part of an earlier version. Its recorded holders are listed first, followed by all alive nodes.
 fn to_part_ref(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> PartRef {
-    let alive = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id.0);
-    let holders = part.holders.iter().map(|node| node.0).chain(alive).collect();
+    let holders = part.holders.iter().map(|node| node.0).chain(alive_nodes(cluster_metadata)).collect();
     PartRef { blake3: part.hash, bytes: part.bytes, holders }
+}
+
+fn alive_nodes(cluster_metadata: &ClusterMetadata) -> impl Iterator<Item = u64> {
+    cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id.0)
 }
 
 /// Returns the live version, for comparison with the new model. There is no comparison without a holdout, for a
@@ -365,7 +411,12 @@ fn live_baseline(
     }
     let live = collection.live_model().filter(|live| live.product_attribute.as_deref() == product_attribute)?;
     let snapshot_positions = snapshot_positions(collection, live)?;
-    Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
+    Some(LiveBaseline {
+        version: live.version,
+        algorithm: live.settings.algorithm.name.clone(),
+        snapshot_positions,
+        trained_until_ms: live.settings.imports.trained_until_ms(),
+    })
 }
 
 /// Returns the log index of a version's training snapshot for each virtual worker, or `None` if one is not known.

@@ -2,11 +2,12 @@
 
 use crate::part_store::in_memory_store;
 use docent_node::models::part_cleanup::remove_unused_parts;
-use docent_node::models::staging::{EvictionTimer, stored_versions};
+use docent_node::models::staging::EvictionTimer;
 use docent_types::codec::{BASE_FORMAT, NUMBERED_FIELDS_FORMAT};
 use docent_types::collection::CollectionState;
 use docent_types::collection::CollectionView;
 use docent_types::metadata::{ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel};
+use docent_types::model_import::{ModelImportKind, ModelUpload, UploadedChunk};
 use docent_types::training::TrainSettings;
 use docent_types::{CollectionId, Keyspace, SLOTS, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
         anonymity_threshold: 1,
         product_attribute: None,
         full_run_ms: 0,
+        is_scheduled: false,
         snapshot_positions: Vec::new(),
         parts: vec![part.clone()],
         global: part,
@@ -59,7 +61,7 @@ fn an_evicted_target_is_unloaded_after_a_delay_keeps_its_parts_and_is_reloaded_o
     let later = start + Duration::from_secs(60);
     assert_eq!(timer.versions_to_keep_loaded(&evicted, start), BTreeSet::from([1, 2, 3]));
     assert_eq!(timer.versions_to_keep_loaded(&evicted, later), BTreeSet::from([2, 3]));
-    assert_eq!(stored_versions(&evicted), BTreeSet::from([1, 2, 3]));
+    assert_eq!(Vec::from_iter(evicted.collection.stored_models().map(|model| model.version)), [1, 2, 3]);
 
     let requested = three_versions(ModelState::Staged, 1 << 30, NUMBERED_FIELDS_FORMAT);
     assert_eq!(timer.versions_to_keep_loaded(&requested, later), BTreeSet::from([1, 2, 3]));
@@ -93,5 +95,23 @@ fn a_part_stays_until_the_last_collection_that_has_it_is_deleted() {
         metadata.collections.remove(CollectionId(deleted));
         remove_unused_parts(&parts, &Arc::new(metadata.clone()), |_| false).unwrap();
         assert_eq!(parts.contains(&live.global.hash), should_remain);
+    }
+}
+
+#[test]
+fn a_chunk_stays_for_as_long_as_its_upload() {
+    let parts = in_memory_store();
+    let chunk = UploadedChunk { hash: parts.put(b"tree").unwrap(), bytes: 4, rows: 0 };
+    let upload = ModelUpload {
+        kind: ModelImportKind::Ranker,
+        import: Default::default(),
+        chunks: [(0, chunk)].into(),
+        used_ms: 0,
+    };
+    let mut with_upload = ClusterMetadata::default();
+    with_upload.collections.default_collection_mut().model_uploads.insert(1, upload);
+    for (metadata, should_remain) in [(with_upload, true), (ClusterMetadata::default(), false)] {
+        remove_unused_parts(&parts, &Arc::new(metadata), |_| false).unwrap();
+        assert_eq!(parts.contains(&chunk.hash), should_remain);
     }
 }

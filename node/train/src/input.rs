@@ -141,6 +141,11 @@ pub trait ItemInput: Send + Sync {
         Ok(())
     }
 
+    /// Returns the id under which the model knows a variant of any virtual worker, or `None` for another item.
+    fn product_id(&self, _item_id: &str) -> Option<Arc<str>> {
+        None
+    }
+
     /// Returns the job's schema. It is available even on a worker that owns no items.
     fn schema(&self) -> Arc<Schema>;
 }

@@ -78,8 +78,9 @@ pub use input::{
 pub use item_interner::ItemInterner;
 pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};
 pub use plan::{
-    CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
-    ParentVersion, PartRef, PopularityBaseline, PublishedPart, TrainingProgress, WorkerAssignment,
+    CheckpointPlan, EvaluationSettings, HoldoutStrategy, ImportedFiles, ImportedInput, ImportedInputs, JobPlan,
+    JobResult, JobSettings, LiveBaseline, LiveComparison, ParentVersion, PartRef, PopularityBaseline, PublishedPart,
+    TrainingProgress, WorkerAssignment,
 };
 pub use worker::TrainingWorker;
 

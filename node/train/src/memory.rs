@@ -113,7 +113,7 @@ impl MemoryCheck {
         }
     }
 
-    fn check(&self, needed: u64, purpose: &str, advice: &str) -> Result<(), TrainError> {
+    pub(crate) fn check(&self, needed: u64, purpose: &str, advice: &str) -> Result<(), TrainError> {
         if needed <= self.budget.bytes {
             return Ok(());
         }

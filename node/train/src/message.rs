@@ -5,7 +5,7 @@
 //! from any offset, so a reader can resume a broken stream. Model rows are sent as little-endian `f32` values.
 use crate::{
     PublishedPart, TrainError, WorkerAssignment, packed,
-    plan::{DatasetCounts, HoldoutStrategy, LiveBaseline, ParentVersion},
+    plan::{DatasetCounts, HoldoutStrategy, ImportedInputs, LiveBaseline, ParentVersion},
     time_split::{TimeCut, TimeSample},
     wire,
 };
@@ -157,6 +157,7 @@ pub struct OpenSessionRequest {
     pub live_baseline: Option<LiveBaseline>,
     /// The version from which this run continues, if any.
     pub parent: Option<ParentVersion>,
+    pub imports: ImportedInputs,
     /// True if the session only measures the dataset's size. The real run later replaces it under the same key.
     pub is_count_only: bool,
     /// The timeout for receiving one page from a peer.

@@ -2,6 +2,7 @@
 use crate::{TrainError, VIRTUAL_WORKERS, message::MatrixSide};
 use bytes::Bytes;
 use docent_model::evaluation::EvaluationReport;
+use docent_types::model_import::ModelImport;
 use docent_types::training::AlgorithmSettings;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -10,9 +11,9 @@ use std::{
 };
 
 /// In a job with one model, the run that trains on the holdout split.
-pub(crate) const EVALUATION_RUN: u8 = 0;
+pub const EVALUATION_RUN: u8 = 0;
 /// In a job with one model, the run that trains on all data.
-pub(crate) const FINAL_RUN: u8 = 1;
+pub const FINAL_RUN: u8 = 1;
 
 /// Maps each virtual worker to the node that runs it. To minimize traffic, a node is assigned data of which it has a
 /// replica. The assignment never affects the trained model.
@@ -189,7 +190,7 @@ impl Default for ItemSelection {
     }
 }
 
-/// Locates a part of an earlier version.
+/// Locates a part of an earlier version, or a chunk of an upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartRef {
     /// The BLAKE3 hash of the part's bytes.
@@ -197,6 +198,29 @@ pub struct PartRef {
     pub bytes: u64,
     /// The nodes that stored the part when it was published.
     pub holders: Vec<u64>,
+}
+
+/// What a job takes from models that were trained elsewhere. Its version must carry all of it, for later jobs to copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportedInputs {
+    pub vectors: Option<ImportedInput>,
+    pub ranker: Option<ImportedInput>,
+}
+
+/// A set of item vectors or a ranker, and the files that hold it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportedInput {
+    pub import: ModelImport,
+    pub files: ImportedFiles,
+}
+
+/// The files from which a job reads an import.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImportedFiles {
+    /// The chunks of an upload, in order.
+    Upload(Vec<PartRef>),
+    /// A version that carries the import, with one part for each item virtual worker.
+    Version { algorithm: String, parts: Vec<PartRef>, global: PartRef },
 }
 
 /// The earlier version from which a job continues.
@@ -232,6 +256,8 @@ pub struct LiveBaseline {
     pub algorithm: String,
     /// The log index of its training snapshot for each user virtual worker. It has not seen any later event.
     pub snapshot_positions: Vec<u64>,
+    /// If it has imports, their trainers may also have seen any event before this time, in Unix milliseconds.
+    pub trained_until_ms: Option<i64>,
 }
 
 /// A paired comparison of the new model with the live version.
@@ -321,6 +347,7 @@ pub struct JobPlan {
     /// The version from which the final run continues, or every run of an incremental job. Any other evaluation run
     /// starts from scratch, because the earlier version was trained on its holdout.
     pub parent: Option<ParentVersion>,
+    pub imports: ImportedInputs,
     /// The live version to compare the model with, if any.
     pub live_baseline: Option<LiveBaseline>,
     pub assignment: WorkerAssignment,

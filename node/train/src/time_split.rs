@@ -79,7 +79,7 @@ pub struct TimeCut {
     /// All events from this time on are held out.
     pub cut_ms: i64,
     /// A user whose last event lies between this time and the cut has their last visits held out. It equals `cut_ms` if
-    /// enough users have events on both sides of the cut.
+    /// enough users have events on both sides of the cut, or if an imported model was trained only on earlier events.
     pub separate_from_ms: i64,
     /// The time of some event shortly before `separate_from_ms`, from which a replay needs the time of every event.
     pub replay_from_ms: i64,
@@ -89,8 +89,9 @@ pub struct TimeCut {
 
 impl TimeCut {
     /// Chooses the cut that holds out about `fraction` of the events. `samples` must be in the order of their virtual
-    /// workers. Returns `None` if the data has no usable times.
-    pub(crate) fn choose(samples: &[TimeSample], fraction: f32) -> Option<TimeCut> {
+    /// workers. Returns `None` if the data has no usable times. `trained_until_ms` has the end of the training data
+    /// of each model that the job imports, or 0 for one that has seen no events.
+    pub(crate) fn choose(samples: &[TimeSample], fraction: f32, trained_until_ms: &[i64]) -> Option<TimeCut> {
         let mut events = Vec::new();
         let mut users = Vec::new();
         for sample in samples {
@@ -110,8 +111,11 @@ impl TimeCut {
         events.sort_by_key(|(time_ms, _)| *time_ms);
         let cut_ms = nearest_cut(&events, f64::from(fraction))?;
 
+        // Such an import counts as not having seen the holdout, so no event before the cut may be held out.
+        let does_import_end_before_cut = trained_until_ms.iter().any(|end_ms| (1..=cut_ms).contains(end_ms));
+        let returning_users = count_users(&users, |user| user.first_ms < cut_ms && cut_ms <= user.last_ms);
         let mut separate_from_ms = cut_ms;
-        if count_users(&users, |user| user.first_ms < cut_ms && cut_ms <= user.last_ms) < MIN_RETURNING_USERS {
+        if returning_users < MIN_RETURNING_USERS && !does_import_end_before_cut {
             separate_from_ms = start_of_most_recent_users(&mut users, cut_ms);
         }
         let earlier_events = &events[..events.partition_point(|(time_ms, _)| *time_ms < separate_from_ms)];
@@ -210,7 +214,7 @@ mod tests {
     }
 
     fn choose(users: &[UserHistory]) -> Option<TimeCut> {
-        TimeCut::choose(&users.chunks(100).map(TimeSample::new).collect::<Vec<_>>(), 0.1)
+        TimeCut::choose(&users.chunks(100).map(TimeSample::new).collect::<Vec<_>>(), 0.1, &[])
     }
 
     #[test]
@@ -233,6 +237,16 @@ mod tests {
         let two_visits = user((0..20).map(|event| start + event + if event < 12 { 0 } else { HOUR_MS }));
         assert_eq!(cut.for_user(&two_visits, 0.1), Some(start + HOUR_MS + 12));
         assert_eq!(cut.for_user(&user((0..20).map(|event| start + event)), 0.1), Some(start + 18));
+    }
+
+    #[test]
+    fn nothing_is_held_out_that_an_import_from_before_the_cut_has_seen() {
+        let users: Vec<_> = (0..100).map(|n| user((0..3).map(|event| n * HOUR_MS + event))).collect();
+        let is_early_user_split = |trained_until_ms| {
+            let cut = TimeCut::choose(&[TimeSample::new(&users)], 0.1, &[trained_until_ms]).unwrap();
+            cut.for_user(&users[50], 0.1).is_some()
+        };
+        assert_eq!([0, 80 * HOUR_MS, 100 * HOUR_MS].map(is_early_user_split), [true, false, true]);
     }
 
     #[test]

@@ -97,6 +97,8 @@ pub(crate) struct SplitOptions<'a> {
     pub(crate) history_max: usize,
     /// The log index of the live version's training snapshot per virtual worker. Empty if no version is live.
     pub(crate) live_snapshot_positions: &'a [u64],
+    /// See [`crate::LiveBaseline::trained_until_ms`].
+    pub(crate) live_trained_until_ms: Option<i64>,
     /// The same for the version from which the run continues. Empty if there is none.
     pub(crate) parent_snapshot_positions: &'a [u64],
     /// Whether to build timelines, which cost about 14 bytes per positive.
@@ -191,7 +193,7 @@ impl SplitUsers {
                     split_by_index(user, positives, &choose_holdout(&user.id, positives, items.keys, strategy, &hasher))
                 }
             };
-            split.push_rows(&timeline, live_position);
+            split.push_rows(&timeline, live_position, options.live_trained_until_ms);
             if options.needs_event_order {
                 split.timelines.push(&timeline.into_chronological(items.keys));
             }
@@ -205,13 +207,16 @@ impl SplitUsers {
     }
 
     /// Appends a user's matrix rows. The user's positives must be sorted by item.
-    fn push_rows(&mut self, user: &UserTimeline, live_position: Option<u64>) {
+    fn push_rows(&mut self, user: &UserTimeline, live_position: Option<u64>, live_trained_until_ms: Option<i64>) {
         self.train.push_row(user.trained.iter().map(matrix_entry));
         self.held_out.push_row(user.held_out.iter().map(matrix_entry));
         self.held_out_repeats.push_row(user.held_out_repeats.iter().map(matrix_entry));
         // Without a history there is nothing from which the two versions could rank.
         let live_position = live_position.filter(|_| !user.trained.is_empty());
-        let is_since_live = |positive: &&Positive| live_position.is_some_and(|at| positive.first_log_index > at);
+        let is_since_live = |positive: &&Positive| {
+            live_position.is_some_and(|at| positive.first_log_index > at)
+                && live_trained_until_ms.is_none_or(|until_ms| positive.last_ts_ms >= until_ms)
+        };
         self.held_out_since_live.push_row(user.held_out.iter().filter(is_since_live).map(matrix_entry));
     }
 }
@@ -674,6 +679,7 @@ mod tests {
             seed,
             history_max: 10,
             live_snapshot_positions: &[],
+            live_trained_until_ms: None,
             parent_snapshot_positions: &[],
             needs_event_order: true,
             holds_out_cold_start_users: false,
@@ -798,13 +804,14 @@ mod tests {
         let mut items = ItemInterner::default();
         let mut user = user(&mut items, &[1, 2, 3, 4]);
         user.positives[3].first_log_index = 9;
-        let held_out_items = |position: u64| {
+        let held_out_items = |position: u64, live_trained_until_ms| {
             let positions = [position; 64];
             let mut items = ItemInterner::default();
             (0..4).for_each(|index| _ = items.intern(&format!("i{index}"), || index).unwrap());
             let loaded = vec![validate_and_sort_users(0, vec![user.clone()]).unwrap()];
             let split_options = SplitOptions {
                 live_snapshot_positions: &positions,
+                live_trained_until_ms,
                 ..split_options(Some(HoldoutStrategy::Newest(0.5)), 1)
             };
             let side =
@@ -813,9 +820,10 @@ mod tests {
                     .0;
             (side.held_out.row(0).0.to_vec(), side.held_out_since_live.row(0).0.to_vec())
         };
-        assert_eq!(held_out_items(4), (vec![2, 3], vec![2, 3]));
-        assert_eq!(held_out_items(8), (vec![2, 3], vec![3]));
-        assert_eq!(held_out_items(9), (vec![2, 3], vec![]));
+        assert_eq!(held_out_items(4, None), (vec![2, 3], vec![2, 3]));
+        assert_eq!(held_out_items(8, None), (vec![2, 3], vec![3]));
+        assert_eq!(held_out_items(9, None), (vec![2, 3], vec![]));
+        assert_eq!(held_out_items(4, Some(4)), (vec![2, 3], vec![3]), "an outside trainer has seen the earlier like");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use docent_types::metadata::{
     ClusterMember, JobProgress, JobState, ModelActivation, ModelPart, ModelState, ProgressSample, RegisteredModel,
     ShardPlacement, TrainingJob,
 };
+use docent_types::model_import::ModelImport;
 use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::schedule::{ScheduleState, TrainingSchedule};
 use docent_types::split::SplitStatus;
@@ -146,6 +147,12 @@ impl From<&ModelPart> for v1::ModelPart {
     }
 }
 
+impl From<ModelImport> for v1::ModelImport {
+    fn from(ModelImport { id, dim, rows, source, trained_until_ms, uploaded_ms }: ModelImport) -> v1::ModelImport {
+        v1::ModelImport { id, dim: dim.into(), rows, source, trained_until_ms, uploaded_ms }
+    }
+}
+
 impl From<&RegisteredModel> for v1::Model {
     fn from(model: &RegisteredModel) -> v1::Model {
         v1::Model {
@@ -159,6 +166,8 @@ impl From<&RegisteredModel> for v1::Model {
             global: Some((&model.global).into()),
             error: model.error.clone().unwrap_or_default(),
             parent: model.parent.unwrap_or_default(),
+            imported_vectors: model.settings.imports.vectors.clone().map(Into::into),
+            imported_ranker: model.settings.imports.ranker.clone().map(Into::into),
             // A caller that has the cluster metadata fills this in.
             held_back: String::new(),
             comparison: String::new(),
@@ -242,6 +251,8 @@ impl From<&TrainingJob> for v1::Job {
             version: job.version.unwrap_or_default(),
             created_ms: job.created_ms,
             schema_revision: job.schema_revision,
+            imported_vectors: job.settings.imports.vectors.clone().map(Into::into),
+            imported_ranker: job.settings.imports.ranker.clone().map(Into::into),
             progress_history: Vec::new(),
             waiting_reason: String::new(),
             full_run_reason: job.full_run_reason.clone().unwrap_or_default(),

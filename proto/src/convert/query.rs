@@ -106,21 +106,25 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             events: non_empty(basket_events_from_proto(request.events)?),
             user_id: parse_user_or_visitor(request.user_id, request.session_id)?,
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
+            user_vector: non_empty(request.user_vector).map(Into::into),
             event_types: non_empty(request.event_types),
             category: parse_optional_category(request.category)?,
         };
-        let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
+        let RecommendRequest { subject, viewer, user_vector, .. } = subject_fields.into_request()?;
         Ok(RecommendRequest {
             subject,
             viewer,
+            user_vector,
             at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             context: request.context.into_iter().collect(),
             candidates: parse_optional_item_ids("candidates", request.candidates)?,
+            candidate_scores: non_empty(request.candidate_scores),
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             explain: request.explain,
+            features: request.features,
             profile: request.profile,
             deadline_ms: request.deadline_ms,
             session: absent_if_empty(request.session),
@@ -243,6 +247,7 @@ fn source_name(source: ItemSource) -> &'static str {
         ItemSource::Pinned => "pinned",
         ItemSource::Explored => "explored",
         ItemSource::Trial => "trial",
+        ItemSource::Search => "search",
     }
 }
 
@@ -255,6 +260,8 @@ impl From<RecommendedItem> for v1::RecommendedItem {
             source: source_name(item.source).to_owned(),
             reasons: item.reasons.into_iter().map(Into::into).collect(),
             main_reason: item.main_reason.map(|reason| (*reason).into()),
+            features: item.features.into_iter().map(feature_to_proto).collect(),
+            formula_factor: item.formula_factor,
             item: item.item.map(Into::into),
         }
     }

@@ -6,6 +6,7 @@ use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::merge::ErasureMark;
 use docent_types::user::{Consent, User, UserChange, UserProfile};
 use docent_types::user_export::{UserExportPage, UserRecords};
+use docent_types::user_vector::UserVectorRow;
 use docent_types::{Error, UserId};
 use std::collections::BTreeMap;
 
@@ -53,9 +54,20 @@ impl From<User> for v1::User {
     }
 }
 
+impl TryFrom<v1::UserVector> for UserVectorRow {
+    type Error = Error;
+
+    fn try_from(row: v1::UserVector) -> Result<UserVectorRow, Error> {
+        Ok(UserVectorRow { user_id: UserId::new(row.user_id)?, vector: row.vector.into() })
+    }
+}
+
 impl From<UserExportPage> for v1::UserExport {
     fn from(page: UserExportPage) -> v1::UserExport {
-        let UserRecords { user, merges, erasures, recommendations, enrollments } = page.records;
+        let UserRecords { user, merges, erasures, recommendations, enrollments, vectors } = page.records;
+        let vectors = vectors
+            .into_iter()
+            .map(|(vector_set, vector)| v1::ExportedUserVector { vector_set, vector: vector.to_vec() });
         let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| {
             v1::ExportedEnrollment { experiment: names.map(Into::into), enrolled_ms: enrollment.enrolled_ms }
         });
@@ -77,6 +89,7 @@ impl From<UserExportPage> for v1::UserExport {
             erasures: erasures.collect(),
             recommendations: recommendations.into_iter().map(Into::into).collect(),
             enrollments: enrollments.collect(),
+            vectors: vectors.collect(),
             events: page.events.into_iter().map(Into::into).collect(),
             next_cursor: page.next_cursor.unwrap_or_default(),
         }

@@ -13,6 +13,7 @@ use docent_types::import::ImportEntry;
 use docent_types::metadata::{
     MetadataPosition, ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrainingJob,
 };
+use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
@@ -129,6 +130,10 @@ pub enum CoordinatorRequest {
     },
     /// Creates or drops a collection, or changes its limits. Repeating it changes nothing.
     ChangeCollections(CollectionChange),
+    /// Starts, extends or imports an upload of vectors or of a ranker. It needs format 34.
+    ChangeModelUploads(ModelUploadChange),
+    /// Returns a metadata index that covers every change that has been acknowledged. It needs format 34.
+    GetMetadataIndex,
 }
 
 impl CoordinatorRequest {

@@ -51,6 +51,8 @@ pub enum ServiceId {
     Statistics = 7,
     /// Returns a list of [`collector::UnusedTotal`].
     Collector = 8,
+    /// Handles [`docent_types::ranker_examples::ExamplePageRequest`]. Since format 34.
+    Examples = 9,
 }
 
 impl ServiceId {
@@ -65,13 +67,14 @@ impl ServiceId {
             ServiceId::Export => "export",
             ServiceId::Statistics => "statistics",
             ServiceId::Collector => "collector",
+            ServiceId::Examples => "examples",
         }
     }
 
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
-        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector]
+        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector, Examples]
             .into_iter()
             .find(|service| *service as u32 == number)
     }

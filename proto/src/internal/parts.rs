@@ -11,8 +11,8 @@ pub struct FetchPartRequest {
     pub offset: u64,
 }
 
-/// Stores a piece of a model part from a backup. The pieces must arrive in order, and each may be repeated. The
-/// response is the number of the part's bytes that the node has, as a `u64`.
+/// Stores a piece of a model part from a backup, or a whole chunk of an upload. The pieces must arrive in order, and
+/// each may be repeated. The response is the number of the part's bytes that the node has, as a `u64`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorePartRequest {
     /// The BLAKE3 hash of the whole part, which is checked after its last piece.
@@ -21,6 +21,6 @@ pub struct StorePartRequest {
     pub part_bytes: u64,
     /// The position of this piece in the part.
     pub offset: u64,
-    /// At most 1 MiB.
+    /// At most 1 MiB of a backup, or one chunk.
     pub content: Vec<u8>,
 }

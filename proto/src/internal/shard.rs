@@ -30,6 +30,7 @@ use docent_types::schema::Schema;
 use docent_types::store_row::StoreRow;
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
+use docent_types::user_vector::UserVector;
 use docent_types::{
     CollectionId, Error, ErrorKind, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, UserId,
 };
@@ -83,6 +84,9 @@ pub enum ShardRequest {
         at_ms: Option<i64>,
         /// The experiment in which the request takes part.
         experiment: Option<ExperimentId>,
+        /// The request's vector, which fits the version's imported vectors.
+        #[serde(with = "FieldSince34::<11>")]
+        user_vector: Option<UserVector>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
     ReplicaBlocks {
@@ -356,6 +360,21 @@ pub struct SearchRequest {
     pub scan_filter: Option<EncodedQuery>,
     /// If set, `n` counts products, and only the best variant of each is returned.
     pub products: Option<ProductGrouping>,
+    #[serde(with = "FieldSince34::<6>")]
+    pub formula: Option<Box<FormulaSearch>>,
+}
+
+/// The boost formula of a search. It is not part of the scan filter, so it changes the key of no cache.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FormulaSearch {
+    /// An encoded `docent_rules::formula::BoostFormula`.
+    pub formula: EncodedQuery,
+    /// The store whose attributes replace the catalog's.
+    pub store_code: Option<String>,
+    /// The time up to which ages are counted, in milliseconds since 1970.
+    pub request_ms: i64,
+    /// The number of each shard's best items that are rescored, unless [`SearchRequest::n`] is larger.
+    pub pool_size: u32,
 }
 
 /// The retrieval source of a search.
@@ -708,6 +727,9 @@ pub struct ShardHits {
     /// True if the hits are ranked by counts that lack a user shard, as they do for a while after a restart.
     #[serde(with = "FieldSince34::<9>")]
     pub has_incomplete_counts: bool,
+    /// True if the search's formula had no result for some candidate.
+    #[serde(with = "FieldSince34::<10>")]
+    pub has_missing_factors: bool,
 }
 
 /// What a gateway asks of a user shard's leader while it takes or ends a snapshot.
@@ -813,6 +835,9 @@ pub struct FoldInRequest {
     pub reasons: ReasonOptions,
     /// If true, the query is for the items that are bought together with the basket's.
     pub is_bought_together: bool,
+    /// The request's vector, which fits the version's imported vectors.
+    #[serde(with = "FieldSince34::<9>")]
+    pub user_vector: Option<UserVector>,
     /// The time for which to build the query, in milliseconds since 1970; `None` for now.
     pub at_ms: Option<i64>,
 }

@@ -95,6 +95,8 @@ fn classify_user_list(call: &UserListCall, recommendation: &RecordedRecommendati
     match &call.list {
         UserListKind::BuyAgain {} => kinds.push(ObservationKind::BuyAgainResponses),
         UserListKind::BoughtTogether { .. } => kinds.push(ObservationKind::BoughtTogetherResponses),
+        UserListKind::Search { .. } => kinds.push(ObservationKind::SearchResponses),
+        UserListKind::WithFormula {} => kinds.push(ObservationKind::FormulaResponses),
         UserListKind::WithReserve { items } => {
             if recommendation.items.iter().any(|item| items.contains(&item.id)) {
                 kinds.push(ObservationKind::ReserveResponses);

@@ -96,6 +96,7 @@ fn fault_of_kind(
         FaultKind::SplitShard => Fault::SplitShard(group),
         FaultKind::CancelSplit => Fault::CancelSplit(group),
         FaultKind::Train => Fault::Train,
+        FaultKind::ImportVectors => Fault::ImportVectors,
         FaultKind::Activate => Fault::Activate { version: (percent > 50).then_some(u64::from(number)) },
         FaultKind::RollBack => Fault::RollBack,
         FaultKind::RestartWith => Fault::RestartWith { on, version: "previous".to_owned() },

@@ -26,7 +26,11 @@ impl fmt::Display for Fault {
             Fault::ClockJump { on, ms } => write!(f, "{verb} {on} {ms:+}ms"),
             Fault::ClockDrift { on, ppm } => write!(f, "{verb} {on} {ppm:+}ppm"),
             Fault::Memory { on, mib } => write!(f, "{verb} {on} {mib}MiB"),
-            Fault::Join { zone: None } | Fault::Train | Fault::RollBack | Fault::Activate { version: None } => {
+            Fault::Join { zone: None }
+            | Fault::Train
+            | Fault::ImportVectors
+            | Fault::RollBack
+            | Fault::Activate { version: None } => {
                 write!(f, "{verb}")
             }
             Fault::Join { zone: Some(zone) } => write!(f, "{verb} {zone}"),
@@ -76,6 +80,7 @@ impl FromStr for Fault {
             FaultKind::SplitShard => Fault::SplitShard(words.group()?),
             FaultKind::CancelSplit => Fault::CancelSplit(words.group()?),
             FaultKind::Train => Fault::Train,
+            FaultKind::ImportVectors => Fault::ImportVectors,
             FaultKind::RollBack => Fault::RollBack,
             FaultKind::Partition
             | FaultKind::OneWay

@@ -81,6 +81,10 @@ named! {
         BoughtTogetherResponses = "bought-together-responses",
         /// Lists with reserved positions that had a reserved item.
         ReserveResponses = "reserve-responses",
+        /// Lists with a boost formula that had an item.
+        FormulaResponses = "formula-responses",
+        /// Personalized search hits that had an item.
+        SearchResponses = "search-responses",
         /// Lists that had an item on trial.
         TrialResponses = "trial-responses",
         /// Rows of pages that were not empty.

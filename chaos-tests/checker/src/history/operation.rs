@@ -386,6 +386,8 @@ named! {
         History = "history",
         /// Given its position to learn its click rate.
         Trial = "trial",
+        /// Ranked by a search engine's score alone.
+        Search = "search",
     }
 }
 

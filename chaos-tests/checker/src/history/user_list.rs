@@ -1,4 +1,4 @@
-//! Requests for a user's other lists: items to buy again, items bought together, and lists with reserved positions.
+//! Requests for a user's other lists: items to buy again, items bought together, reserved positions and search hits.
 //!
 //! Each row of a page is an operation of its own, so every checker of a single response also checks the rows.
 
@@ -30,13 +30,17 @@ pub enum UserListKind {
     BoughtTogether { item: String },
     /// The user's recommendations, with half of the positions reserved for `items`.
     WithReserve { items: BTreeSet<String> },
+    /// The user's recommendations, reordered by a boost formula.
+    WithFormula {},
+    /// A search engine's hits with descending scores, personalized and without the items that the user has seen.
+    Search { items: BTreeSet<String> },
 }
 
 impl UserListKind {
     /// Returns true if the list falls back to popular items without the user's history. The other lists then fail
     /// with the error kind `unavailable`.
     pub fn is_backfilled(&self) -> bool {
-        matches!(self, UserListKind::WithReserve { .. })
+        matches!(self, UserListKind::WithReserve { .. } | UserListKind::WithFormula {} | UserListKind::Search { .. })
     }
 }
 
@@ -74,6 +78,13 @@ impl UserListCall {
             UserListKind::BuyAgain {} => json!({ "n": self.n, "list": "buy_again" }),
             UserListKind::BoughtTogether { item } => {
                 json!({ "n": self.n, "list": "bought_together", "item_ids": [item] })
+            }
+            UserListKind::Search { items } => {
+                let scores: Vec<usize> = (0..items.len()).rev().collect();
+                json!({ "n": self.n, "candidates": items, "candidate_scores": scores, "include_seen": false })
+            }
+            UserListKind::WithFormula {} => {
+                json!({ "n": self.n, "boost_formula": "default(decay(age(published), 7d), 5) / (1 + abs(popularity))" })
             }
             UserListKind::WithReserve { items } => {
                 json!({ "n": self.n, "reserve": [{ "filter": format!("id in {}", json!(items)), "share": 0.5 }] })

@@ -230,6 +230,7 @@ impl FaultSpace {
             FaultKind::SplitShard => Fault::SplitShard(self.random_shard(rng)),
             FaultKind::CancelSplit => Fault::CancelSplit(self.random_shard(rng)),
             FaultKind::Train => Fault::Train,
+            FaultKind::ImportVectors => Fault::ImportVectors,
             FaultKind::Activate => Fault::Activate { version: None },
             FaultKind::RollBack => Fault::RollBack,
             FaultKind::RestartWith => Fault::RestartWith { on, version: "previous".to_owned() },

@@ -79,6 +79,11 @@ impl LocalBackend {
             // Without a holdout, no version is held back because it scores lower on random events.
             Fault::Train if self.has_collections => apply(&[&TRAIN_ARGS[..], &["--holdout", "0"]].concat()),
             Fault::Train => apply(&TRAIN_ARGS),
+            Fault::ImportVectors => {
+                let items = self.write_vector_file("i")?;
+                let users = self.write_vector_file("u")?;
+                apply(&["models", "import-vectors", &items, "--users", &users, "--holdout", "0"])
+            }
             Fault::RollBack => apply(&["models", "rollback"]),
             Fault::Activate { version } => match version.or(self.activatable_version(collection)?) {
                 Some(version) => apply(&["models", "activate", &version.to_string()]),
@@ -86,6 +91,18 @@ impl LocalBackend {
             },
             other => bail!("{other} is not an operator action"),
         }
+    }
+
+    /// Writes vectors for every second of the workload's first items or users, and returns the file's path.
+    fn write_vector_file(&self, id_prefix: &str) -> Result<String> {
+        let mut text = "id,x,y\n".to_owned();
+        for number in (0..200).step_by(2) {
+            let (y, x) = f64::from(number).sin_cos();
+            text += &format!("{id_prefix}{number},{x},{y}\n");
+        }
+        let path = self.cluster.dir().join(format!("vectors-{id_prefix}.csv"));
+        std::fs::write(&path, text)?;
+        Ok(path.display().to_string())
     }
 
     /// Moves a replica of `shard` from a member of `from` to a member of `to`.

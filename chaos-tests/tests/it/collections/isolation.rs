@@ -129,6 +129,10 @@ fn collect_values(victim: &NodeClient) -> Vec<(&'static str, String)> {
         ("$UPLOAD_CURSOR", text(&upload(victim, &format!("{SECRET}.csv"), UPLOADED_FILE)[0]["next"]["cursor"])),
         ("$UNDO_CURSOR", text(&must(victim.post("/v1/imports:undo", &json!({ "number": 1 })))["next_cursor"])),
         ("$PART_HASH", text(&must(victim.get("/v1/models"))["models"][1]["global"]["hash"])),
+        (
+            "$MODEL_UPLOAD",
+            must(victim.post("/v1/model-uploads", &json!({ "kind": "vectors", "dim": 1 })))["id"].to_string(),
+        ),
         ("$KEY_ID", text(&key["key"]["id"])),
     ]
 }

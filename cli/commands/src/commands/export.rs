@@ -1,5 +1,6 @@
-//! `docent export all|events|items|users|vectors|recommendations|stored-recommendations`.
+//! `docent export all|events|items|users|vectors|recommendations|stored-recommendations|examples`.
 
+mod examples;
 pub mod parquet_tables;
 pub mod record_writer;
 mod stored_recommendations;
@@ -106,6 +107,12 @@ enum ExportCommand {
         #[arg(long, value_enum)]
         format: Option<TableFormat>,
     },
+    /// Export the ranker's training examples as Parquet, to train a ranker with LightGBM or XGBoost
+    Examples {
+        /// A job of `docent train --keep-examples true` [default: run one, whose version does not go live]
+        #[arg(long)]
+        job: Option<u64>,
+    },
 }
 
 /// Flags of `docent export recommendations`.
@@ -171,6 +178,12 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
         ExportCommand::StoredRecommendations { format } => {
             let format = choose_format(*format, out, TableFormat::Jsonl)?;
             write_file(out, async |target| stored_recommendations::export(source, format, target).await).await
+        }
+        ExportCommand::Examples { job } => {
+            if out.is_none() {
+                return Err(CliError::usage("`export examples` needs --out FILE, the Parquet file to write"));
+            }
+            write_file(out, async |target| examples::export(source, *job, target).await).await
         }
         ExportCommand::Items { format } => {
             let format = choose_format(*format, out, NestedFormat::Jsonl)?;

@@ -1,4 +1,6 @@
-//! `docent models list|activate|rollback`.
+//! `docent models list|activate|rollback|import-vectors|import-ranker`.
+
+mod import;
 
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
@@ -25,6 +27,10 @@ pub enum ModelsCommand {
     },
     /// Reactivate the previous live version
     Rollback,
+    /// Make a version of item vectors that were trained elsewhere
+    ImportVectors(Box<import::ImportVectorsArgs>),
+    /// Make a version with a ranker from LightGBM or XGBoost
+    ImportRanker(Box<import::ImportRankerArgs>),
 }
 
 /// Runs the subcommand.
@@ -36,6 +42,8 @@ pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
             let live = model_versions::activate(&cluster, *version, *force).await?;
             print_live_version(flags, &live);
         }
+        ModelsCommand::ImportVectors(args) => import::import_vectors(flags, &cluster, args).await?,
+        ModelsCommand::ImportRanker(args) => import::import_ranker(flags, &cluster, args).await?,
         ModelsCommand::Rollback => {
             let live = model_versions::roll_back(&cluster).await?;
             print_live_version(flags, &live);
@@ -78,11 +86,23 @@ fn model_row(model: &v1::Model) -> Vec<String> {
     if !parent.is_empty() {
         algorithm += &format!("\nfrom version {parent}");
     }
+    for (kind, import) in [("vectors", &model.imported_vectors), ("ranker", &model.imported_ranker)] {
+        if let Some(import) = import {
+            let source = if import.source.is_empty() { "imported" } else { &import.source };
+            algorithm += &format!("\n{kind}: {:.24}", output::single_line(source));
+        }
+    }
+    let mut dim = model_summary::format_setting(model.settings.as_ref(), "dim");
+    if dim.is_empty()
+        && let Some(vectors) = &model.imported_vectors
+    {
+        dim = vectors.dim.to_string();
+    }
     vec![
         model.version.to_string(),
         state,
         algorithm,
-        model_summary::format_setting(model.settings.as_ref(), "dim"),
+        dim,
         model_summary::headline(model).map(|headline| format!("{:.4}", headline.value)).unwrap_or_default(),
         output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),
         model.job.to_string(),

@@ -60,6 +60,9 @@ pub(super) struct PersonalQueryFlags {
     /// Rank only these items
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     candidates: Vec<String>,
+    /// A search engine's score for each of the candidates; higher is better
+    #[arg(long, value_name = "SCORE", num_args = 1.., allow_negative_numbers = true, requires = "candidates")]
+    candidate_scores: Vec<f64>,
     #[command(flatten)]
     options: OptionFlags<UserLists>,
 }
@@ -236,6 +239,7 @@ impl PersonalQueryFlags {
     pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
         let mut request = self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0));
         request.context.extend(self.context.clone());
+        request.candidate_scores.clone_from(&self.candidate_scores);
         v1::RecommendRequest { user_id, at_ms: self.at, candidates: self.candidates.clone(), ..request }
     }
 }

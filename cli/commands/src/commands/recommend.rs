@@ -286,12 +286,16 @@ pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_messa
     }
 }
 
-/// Builds the table of a response's items. The columns for probabilities and reasons appear only if they have content.
+/// Builds the table of a response's items. The last three columns appear only if they have content.
 fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
     let has_reasons = response.items.iter().any(|item| format_reason(item).is_some());
+    let has_factors = response.items.iter().any(|item| item.formula_factor.is_some());
     let mut header = vec!["", "item", "title", "categories", "score", "source"];
     if response.items.iter().any(|item| item.probability.is_some()) {
         header.push("probability");
+    }
+    if has_factors {
+        header.push("factor");
     }
     if has_reasons {
         header.push("reason");
@@ -308,6 +312,9 @@ fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
             recommended.source.clone(),
         ];
         row.extend(recommended.probability.map(|probability| format!("{probability:.4}")));
+        if has_factors {
+            row.push(recommended.formula_factor.map(|factor| factor.to_string()).unwrap_or_default());
+        }
         if has_reasons {
             row.push(format_reason(recommended).unwrap_or_default());
         }

@@ -33,6 +33,12 @@ pub struct TrainArgs {
     force: bool,
 }
 
+impl TrainArgs {
+    pub(crate) fn settings(&self) -> v1::TrainSettings {
+        self.job.settings()
+    }
+}
+
 /// Flags of `docent cancel`.
 #[derive(Debug, clap::Args)]
 pub struct CancelArgs {
@@ -43,8 +49,18 @@ pub struct CancelArgs {
 /// Starts a training job. With `--wait`, follows it until its model is live or staged.
 pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
+    let job = start_job(&cluster, args.settings()).await?;
+    follow_job(flags, &cluster, args, job).await
+}
+
+/// Prints a job that has just been queued or, with `--wait`, its progress and its model.
+pub(crate) async fn follow_job(
+    flags: &GlobalFlags,
+    cluster: &ClusterClient,
+    args: &TrainArgs,
+    job: v1::Job,
+) -> Result<()> {
     let should_activate = args.job.should_activate();
-    let job = start_job(&cluster, args.job.settings()).await?;
     if !args.wait {
         if flags.is_json() {
             output::print_json(&http_types::job(&job)?);
@@ -53,7 +69,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
         }
         return Ok(());
     }
-    let (job, mut model) = wait_for_model(&cluster, job.id, should_activate).await?;
+    let (job, mut model) = wait_for_model(cluster, job.id, should_activate).await?;
     if should_activate && !model.held_back.is_empty() {
         let version = model.version;
         if !args.force {
@@ -63,14 +79,14 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
                 model.state, model.held_back
             )));
         }
-        model_versions::activate(&cluster, version, true).await?;
+        model_versions::activate(cluster, version, true).await?;
         model = v1::Model { state: "live".to_owned(), held_back: String::new(), ..model };
     }
     if flags.is_json() {
         output::print_json(&serde_json::json!({ "job": http_types::job(&job)?, "model": http_types::model(&model)? }));
     } else {
         output::print_line(model_summary::format_summary(&job, &model));
-        output::print_note(format!("charts and all metrics: {}", report::job_view_url(&cluster, job.id)));
+        output::print_note(format!("charts and all metrics: {}", report::job_view_url(cluster, job.id)));
     }
     Ok(())
 }
@@ -123,7 +139,7 @@ fn is_wait_over(model: &v1::Model, until_live: bool) -> bool {
 }
 
 /// Shows a job's progress until it has succeeded.
-async fn wait_for_job(cluster: &ClusterClient, id: u64) -> Result<v1::Job> {
+pub(super) async fn wait_for_job(cluster: &ClusterClient, id: u64) -> Result<v1::Job> {
     let mut printer = JobProgressPrinter::new();
     let mut last_response_at = Instant::now();
     loop {

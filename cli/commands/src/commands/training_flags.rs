@@ -3,6 +3,7 @@
 use clap::{Arg, ArgGroup, ArgMatches, Command};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_proto::v1;
+use docent_types::model_import::ModelImportKind;
 use docent_types::training::{
     ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, RawSettings, SettingRange, SettingValue,
 };
@@ -29,6 +30,17 @@ fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
         .group(MODEL_FLAG_GROUP);
     // A boolean setting without a value is true.
     if range == SettingRange::Flag { flag.num_args(0..=1).default_missing_value("true") } else { flag }
+}
+
+/// Returns a function that hides from `--help` the settings that the import of this kind does not take.
+pub(crate) fn hide_flags_of_other_algorithms(kind: ModelImportKind) -> impl Fn(Arg) -> Arg {
+    let registry = algorithm_registry();
+    let defaults = registry.parse_import_settings(kind, RawSettings::default());
+    let own_settings = defaults.and_then(|defaults| registry.setting_specs(&defaults.algorithm));
+    let own_keys: Vec<&str> = own_settings.into_iter().flatten().map(|setting| setting.key).collect();
+    let mut hidden_keys = vec![ALGORITHM_KEY, kind.setting_key()];
+    hidden_keys.extend(registry.keys().iter().map(|(setting, ..)| setting.key).filter(|key| !own_keys.contains(key)));
+    move |flag| if hidden_keys.contains(&flag.get_id().as_str()) { flag.hide(true) } else { flag }
 }
 
 impl clap::Args for ModelArgs {

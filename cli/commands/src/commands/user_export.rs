@@ -6,7 +6,7 @@ use crate::path_arguments::LocationParser;
 use crate::{http_types, output};
 use docent_api::events::Event;
 use docent_api::experiments::ExperimentRef;
-use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge};
+use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge, ExportedUserVector};
 use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::escaping::to_escaped_json;
@@ -79,12 +79,15 @@ fn write_records(out: &mut dyn Write, page: &v1::UserExport, types: &AttributeTy
         experiment: enrollment.experiment.clone().map(|v1::ExperimentRef { name, arm }| ExperimentRef { name, arm }),
         enrolled_ms: enrollment.enrolled_ms,
     });
+    let vectors =
+        page.vectors.iter().map(|row| ExportedUserVector { vector_set: row.vector_set, vector: row.vector.clone() });
     writeln!(out, "{{")?;
     write_field(out, "user", &page.user.as_ref().map(|user| http_types::user(user, types)))?;
     write_field(out, "merges", &merges.collect::<Vec<_>>())?;
     write_field(out, "erasures", &erasures.collect::<Vec<_>>())?;
     write_field(out, "recommendations", &http_types::recommendation_history(&page.recommendations).recommendations)?;
     write_field(out, "enrollments", &enrollments.collect::<Vec<_>>())?;
+    write_field(out, "vectors", &vectors.collect::<Vec<_>>())?;
     write!(out, "  \"events\": [")
 }
 

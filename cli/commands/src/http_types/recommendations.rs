@@ -51,6 +51,8 @@ fn recommended_item(item: &v1::RecommendedItem, types: &AttributeTypes) -> Resul
         source: parse_variant(&item.source)?,
         reasons: item.reasons.iter().map(reason).collect(),
         main_reason: item.main_reason.as_ref().map(main_reason).transpose()?,
+        features: item.features.iter().map(feature).collect(),
+        formula_factor: item.formula_factor,
         probability: item.probability,
         item: item.item.as_ref().map(|metadata| item_metadata(metadata, types)),
     })

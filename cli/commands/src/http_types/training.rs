@@ -4,6 +4,7 @@ use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::{CliError, Result};
 use crate::model_summary;
 use docent_api::jobs::{Job, JobProgress};
+use docent_api::model_uploads::ModelImport;
 use docent_api::models::{Model, ModelPart, ModelQuality};
 use docent_api::schedules::Schedule;
 use docent_api::studies::{SearchRangeSpec, Study, Trial};
@@ -26,6 +27,8 @@ pub fn job(job: &v1::Job) -> Result<Job> {
         version: non_zero(job.version),
         created_ms: job.created_ms,
         schema_revision: job.schema_revision,
+        imported_vectors: job.imported_vectors.clone().map(model_import),
+        imported_ranker: job.imported_ranker.clone().map(model_import),
         progress_history: Vec::new(),
     })
 }
@@ -55,7 +58,14 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         held_back: non_empty(&model.held_back),
         comparison: non_empty(&model.comparison),
         error: non_empty(&model.error),
+        imported_vectors: model.imported_vectors.clone().map(model_import),
+        imported_ranker: model.imported_ranker.clone().map(model_import),
     })
+}
+
+fn model_import(import: v1::ModelImport) -> ModelImport {
+    let v1::ModelImport { id, dim, rows, source, trained_until_ms, uploaded_ms } = import;
+    ModelImport { id, dim, rows, source, trained_until_ms, uploaded_ms }
 }
 
 fn model_part(part: &v1::ModelPart) -> Result<ModelPart> {

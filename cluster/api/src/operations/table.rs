@@ -25,10 +25,12 @@ use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, Li
 use crate::jobs::{Job, ListJobsResponse};
 use crate::join_tokens::ListJoinTokensResponse;
 use crate::keys::{Caller, CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
+use crate::model_uploads::{ImportModelRequest, ModelChunk, ModelUpload, StartModelUploadRequest};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
 use crate::overview::Overview;
 use crate::permission::{PUBLIC, read, stream, write};
 use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
+use crate::ranker_examples::ExamplePage;
 use crate::recommendation_store::RecommendationHistory;
 use crate::recommendations::{
     ExplainPreviewRequest, Explanation, PreviewRequest, RecommendBatchRequest, RecommendBatchResponse,
@@ -41,6 +43,7 @@ use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
 use crate::time::Timestamp;
 use crate::uploads::{ImportPreview, UploadChunkRequest, UploadProgress, UploadRequest};
 use crate::user_export::UserExport;
+use crate::user_vectors::{PutUserVectorsRequest, PutUserVectorsResponse};
 use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
 };
@@ -55,6 +58,7 @@ const NO_SUCH_ITEM: &str = "There is no such item";
 const ITEM_IS_HIDDEN: &str = "The item is taken down, not available yet, or expired";
 const NO_SUCH_EVENT: &str = "The user has no such event";
 const NO_SUCH_COLLECTION: &str = "There is no such collection";
+const NO_SUCH_UPLOAD: &str = "There is no such upload";
 const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
 const NO_SUCH_VERSION: &str = "There is no such model version";
@@ -166,6 +170,16 @@ operations! {
                 .body::<User>()
                 .returns::<Empty>("The user is stored")
                 .with_if_match(),
+        }
+        /// Stores users' vectors for imported item vectors. It skips users who are erased, opted out or merged.
+        PutUserVectors {
+            name: "put_user_vectors",
+            permission: write(&[Train]),
+            rpcs: ["PutUserVectors"],
+            PutUserVectors: post("/v1/user-vectors", "put_user_vectors")
+                .summary("Write the vectors of several users")
+                .body::<PutUserVectorsRequest>()
+                .returns::<PutUserVectorsResponse>("The vectors are stored, except those of the listed users"),
         }
         /// Reads a user's attributes, consent and blocked items.
         GetUser {
@@ -531,7 +545,7 @@ operations! {
                 .error(Conflict, VERSION_NOT_LOADED),
         }
         /// Adds reasons to a user's recommendations, for a request that sets `explain`. They name items from the user's
-        /// history.
+        /// history. A request that sets `features` needs it too.
         GetReasons { name: "get_reasons", permission: read(&[PersonalData]).audit_personal(), rpcs: [], }
         /// Lists the items that are most similar to an item.
         Similar {
@@ -848,6 +862,19 @@ operations! {
                 .returns::<Job>("The queued job")
                 .error(Conflict, "The current state of the cluster does not allow it"),
         }
+        /// Reads the examples on which a job with `keep_examples` has fitted its ranker.
+        ExportExamples {
+            name: "export_examples",
+            permission: read(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportExamples"],
+            ExportExamples: get("/v1/jobs/{job}/examples", "export_examples")
+                .summary("Read a page of the ranker's training examples")
+                .query::<String>("cursor", "`next_cursor` from the previous page, on any node")
+                .query::<bool>("pseudonymous", "Whether the page has pseudonyms instead of user ids. Default: false")
+                .returns::<ExamplePage>("Groups of candidates with their features and labels")
+                .error(NotFound, NO_SUCH_JOB)
+                .error(Conflict, "The job has not succeeded, did not keep its examples, or no longer has them"),
+        }
         /// Cancels a queued or running job.
         CancelJob {
             name: "cancel_job",
@@ -964,6 +991,47 @@ operations! {
                 .summary("Roll back to the previous live version")
                 .returns::<ActivateModelResponse>("The previous version is live on all nodes")
                 .error(Conflict, "There is no previous version, or the nodes are reloading it"),
+        }
+        /// Opens an upload of item vectors or of a ranker.
+        StartModelUpload {
+            name: "start_model_upload",
+            permission: write(&[Train]).audit_admin(),
+            rpcs: ["StartModelUpload"],
+            StartModelUpload: post("/v1/model-uploads", "start_model_upload")
+                .summary("Start to upload item vectors or a ranker")
+                .description(
+                    "An upload that no job reads is removed after six idle hours. A collection keeps four, and a \
+                     fifth replaces the one that has been idle for longest.",
+                )
+                .body::<StartModelUploadRequest>()
+                .returns::<ModelUpload>("The upload is ready for its chunks")
+                .error(Conflict, "Four imports are queued, or an upgrade is not finalized"),
+        }
+        /// Stores one chunk of such an upload.
+        PutModelChunk {
+            name: "put_model_chunk",
+            permission: write(&[Train]),
+            rpcs: ["PutModelChunk"],
+            PutModelChunk: post("/v1/model-uploads/{upload}/chunks", "put_model_chunk")
+                .summary("Store a chunk of item vectors or of a ranker's file")
+                .description("Chunks may be sent to any node, in any order and more than once.")
+                .body::<ModelChunk>()
+                .returns::<Empty>("The chunk is stored")
+                .error(NotFound, NO_SUCH_UPLOAD)
+                .error(Conflict, "The upload has another chunk at this index, has a job, or would be too large"),
+        }
+        /// Queues the job that makes a version of an upload.
+        ImportModel {
+            name: "import_model",
+            permission: write(&[Train]).audit_admin(),
+            rpcs: ["ImportModel"],
+            ImportModel: post("/v1/model-uploads/{upload}:import", "import_model")
+                .summary("Queue the job that imports an upload")
+                .description("Repeating the request returns the same job, unless that has failed or was cancelled.")
+                .body::<ImportModelRequest>()
+                .returns::<Job>("The upload's job")
+                .error(NotFound, NO_SUCH_UPLOAD)
+                .error(Conflict, "A chunk is missing, or a version that the settings name is not stored"),
         }
     }
 

@@ -3,13 +3,14 @@
 //! Lists and maps have the three-level layout of `LogicalTypes.md` of the Parquet format, which every current reader
 //! expects.
 
-use parquet::basic::{Compression, ZstdLevel};
+use parquet::basic::{Compression, Type as PhysicalType, ZstdLevel};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
+use parquet::schema::types::{Type, TypePtr};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub enum ColumnValue<R> {
     Text(fn(&R) -> Option<&str>),
     Integer(fn(&R) -> Option<i64>),
     Float(fn(&R) -> Option<f32>),
+    /// The number at this index of a list, for columns that are known only at run time.
+    FloatAt(fn(&R) -> &[f32], usize),
     Flag(fn(&R) -> Option<bool>),
     /// A point in time, given in milliseconds since 1970.
     Timestamp(fn(&R) -> Option<i64>),
@@ -34,23 +37,33 @@ pub enum ColumnValue<R> {
 
 /// A column of a table of records of type `R`.
 pub struct Column<R> {
-    name: &'static str,
+    name: String,
     value: ColumnValue<R>,
 }
 
 impl<R> Column<R> {
-    /// Creates a column. Its name may have only letters, digits and underscores.
-    pub fn new(name: &'static str, value: ColumnValue<R>) -> Column<R> {
-        Column { name, value }
+    /// Creates a column. Its name may have only letters, digits and underscores, except with
+    /// [`ColumnValue::FloatAt`].
+    pub fn new(name: &str, value: ColumnValue<R>) -> Column<R> {
+        Column { name: name.to_owned(), value }
+    }
+
+    fn schema_field(&self) -> Result<TypePtr, ParquetError> {
+        // The text syntax cannot quote a name.
+        if let ColumnValue::FloatAt(..) = self.value {
+            return Type::primitive_type_builder(&self.name, PhysicalType::FLOAT).build().map(Arc::new);
+        }
+        let message = parse_message_type(&format!("message column {{ {} }}", self.declaration()))?;
+        Ok(message.get_fields()[0].clone())
     }
 
     /// Returns the column's declaration in the text syntax of Parquet schemas.
     fn declaration(&self) -> String {
-        let name = self.name;
+        let name = &self.name;
         match &self.value {
             ColumnValue::Text(_) => format!("optional binary {name} (STRING);"),
             ColumnValue::Integer(_) => format!("optional int64 {name};"),
-            ColumnValue::Float(_) => format!("optional float {name};"),
+            ColumnValue::Float(_) | ColumnValue::FloatAt(..) => format!("optional float {name};"),
             ColumnValue::Flag(_) => format!("optional boolean {name};"),
             ColumnValue::Timestamp(_) => format!("optional int64 {name} (TIMESTAMP(MILLIS,true));"),
             ColumnValue::TextList(_) => {
@@ -78,6 +91,9 @@ impl<R> Column<R> {
                 leaf.push_optional(get(record).map(LeafValue::Integer));
             }
             ColumnValue::Float(get) => leaf.push_optional(get(record).map(LeafValue::Float)),
+            ColumnValue::FloatAt(get, index) => {
+                leaf.push_optional(get(record).get(*index).copied().map(LeafValue::Float));
+            }
             ColumnValue::Flag(get) => leaf.push_optional(get(record).map(LeafValue::Flag)),
             ColumnValue::TextList(get) => leaf.push_list(get(record).iter().map(|text| LeafValue::Text(text))),
             ColumnValue::FloatList(get) => leaf.push_list(get(record).iter().copied().map(LeafValue::Float)),
@@ -174,7 +190,8 @@ pub struct ParquetWriter<'a, R> {
 
 impl<'a, R> ParquetWriter<'a, R> {
     pub fn new(out: &'a mut (dyn Write + Send), columns: Vec<Column<R>>) -> io::Result<ParquetWriter<'a, R>> {
-        let file = RowGroupWriter::new(out, &declarations(&columns)).map_err(to_io_error)?;
+        let fields = columns.iter().map(Column::schema_field).collect::<Result<_, _>>().map_err(to_io_error)?;
+        let file = RowGroupWriter::new(out, fields).map_err(to_io_error)?;
         Ok(ParquetWriter { columns, file })
     }
 
@@ -197,8 +214,8 @@ struct RowGroupWriter<'a> {
 }
 
 impl<'a> RowGroupWriter<'a> {
-    fn new(out: &'a mut (dyn Write + Send), declarations: &str) -> Result<RowGroupWriter<'a>, ParquetError> {
-        let schema = parse_message_type(&format!("message docent {{ {declarations} }}"))?;
+    fn new(out: &'a mut (dyn Write + Send), fields: Vec<TypePtr>) -> Result<RowGroupWriter<'a>, ParquetError> {
+        let schema = Type::group_type_builder("docent").with_fields(fields).build()?;
         let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default())).build();
         let writer = SerializedFileWriter::new(out, Arc::new(schema), Arc::new(properties))?;
         let leaves = writer.schema_descr().columns().iter().map(|_| LeafBuffer::default()).collect();

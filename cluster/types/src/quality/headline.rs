@@ -4,6 +4,7 @@
 use super::baselines::{BaselineComparison, BaselineScore};
 use super::exposure::{ExposureBaseline, ExposureComparison};
 use super::{BASELINE_METRICS, HOLDOUT_START_METRIC, MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS, replay};
+use crate::model_import::SEEN_HOLDOUT_METRIC;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,12 +45,16 @@ impl QualityHeadline {
         let margin = (users as f64 >= MIN_COMPARED_USERS).then_some(SIGNIFICANCE_STANDARD_ERRORS * standard_error);
 
         let mut warnings = Vec::new();
+        if metrics.contains_key(SEEN_HOLDOUT_METRIC) {
+            warnings.push(seen_holdout_warning(metrics));
+        }
         // An incremental version is measured on the likes since its parent, which is a split at one time too.
         let is_split_by_time = is_incremental || metrics.contains_key(HOLDOUT_START_METRIC);
         if !is_split_by_time || metrics.get(replay::HAS_COMMON_CUT) == Some(&0.0) {
             warnings.push("users were split separately and not at one point in time, which flatters a model".into());
         }
         warnings.extend(ExposureComparison::from_metrics(metrics, ExposureBaseline::Popularity).describe_shares());
+        warnings.extend(super::imported_ranker::empty_features_warning(metrics));
         Some(QualityHeadline { value, baseline, users, margin, is_replayed, warnings })
     }
 
@@ -65,6 +70,16 @@ impl QualityHeadline {
             _ => BaselineVerdict::Undecided,
         }
     }
+}
+
+fn seen_holdout_warning(metrics: &BTreeMap<String, f64>) -> String {
+    let start = metrics.get(HOLDOUT_START_METRIC).and_then(|ms| jiff::Timestamp::from_millisecond(*ms as i64).ok());
+    // A ranker is trained on exported examples, which are from the holdout itself.
+    let remedy = match start.filter(|_| !metrics.contains_key(super::imported_ranker::TREES)) {
+        Some(start) => format!("train it on the events before {start} and pass that time as trained_until"),
+        None => "compare it in an experiment".to_owned(),
+    };
+    format!("the imported model may have seen the held-out events, so this figure may be far too high: {remedy}")
 }
 
 impl fmt::Display for QualityHeadline {

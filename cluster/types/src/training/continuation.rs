@@ -10,6 +10,8 @@ use super::{AlgorithmSettings, SettingValue, SettingsTable, TrainSettings, integ
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::metadata::{ModelState, RegisteredModel, TrainingJob};
+use crate::model_import::ModelImportKind;
+use crate::ranker_examples::KEEP_EXAMPLES_KEY;
 
 /// The key of the number of epochs for which the final run continues from the parent.
 const WARM_EPOCHS: &str = "warm_epochs";
@@ -119,9 +121,15 @@ impl AlgorithmSettings {
     }
 }
 
-/// Returns true if a setting says how a job continues, rather than which model it trains.
+/// Returns true if a setting says how a job continues, what it keeps or where it finds an import, rather than which
+/// model it trains.
 fn is_continuation_key(key: &str) -> bool {
-    key.starts_with(INCREMENTAL) || key == WARM_FROM || key == FULL_RUN_HOURS
+    let is_import_source = ModelImportKind::ALL.iter().any(|kind| kind.setting_key() == key);
+    is_import_source
+        || key.starts_with(INCREMENTAL)
+        || key == WARM_FROM
+        || key == FULL_RUN_HOURS
+        || key == KEEP_EXAMPLES_KEY
 }
 
 impl TrainSettings {
@@ -195,6 +203,9 @@ impl RegisteredModel {
         }
         if schema_revision != self.schema_revision {
             return Some("schema revision".to_owned());
+        }
+        if settings.imports != own.imports {
+            return Some("import of vectors or of a ranker".to_owned());
         }
         if settings.seed != own.seed {
             return Some("seed".to_owned());

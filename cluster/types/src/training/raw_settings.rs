@@ -55,7 +55,8 @@ impl RawSettings {
 
 impl From<&TrainSettings> for RawSettings {
     fn from(settings: &TrainSettings) -> RawSettings {
-        let TrainSettings { algorithm, seed, holdout, split, data_limits, refit, activate } = settings.clone();
+        let TrainSettings { algorithm, seed, holdout, split, data_limits, refit, activate, imports: _ } =
+            settings.clone();
         let mut settings = RawSettings(algorithm.values)
             .with(ALGORITHM_KEY, SettingValue::Text(algorithm.name))
             .with("seed", SettingValue::Integer(seed))

@@ -5,7 +5,9 @@ use super::{
     ALGORITHM_KEY, AlgorithmSettings, DatasetSize, HoldoutSplit, RawSettings, SettingRange, SettingSpec, SettingValue,
     SettingsTable, TrainSettings, TrainingDataLimits, choice, flag, integer, number,
 };
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
+use crate::model_import::{ModelImportKind, RankerSamples};
+use crate::schema::Schema;
 use crate::study::{SearchRange, Study};
 use std::sync::Arc;
 
@@ -101,6 +103,17 @@ pub trait AlgorithmSpec: Send + Sync {
     fn complete(&self, _settings: &mut TrainSettings) -> Result<()> {
         Ok(())
     }
+
+    /// Returns the kind of upload that this algorithm imports.
+    fn import_kind(&self) -> Option<ModelImportKind> {
+        None
+    }
+
+    /// Checks that a job with this schema can use a ranker's file, and that it scores the samples as
+    /// the ranker's own library did. The shape of the samples is already checked.
+    fn check_ranker_file(&self, _file: &[u8], _samples: &RankerSamples, _schema: &Schema) -> Result<()> {
+        Err(Error::invalid(ALGORITHM_KEY, format!("{} cannot import a ranker", self.name())))
+    }
 }
 
 /// All algorithms of a program, with the preferred default first.
@@ -142,6 +155,29 @@ impl AlgorithmRegistry {
         spec.complete(&mut settings)?;
         settings.algorithm.check_continuation()?;
         Ok(settings)
+    }
+
+    /// Returns the algorithm that imports uploads of this kind, or `Unsupported` if there is none.
+    pub fn importer(&self, kind: ModelImportKind) -> Result<&'static dyn AlgorithmSpec> {
+        let importer = self.0.iter().copied().find(|spec| spec.import_kind() == Some(kind));
+        importer.ok_or_else(|| Error::new(ErrorKind::Unsupported, format!("no algorithm can import the {kind}")))
+    }
+
+    /// Like [`AlgorithmRegistry::parse_settings`], for the job that imports an upload.
+    ///
+    /// # Errors
+    /// Also `Invalid` for another algorithm, and for settings that take the uploaded part from an earlier version.
+    pub fn parse_import_settings(&self, kind: ModelImportKind, mut given: RawSettings) -> Result<TrainSettings> {
+        let name = SettingValue::Text(self.importer(kind)?.name().to_owned());
+        if given.0.insert(ALGORITHM_KEY.to_owned(), name.clone()).is_some_and(|named| named != name) {
+            return Err(Error::invalid(ALGORITHM_KEY, format!("only the algorithm {name} can import the {kind}")));
+        }
+        let settings = self.parse_settings(given)?;
+        let source_key = settings.algorithm.import_source(kind).map(|_| kind.setting_key());
+        match source_key.or(settings.algorithm.continuation_key()) {
+            Some(key) => Err(Error::invalid(key, format!("{key} is for later jobs, and not for the import itself"))),
+            None => Ok(settings),
+        }
     }
 
     /// Makes the final choice for a provisional algorithm. `has_only_ids` means that the data has no times, contexts,
@@ -253,7 +289,8 @@ impl AlgorithmRegistry {
         declares_key(spec, key) && !replacement.is_some_and(|replacement| declares_key(replacement, key))
     }
 
-    fn setting_specs(
+    /// Returns an algorithm's own and inherited settings, or `Invalid` if it is unknown.
+    pub fn setting_specs(
         &self,
         algorithm: &AlgorithmSettings,
     ) -> Result<impl Iterator<Item = &'static SettingSpec> + use<>> {
@@ -303,5 +340,14 @@ pub(super) fn take_common_settings(given: &mut RawSettings) -> Result<TrainSetti
         _ => HoldoutSplit::Random,
     };
     let data_limits = TrainingDataLimits { min_positives, items_max, history_max };
-    Ok(TrainSettings { algorithm: AlgorithmSettings::default(), seed, holdout, split, data_limits, refit, activate })
+    Ok(TrainSettings {
+        algorithm: AlgorithmSettings::default(),
+        seed,
+        holdout,
+        split,
+        data_limits,
+        refit,
+        activate,
+        imports: Box::default(),
+    })
 }

@@ -7,6 +7,7 @@
 //! | [`sequence`] | items that a recurrent network predicts next | the parameter server of [`gradient`] |
 //! | [`orders`] | items that are bought with those of the latest visit | the graph filter, over orders |
 //! | [`vectors`] | items with a large inner product | [`ials`], or the parameter server of [`gradient`] |
+//! | [`imported`] | items with a large inner product of uploaded vectors | another tool |
 //! | [`content`] | items with similar metadata, including new ones | |
 //! | [`nearby`] | items near the request's location | |
 //! | [`popular`] | popular items, overall and in the request's context | |
@@ -27,6 +28,7 @@ pub mod fresh;
 pub mod gradient;
 pub mod graph;
 pub mod ials;
+pub mod imported;
 pub mod nearby;
 pub mod orders;
 pub mod popular;
@@ -55,6 +57,7 @@ use docent_types::training::AlgorithmSettings;
 use std::fmt::Debug;
 use std::sync::Arc;
 use vectors::ItemVectors;
+use vectors::retriever::VectorRetriever;
 
 /// A source of candidates and scores.
 ///
@@ -192,6 +195,8 @@ pub struct ChannelInput<'a> {
     pub parts: &'a [PartRange<'a>],
     /// The items' vectors, which queries are built from as well.
     pub vectors: &'a Arc<ItemVectors>,
+    /// The same for the imported vectors, if the version has any.
+    pub(crate) imported: Option<&'a Arc<VectorRetriever>>,
     /// The shard's fraction of the catalog, from 0 to 1.
     pub catalog_share: f64,
     /// Where large data may be kept, or `None` to keep the whole index in memory.
@@ -262,6 +267,10 @@ pub struct ChannelScores {
     pub cosine: f32,
     /// The cosine between the item's vector and those of the recent likes, for the short and the long term.
     pub recent_cosines: [f32; 2],
+    /// The dot product with the item's imported vector, in standard deviations above the user's mean.
+    pub imported_z_score: f32,
+    /// The cosine between the user's vector and that one.
+    pub imported_cosine: f32,
     /// The content similarity to the whole history.
     pub content: f32,
     /// The content similarity to the last likes.

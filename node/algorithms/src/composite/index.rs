@@ -13,13 +13,14 @@ use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
 use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
+use crate::channels::vectors::retriever::VectorRetriever;
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
 };
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
-use crate::ranker::RankerKind;
 use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
+use crate::ranker::{ModelRanker, RankerKind};
 use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
@@ -53,6 +54,7 @@ pub(super) struct CompositeIndex {
     model: Arc<ModelParameters>,
     slot_count: usize,
     vectors: Arc<ItemVectors>,
+    imported: Option<Arc<VectorRetriever>>,
     state: RwLock<IndexState>,
 }
 
@@ -146,6 +148,10 @@ impl CompositeIndex {
         let head_size = model.search_limits.vector_head_size();
         let vectors =
             Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, &items, head_size)?);
+        let imported = match &model.imported {
+            Some(imported) => Some(imported.build_retriever(&parts, shard, is_in_training)?),
+            None => None,
+        };
 
         let slot_count = usize::from(shard.slots.end - shard.slots.first);
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
@@ -168,6 +174,7 @@ impl CompositeIndex {
                 items: &items,
                 parts: &ranges,
                 vectors: &vectors,
+                imported: imported.as_ref(),
                 catalog_share,
                 scratch: shard.scratch,
             };
@@ -177,7 +184,7 @@ impl CompositeIndex {
         drop(vector_parts);
 
         let state = RwLock::new(IndexState { items, channels, deleted_count: 0 });
-        let index = CompositeIndex { preset, model, slot_count, vectors, state };
+        let index = CompositeIndex { preset, model, slot_count, vectors, imported, state };
         (shard.for_each_item)(&mut |state| {
             let number = index.update_content(&state.item);
             if let Some(number) = number {
@@ -209,6 +216,11 @@ impl CompositeIndex {
     }
 
     fn set_entry_visible(&self, id: &str, is_visible: bool) {
+        match &self.imported {
+            Some(imported) if is_visible => imported.unhide_item(id),
+            Some(imported) => imported.hide_item(id),
+            None => {}
+        }
         // The write lock waits for all searches in progress, so it is taken only for a change.
         if self.state.read().items.get(id).is_none_or(|entry| entry.is_visible == is_visible) {
             return;
@@ -296,6 +308,11 @@ impl LockedIndex<'_> {
         IndexSearch { index: self.index, items, query, channels }
     }
 
+    /// Returns the id of the item with this number.
+    pub(super) fn item_id(&self, number: u32) -> &str {
+        &self.state.items.entry(number).id
+    }
+
     /// Returns each item's number in this index and its [packed](ContentPayload::pack) payload, or `None` for an item
     /// without a vector.
     pub(super) fn look_up(&self, ids: &[&str]) -> Vec<Option<(u32, Vec<f32>)>> {
@@ -313,11 +330,17 @@ impl LockedIndex<'_> {
 
     fn payload(&self, number: u32) -> Option<Vec<f32>> {
         let entry = self.state.items.entry(number);
+        let imported_row = match (&self.index.imported, &self.index.model.imported) {
+            (Some(retriever), Some(imported)) => retriever.row(&entry.id).unwrap_or_else(|| vec![0.0; imported.dim()]),
+            _ => Vec::new(),
+        };
         if entry.has_deleted_labels() && !entry.is_trained() {
-            return Some(ContentPayload::pack(&vec![0.0; self.index.model.vectors.encoder.dim()], &[], entry));
+            let zero_row = vec![0.0; self.index.model.vectors.encoder.dim()];
+            return Some(ContentPayload::pack(&zero_row, &imported_row, &[], entry));
         }
         let sequence_row = self.state.channels.iter().find_map(|channel| channel.sequence_row(number));
-        Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, sequence_row.unwrap_or_default(), entry))
+        let row = self.index.vectors.entry_row(entry)?;
+        Some(ContentPayload::pack(&row, &imported_row, sequence_row.unwrap_or_default(), entry))
     }
 }
 
@@ -540,6 +563,7 @@ impl Retriever for CompositeIndex {
             contribution: contributions[index],
         });
         let mut named: Vec<FeatureContribution> = named.collect();
+        named.extend(self.model.ranker.imported_for(&query).and_then(|imported| imported.baseline(&values)));
         if let Some(priors) = UserPriors::new(&self.model, &query) {
             named.extend(priors.contributions(search.items.entry(number), &values));
         }
@@ -553,12 +577,26 @@ impl Retriever for CompositeIndex {
     fn unfiltered_work(&self) -> Option<usize> {
         let sequence_row_len = self.model.sequence.as_ref().map_or(0, SequenceModel::row_len);
         // A scan reads one byte for each component. The rest of the search is counted as two more.
-        Some(3 * self.vectors.scanned_count() * (self.model.vectors.encoder.dim() + sequence_row_len))
+        let mut work = 3 * self.vectors.scanned_count() * (self.model.vectors.encoder.dim() + sequence_row_len);
+        if let (Some(retriever), Some(imported)) = (&self.imported, &self.model.imported) {
+            work += retriever.unfiltered_work().unwrap_or_else(|| retriever.len() * imported.dim());
+        }
+        Some(work)
+    }
+
+    fn ranking_work(&self) -> usize {
+        /// One step down a tree takes about a nanosecond, which is this much work.
+        const WORK_PER_SPLIT: usize = 64;
+        let ModelRanker::Imported(_, imported) = &self.model.ranker else { return 0 };
+        let candidate_count = self.preset.channels.len() * self.preset.depth(self.slot_count, 0);
+        WORK_PER_SPLIT * imported.trees.total_depth() * candidate_count
     }
 
     fn needs_rebuild(&self) -> bool {
         let state = self.state.read();
-        self.vectors.needs_rebuild() || state.deleted_count > MIN_DELETIONS_FOR_REBUILD + state.items.len() / 10
+        self.vectors.needs_rebuild()
+            || self.imported.as_ref().is_some_and(|imported| imported.needs_rebuild())
+            || state.deleted_count > MIN_DELETIONS_FOR_REBUILD + state.items.len() / 10
     }
 
     fn probe_query(&self) -> EncodedQuery {

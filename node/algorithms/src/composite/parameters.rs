@@ -9,6 +9,7 @@ use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
 use crate::channels::graph::GraphChannel;
 use crate::channels::ials::IalsGlobal;
+use crate::channels::imported::channel::{ImportedChannel, ImportedParameters};
 use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
@@ -250,6 +251,7 @@ pub struct ModelParameters {
     pub(crate) ranker: ModelRanker,
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
+    pub(crate) imported: Option<ImportedParameters>,
     /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
     pub(super) term_priors: Option<TermPriors>,
     /// `None` unless users stay near the items that they liked before.
@@ -277,6 +279,7 @@ impl ModelParameters {
             features,
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
+            imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
             travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
             similarity: if is_positional { None } else { global.similarity_scorer()? },
@@ -307,8 +310,8 @@ impl ColdStartVectors for ModelParameters {
         let terms = self.statistics.tf_idf_vector(&content);
         let vector =
             self.statistics.vocabulary.cold_start_vector(&terms).or_else(|| self.vectors.cold_start_vector(item));
-        if vector.is_none() && (!terms.is_empty() || content.location.is_some()) {
-            // Rare terms and a location give no direction, but other channels can still retrieve the item by them.
+        if vector.is_none() && (!terms.is_empty() || content.location.is_some() || self.imported.is_some()) {
+            // Other channels can still retrieve the item by rare terms, a location or an imported vector.
             return Some(vec![0.0; self.vectors.encoder.dim()]);
         }
         vector

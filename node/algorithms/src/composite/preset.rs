@@ -9,9 +9,10 @@ use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer, Continuation};
 use crate::first_release;
-use crate::ranker::RankerKind;
 use crate::ranker::features::ExtraFeature;
+use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
+use crate::ranker::{ModelFeatures, RankerKind, model_file};
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
@@ -21,6 +22,8 @@ use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
 use docent_types::codec::FORMAT_VERSION;
+use docent_types::model_import::{IMPORT_SETTINGS, ModelImportKind, RankerSamples};
+use docent_types::schema::Schema;
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, CONTINUATION_SETTINGS, RawSettings, SettingValue, SettingsTable, TrainSettings,
@@ -180,6 +183,7 @@ impl AlgorithmSpec for CompositePreset {
             RankerKind::Learned => &[
                 LearnedRankerOptions::TABLE,
                 SequenceBudget::TABLE,
+                IMPORT_SETTINGS,
                 RetrievalOptions::TABLE,
                 IncrementalOptions::TABLE,
                 ContinuedVectorOptions::TABLE,
@@ -219,6 +223,10 @@ impl AlgorithmSpec for CompositePreset {
             let message = "incremental requires refit, so that the full runs in between are trained on all data";
             return Err(Error::invalid("incremental", message));
         }
+        if settings.algorithm.is_incremental() && settings.algorithm.keeps_examples() {
+            let message = "keep_examples needs a full run, because an incremental job fits no ranker";
+            return Err(Error::invalid("keep_examples", message));
+        }
         let vector_algorithm = VectorChannel::vector_algorithm(&settings.algorithm)?;
         match self.ranker {
             // Without a refit the evaluated model is published, so it must be trained on every user.
@@ -233,6 +241,19 @@ impl AlgorithmSpec for CompositePreset {
         }
         GraphAlgorithm.complete(settings)?;
         vector_algorithm.complete(settings)
+    }
+
+    fn import_kind(&self) -> Option<ModelImportKind> {
+        (self.ranker == RankerKind::Learned).then_some(ModelImportKind::Ranker)
+    }
+
+    fn check_ranker_file(&self, file: &[u8], samples: &RankerSamples, schema: &Schema) -> Result<()> {
+        let names = Vec::from_iter(self.feature_names(FORMAT_VERSION).into_iter().map(str::to_owned));
+        let windows = FeatureWindows { features: schema.features.clone(), end_day: 0 };
+        let features = ModelFeatures::resolve(self.ranker, self.extra_features, &names, &windows)?;
+        let trees = model_file::parse(file)?;
+        model_file::bind(&trees, &features.vector_names())?;
+        model_file::check_samples(&trees, samples)
     }
 }
 

@@ -6,6 +6,7 @@ use super::parameters::ModelParameters;
 use super::user_priors::PreferredTerms;
 use crate::channels::content::ProfileLookup;
 use crate::channels::graph::GraphQuery;
+use crate::channels::imported::channel::{ImportedParameters, ImportedQuery};
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
@@ -59,14 +60,16 @@ pub(super) struct ContentPayload<'a> {
 }
 
 impl<'a> ContentPayload<'a> {
-    /// Packs a payload into floats: the row, the length of the sequence model's row, that row, 1 if the item is
-    /// trained, the location (infinite if there is none), the number of groups, the groups, and then each term with its
-    /// weight.
-    pub(super) fn pack(row: &[f32], sequence_row: &[f32], entry: &ItemEntry) -> Vec<f32> {
+    /// Packs a payload into floats: the row, the total length of the next two rows, the imported row (empty in a
+    /// version without any, and zero for an item without one), the sequence model's row, 1 if the item is trained, the
+    /// location (infinite if there is none), the number of groups, the groups, and then each term with its weight.
+    pub(super) fn pack(row: &[f32], imported_row: &[f32], sequence_row: &[f32], entry: &ItemEntry) -> Vec<f32> {
         let ItemEntry { location, groups, terms, .. } = entry;
-        let mut packed = Vec::with_capacity(row.len() + sequence_row.len() + 5 + groups.len() + 2 * terms.len());
+        let optional_len = imported_row.len() + sequence_row.len();
+        let mut packed = Vec::with_capacity(row.len() + optional_len + 5 + groups.len() + 2 * terms.len());
         packed.extend_from_slice(row);
-        packed.push(sequence_row.len() as f32);
+        packed.push(optional_len as f32);
+        packed.extend_from_slice(imported_row);
         packed.extend_from_slice(sequence_row);
         packed.push(f32::from(entry.is_trained()));
         packed.extend(location.unwrap_or([f32::INFINITY; 2]));
@@ -78,7 +81,7 @@ impl<'a> ContentPayload<'a> {
 
     pub(super) fn unpack(packed: &'a [f32], dim: usize) -> Option<ContentPayload<'a>> {
         let (row, rest) = packed.split_at_checked(dim)?;
-        let (_, rest) = split_sequence_row(rest)?;
+        let (_, rest) = split_optional_rows(rest)?;
         let (&[trained, lat, lon, groups], rest) = rest.split_first_chunk()?;
         let (groups, terms) = rest.split_at_checked(groups as usize)?;
         let groups = groups.iter().map(|group| *group as GroupHash).collect();
@@ -98,11 +101,29 @@ impl<'a> ContentPayload<'a> {
     }
 
     /// Extracts the sequence model's rows of those `ids` that have one.
-    pub(super) fn sequence_rows(packed: &RowsByItem, dim: usize, ids: &[ItemId]) -> RowsByItem {
+    pub(super) fn sequence_rows(packed: &RowsByItem, model: &ModelParameters, ids: &[ItemId]) -> RowsByItem {
+        let dim = model.vectors.encoder.dim();
+        let imported_dim = model.imported.as_ref().map_or(0, ImportedParameters::dim);
         let mut rows = RowsByItem::new();
         for id in ids {
-            let found = packed.get(id).and_then(|packed| split_sequence_row(packed.get(dim..)?));
-            if let Some((row, _)) = found.filter(|(row, _)| !row.is_empty()) {
+            let found = packed.get(id).and_then(|packed| split_optional_rows(packed.get(dim..)?));
+            if let Some(row) = found.and_then(|(rows, _)| rows.get(imported_dim..))
+                && !row.is_empty()
+            {
+                rows.insert(id.clone(), row.to_vec());
+            }
+        }
+        rows
+    }
+
+    /// Extracts the imported rows of the items that have one.
+    fn imported_rows(packed: &RowsByItem, dim: usize, imported_dim: usize) -> RowsByItem {
+        let mut rows = RowsByItem::new();
+        for (id, packed) in packed {
+            let found = packed.get(dim..).and_then(split_optional_rows);
+            if let Some(row) = found.and_then(|(rows, _)| rows.get(..imported_dim))
+                && row.iter().any(|value| *value != 0.0)
+            {
                 rows.insert(id.clone(), row.to_vec());
             }
         }
@@ -110,8 +131,8 @@ impl<'a> ContentPayload<'a> {
     }
 }
 
-/// Splits what follows the first row of a packed payload into the sequence model's row and the rest.
-fn split_sequence_row(packed: &[f32]) -> Option<(&[f32], &[f32])> {
+/// Splits what follows the first row of a packed payload into its other two rows and the rest.
+fn split_optional_rows(packed: &[f32]) -> Option<(&[f32], &[f32])> {
     let (len, rest) = packed.split_first()?;
     rest.split_at_checked(*len as usize)
 }
@@ -204,6 +225,8 @@ pub struct CompositeQuery {
     pub(crate) vector: Vec<f32>,
     /// The user's vector in the sequence model. Empty if there is none, or it knows none of the newest items.
     pub(crate) sequence_vector: Vec<f32>,
+    /// The user's vector among the imported ones, if the version has any.
+    pub(crate) imported: Option<ImportedQuery>,
     /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
     pub(crate) recent_directions: [Vec<f32>; 2],
     /// The TF-IDF profile of the whole history.
@@ -271,8 +294,12 @@ impl CompositeQuery {
             ..CompositeQuery::default()
         };
         if let Some(sequence) = &model.sequence {
-            let rows = ContentPayload::sequence_rows(rows, dim, &sequence.required_rows(feedback));
+            let rows = ContentPayload::sequence_rows(rows, model, &sequence.required_rows(feedback));
             query.sequence_vector = sequence.user_vector(feedback, &rows)?.unwrap_or_default();
+        }
+        if let Some(imported) = &model.imported {
+            query.imported =
+                imported.build_query(feedback, &ContentPayload::imported_rows(rows, dim, imported.dim()))?;
         }
         match model.ranker.kind() {
             RankerKind::Learned => query.add_own_history(&feedback.liked),
@@ -345,7 +372,13 @@ impl CompositeQuery {
 
         let similarity_evidence = Some(evidence);
         if evidence == SimilarityEvidence::All {
-            return Ok(CompositeQuery { similarity_evidence, viewed_positives, sequence_vector: Vec::new(), ..query });
+            return Ok(CompositeQuery {
+                similarity_evidence,
+                viewed_positives,
+                sequence_vector: Vec::new(),
+                imported: None,
+                ..query
+            });
         }
         let uses_orders = evidence.includes_pairs() && model.similarity.is_some();
         Ok(CompositeQuery {
@@ -387,7 +420,7 @@ impl CompositeQuery {
     /// response.
     pub(super) fn is_blank(&self) -> bool {
         let has_attributes = !self.attributes.is_empty() || !self.preferred_terms.by_attribute.is_empty();
-        self.history_len == 0 && !has_attributes && !self.has_context()
+        self.history_len == 0 && !has_attributes && !self.has_context() && self.imported.is_none()
     }
 
     pub(super) fn encode(&self, model: &ModelParameters) -> Option<EncodedQuery> {

@@ -62,6 +62,7 @@ query_sections! {
     "popular" => [attributes, context],
     "trending" => [counts_time_ms],
     "repeats" => [past_likes, repeat_share],
+    "imported" => [imported],
 }
 
 /// The layout of a model version's queries. It follows that of its global part, so every node chooses the same.

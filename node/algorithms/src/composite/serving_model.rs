@@ -144,8 +144,8 @@ impl ServingModel for CompositeModel {
         }
         let mut from_sequence = vec![Contributions::new(); candidates.len()];
         if let Some(sequence) = &self.parameters.sequence {
-            let history_rows = ContentPayload::sequence_rows(rows, dim, &sequence.required_rows(feedback));
-            let candidate_rows = [ContentPayload::sequence_rows(contents, dim, candidates)];
+            let history_rows = ContentPayload::sequence_rows(rows, &self.parameters, &sequence.required_rows(feedback));
+            let candidate_rows = [ContentPayload::sequence_rows(contents, &self.parameters, candidates)];
             from_sequence = sequence.contributions(feedback, &history_rows, candidates, &candidate_rows, evidence)?;
         }
         for ((id, from_vectors), from_sequence) in candidates.iter().zip(from_vectors).zip(from_sequence) {

@@ -84,7 +84,7 @@ pub(super) struct UserPriors<'a> {
 impl<'a> UserPriors<'a> {
     /// Returns `None` if the query is scored by the ranker alone.
     pub(super) fn new(model: &ModelParameters, query: &'a CompositeQuery) -> Option<UserPriors<'a>> {
-        if !query.uses_priors {
+        if !query.uses_priors || model.ranker.imported_for(query).is_some() {
             return None;
         }
         let mut travel_range = model.travel_range;

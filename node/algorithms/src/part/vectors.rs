@@ -1,13 +1,13 @@
 //! The item part of a model with one vector per item.
 use super::item_table::{self, PartItem, PartItemTable};
 use super::{KIND_ITEMS, LAYOUT_ROWS, PartFormatError, expect_header, header};
-use docent_model::settings::MAX_DIM;
 use docent_train::wire::{ByteReader, push_floats, unpack_floats};
+use docent_types::model_import::MAX_IMPORTED_DIM;
 
 /// Items of a contiguous slot range with their vectors.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VectorPart {
-    /// Dimension of the vectors, 1..=512.
+    /// Dimension of the vectors, 1..=1024.
     pub dim: u16,
     /// Slots `[first, end)`.
     pub slots: (u16, u16),
@@ -54,7 +54,7 @@ impl VectorPart {
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
-        if !(1..=MAX_DIM).contains(&self.dim) {
+        if !(1..=MAX_IMPORTED_DIM).contains(&self.dim) {
             return Err(PartFormatError::Corrupt("its dimension is out of range"));
         }
         if self.vectors.len() != self.items.len() * usize::from(self.dim) {

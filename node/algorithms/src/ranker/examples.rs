@@ -1,5 +1,6 @@
 //! The examples on which rankers are fitted. They contain no user or item ids, so they may leave their worker.
 
+use super::SplitKey;
 use crate::channels::nearby::TravelSample;
 use docent_model::ranker::RankingExample;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct ReplayedUser {
     /// The user's cross-validation fold, 0 or 1.
     pub half: u8,
+    /// The key of all of the user's examples if the data has no times.
+    pub split_key: SplitKey,
     /// The examples from held-out likes. An example without a hit teaches the learned ranker nothing, so it is left
     /// out.
     pub examples: Vec<RankingExample>,
@@ -50,6 +53,7 @@ pub struct ReplayedRequest {
     /// True if `example` is an index into [`ReplayedUser::report_only`] instead.
     pub is_report_only: bool,
     pub is_visit_start: bool,
+    pub split_key: SplitKey,
     /// The number of the user's requests that this one stands for.
     pub weight: f32,
     /// The ascending indexes of the candidates that the user's earlier events hide.

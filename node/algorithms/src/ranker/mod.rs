@@ -5,19 +5,25 @@
 //! | [`features`] | the features of the learned ranker, one file each |
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
+//! | `model_file` | reading and checking the file of an imported ranker |
+//! | `examples`, `example_split` | what rankers are fitted on, and its split for rankers from elsewhere |
 //! | `model_features`, `stored` | matching a stored model's features and weights with this binary's, by name |
 //!
 //! A ranker scores each candidate by itself, so the results of several shards can be merged by score.
 
 pub(crate) mod blend;
+mod example_split;
 mod examples;
 pub mod features;
 pub(crate) mod learned;
 mod model_features;
+pub(crate) mod model_file;
 mod stored;
 
+pub(crate) use example_split::SplitBoundaries;
+pub use example_split::SplitKey;
 pub use examples::{LoggedExample, ReplayedRequest, ReplayedUser};
-pub use learned::LearnedScorer;
+pub use learned::{ImportedScorer, LearnedScorer};
 pub(crate) use model_features::ModelFeatures;
 pub use stored::{StoredRanker, StoredScorer};
 
@@ -56,12 +62,14 @@ impl RankerKind {
 pub enum ModelRanker {
     Learned(Box<LearnedScorer>),
     Blend(Blend),
+    /// Imported trees, after the built-in ranker for the queries that they do not score.
+    Imported(Box<LearnedScorer>, Box<ImportedScorer>),
 }
 
 impl ModelRanker {
     pub(crate) fn kind(&self) -> RankerKind {
         match self {
-            ModelRanker::Learned(_) => RankerKind::Learned,
+            ModelRanker::Learned(_) | ModelRanker::Imported(..) => RankerKind::Learned,
             ModelRanker::Blend(_) => RankerKind::Blend,
         }
     }
@@ -74,7 +82,10 @@ impl ModelRanker {
         candidates: &[FeatureVector],
     ) -> Vec<f32> {
         match self {
-            ModelRanker::Learned(fitted) => {
+            ModelRanker::Imported(built_in, imported) if is_like_examples(query) => {
+                imported.scores(built_in, query.features(), candidates)
+            }
+            ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _) => {
                 let mut scores = scorer_for(fitted, query).scores(model, query.features(), candidates);
                 if let Some(freshness) = freshness_for(fitted, query) {
                     for (score, features) in scores.iter_mut().zip(candidates) {
@@ -90,7 +101,10 @@ impl ModelRanker {
     /// Returns each feature's contribution to a candidate's score, or `None` if the ranker has no named features.
     pub(crate) fn contributions(&self, query: &CompositeQuery, features: &FeatureVector) -> Option<FeatureVector> {
         match self {
-            ModelRanker::Learned(fitted) => {
+            ModelRanker::Imported(built_in, imported) if is_like_examples(query) => {
+                Some(imported.contributions(built_in, query.features(), features))
+            }
+            ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _) => {
                 let parts = scorer_for(fitted, query).contributions(query.features(), features);
                 Some(freshness_for(fitted, query).map_or(parts, |freshness| freshness.contributions(features, parts)))
             }
@@ -100,7 +114,7 @@ impl ModelRanker {
 
     /// Returns a feature's weight for a query, without the trees. A blend has none.
     pub(crate) fn linear_weight(&self, query: &CompositeQuery, feature: features::BuiltInFeature) -> f32 {
-        let ModelRanker::Learned(fitted) = self else { return 0.0 };
+        let (ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _)) = self else { return 0.0 };
         let scorer = scorer_for(fitted, query);
         scorer.rankers.get(query.is_visit_start()).linear.weights_for(query.features())[feature as usize]
     }
@@ -108,14 +122,32 @@ impl ModelRanker {
     /// Returns how the scores for a query relate to odds.
     pub(crate) fn score_scale(&self, query: &CompositeQuery) -> ScoreScale {
         match self {
-            ModelRanker::Learned(_) => ScoreScale::LOGITS,
+            ModelRanker::Imported(_, imported) if is_like_examples(query) => {
+                ScoreScale::LogOdds { unit: imported.unit }
+            }
+            ModelRanker::Learned(_) | ModelRanker::Imported(..) => ScoreScale::LOGITS,
             ModelRanker::Blend(weights) => blend::score_scale(weights, query.history_len),
         }
     }
 
     /// Returns true if the scores depend on the sequence model.
     pub(crate) fn uses_sequence_model(&self) -> bool {
-        matches!(self, ModelRanker::Learned(fitted) if fitted.uses_sequence_model())
+        match self {
+            ModelRanker::Learned(fitted) => fitted.uses_sequence_model(),
+            ModelRanker::Blend(_) => false,
+            ModelRanker::Imported(built_in, imported) => {
+                let used = imported.trees.used_columns();
+                built_in.uses_sequence_model() || features::SEQUENCE_FEATURES.iter().any(|index| used.contains(index))
+            }
+        }
+    }
+
+    /// Returns the imported trees if they score this query.
+    pub(crate) fn imported_for(&self, query: &CompositeQuery) -> Option<&ImportedScorer> {
+        match self {
+            ModelRanker::Imported(_, imported) if is_like_examples(query) => Some(imported),
+            _ => None,
+        }
     }
 
     /// Returns true if every weight is within its range.
@@ -123,8 +155,15 @@ impl ModelRanker {
         match self {
             ModelRanker::Learned(fitted) => fitted.is_valid(),
             ModelRanker::Blend(weights) => blend::is_valid(weights),
+            ModelRanker::Imported(built_in, imported) => built_in.is_valid() && imported.is_valid(),
         }
     }
+}
+
+/// Returns true if a query asks what follows a history with trained items, which is what imported trees have learned.
+fn is_like_examples(query: &CompositeQuery) -> bool {
+    let is_personal = query.similarity_evidence.is_none() && !query.is_bought_together;
+    is_personal && query.history_len > 0 && query.has_trained_item
 }
 
 /// Returns the scorer for a query. The fitted ranker predicts what follows a history, so similar-items queries and
@@ -132,7 +171,7 @@ impl ModelRanker {
 fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, LearnedScorer> {
     if query.similarity_evidence.is_some() {
         Cow::Owned(LearnedScorer::similarity())
-    } else if query.history_len == 0 {
+    } else if query.history_len == 0 && query.imported.is_none() {
         Cow::default()
     } else if !query.has_trained_item {
         Cow::Owned(LearnedScorer::by_content())

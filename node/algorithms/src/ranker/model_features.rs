@@ -91,6 +91,15 @@ impl ModelFeatures {
         self.names.iter().map(String::as_str).zip(self.indexes.iter().copied())
     }
 
+    /// Returns the name at each index of a feature vector. It is empty where the model has no feature.
+    pub(crate) fn vector_names(&self) -> Vec<String> {
+        let mut names = vec![String::new(); FEATURE_COUNT];
+        for (name, index) in self.named_indexes() {
+            names[index] = name.to_owned();
+        }
+        names
+    }
+
     /// Returns the index of each column.
     pub(super) fn indexes(&self) -> &[usize] {
         &self.indexes

@@ -3,7 +3,7 @@
 //! It is converted from and to the order of this binary's feature vectors when a model is published and loaded.
 
 use super::learned::{ColdStartLines, FreshnessWeights};
-use super::{LearnedScorer, ModelFeatures, ModelRanker, RankerKind, blend};
+use super::{ImportedScorer, LearnedScorer, ModelFeatures, ModelRanker, RankerKind, blend};
 use crate::part::{PartFormatError, decode_exact};
 use docent_model::blend::Blend;
 use docent_model::ranker::{
@@ -21,6 +21,8 @@ pub enum StoredRanker {
     Learned(Box<StoredScorer>),
     /// The blend has one entry for each of the model's features.
     Blend(Blend),
+    /// The imported trees name their features themselves. This variant needs format 34.
+    Imported(Box<StoredScorer>, Box<ImportedScorer>),
 }
 
 /// The stored form of a [`LearnedScorer`].
@@ -47,11 +49,10 @@ impl StoredRanker {
         }
         let indexes = features.indexes();
         Ok(match ranker {
-            ModelRanker::Learned(scorer) => StoredRanker::Learned(Box::new(StoredScorer {
-                within_visit: StoredWeights::new(&scorer.rankers.within_visit, indexes)?,
-                visit_start: StoredWeights::new(&scorer.rankers.visit_start, indexes)?,
-                cold_start_lines: scorer.cold_start_lines,
-            })),
+            ModelRanker::Learned(scorer) => StoredRanker::Learned(StoredScorer::new(scorer, indexes)?),
+            ModelRanker::Imported(built_in, imported) => {
+                StoredRanker::Imported(StoredScorer::new(built_in, indexes)?, imported.clone())
+            }
             ModelRanker::Blend(blend) => {
                 let channels = indexes.iter().map(|index| blend.channels.get(*index).copied().ok_or(OTHER_FEATURES));
                 StoredRanker::Blend(Blend { channels: channels.collect::<Result<_, _>>()? })
@@ -63,15 +64,15 @@ impl StoredRanker {
     pub(crate) fn load(&self, features: &ModelFeatures) -> Result<ModelRanker, PartFormatError> {
         let indexes = features.indexes();
         let ranker = match self {
-            StoredRanker::Learned(stored) => {
-                let within_visit = stored.within_visit.load(indexes)?;
-                let visit_start = stored.visit_start.load(indexes)?;
-                let rankers = VisitRankers { within_visit, visit_start };
-                ModelRanker::Learned(Box::new(LearnedScorer {
-                    rankers,
-                    cold_start_lines: stored.cold_start_lines,
-                    freshness: None,
-                }))
+            StoredRanker::Learned(stored) => ModelRanker::Learned(stored.load(indexes)?),
+            StoredRanker::Imported(built_in, stored) => {
+                if !stored.trees.is_valid() {
+                    return Err(OUT_OF_RANGE);
+                }
+                let mut imported = stored.clone();
+                imported.trees =
+                    stored.trees.bind(&features.vector_names()).map_err(PartFormatError::UnknownFeature)?;
+                ModelRanker::Imported(built_in.load(indexes)?, imported)
             }
             StoredRanker::Blend(stored) => {
                 if stored.channels.len() != indexes.len() {
@@ -89,7 +90,7 @@ impl StoredRanker {
 
     pub(crate) fn kind(&self) -> RankerKind {
         match self {
-            StoredRanker::Learned(_) => RankerKind::Learned,
+            StoredRanker::Learned(_) | StoredRanker::Imported(..) => RankerKind::Learned,
             StoredRanker::Blend(_) => RankerKind::Blend,
         }
     }
@@ -98,16 +99,33 @@ impl StoredRanker {
 impl ModelRanker {
     /// Returns the fresh channel's section, which is empty unless the ranker has weights of freshness.
     pub(crate) fn freshness_section(&self) -> Vec<u8> {
-        let ModelRanker::Learned(scorer) = self else { return Vec::new() };
+        let (ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _)) = self else { return Vec::new() };
         scorer.freshness.as_ref().map(wire::encode).unwrap_or_default()
     }
 
     /// Adds the validated weights of such a section to a ranker that was just loaded.
     pub(crate) fn with_freshness(mut self, section: Option<&[u8]>) -> Result<ModelRanker, PartFormatError> {
-        if let ModelRanker::Learned(scorer) = &mut self {
+        if let ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) = &mut self {
             scorer.freshness = section.map(decode_exact::<FreshnessWeights>).transpose()?;
         }
         if self.is_valid() { Ok(self) } else { Err(OUT_OF_RANGE) }
+    }
+}
+
+impl StoredScorer {
+    fn new(scorer: &LearnedScorer, indexes: &[usize]) -> Result<Box<StoredScorer>, PartFormatError> {
+        Ok(Box::new(StoredScorer {
+            within_visit: StoredWeights::new(&scorer.rankers.within_visit, indexes)?,
+            visit_start: StoredWeights::new(&scorer.rankers.visit_start, indexes)?,
+            cold_start_lines: scorer.cold_start_lines,
+        }))
+    }
+
+    fn load(&self, indexes: &[usize]) -> Result<Box<LearnedScorer>, PartFormatError> {
+        let within_visit = self.within_visit.load(indexes)?;
+        let visit_start = self.visit_start.load(indexes)?;
+        let rankers = VisitRankers { within_visit, visit_start };
+        Ok(Box::new(LearnedScorer { rankers, cold_start_lines: self.cold_start_lines, freshness: None }))
     }
 }
 

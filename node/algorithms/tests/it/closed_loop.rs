@@ -88,6 +88,7 @@ fn nightly_plan(job_epoch: u64, metadata: &CollectionState) -> JobPlan {
         version: live.version,
         algorithm: "hybrid".into(),
         snapshot_positions: vec![live.version; 64],
+        trained_until_ms: None,
     });
     JobPlan { job_epoch, live_baseline, ..plan }
 }
@@ -109,6 +110,7 @@ fn staged(version: u64, outcome: &JobResult) -> RegisteredModel {
         anonymity_threshold: 1,
         product_attribute: None,
         full_run_ms: 0,
+        is_scheduled: false,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },

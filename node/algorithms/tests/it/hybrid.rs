@@ -102,8 +102,8 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     }
 
     // No event has a location, is a purchase, a repeat or part of a longer visit, and there are too few for a sequence
-    // model.
-    let absent = ["proximity.request", "orders", "repeat", "visit.length", "sequence", "trend.surge"];
+    // model. No vectors are imported.
+    let absent = ["proximity.request", "orders", "repeat", "visit.length", "sequence", "trend.surge", "imported"];
     // An explanation lists the priors after the features.
     for (index, feature) in served[0].iter().take(training_features[0].len()).enumerate() {
         let is_used = training_features.iter().any(|values| values[index] != 0.0);
@@ -204,7 +204,7 @@ fn served_features(
     let interaction = |(id, confidence, last_ms)| Interaction::new(ItemId::new(id).unwrap(), confidence, last_ms);
     let mut liked: Vec<Interaction> = user.positives[..replay_point].iter().cloned().map(interaction).collect();
     liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-    let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };
+    let feedback = UserFeedback { liked, attribute_features: user.attributes(), ..UserFeedback::default() };
     let row = |id: ItemId| {
         let mut payloads = shard(id.as_str()).item_payloads(&[id.as_str()], &model.row_payload_kind()).unwrap();
         Some((id, payloads.remove(0)?))

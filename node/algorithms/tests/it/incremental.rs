@@ -172,7 +172,12 @@ async fn a_version_is_judged_only_on_likes_that_no_ancestor_saw_and_the_next_one
     cluster.serve(1, "hybrid", &parent, &data);
     cluster.states.push(&data);
 
-    let live = LiveBaseline { version: 1, algorithm: "hybrid".into(), snapshot_positions: vec![1; 64] };
+    let live = LiveBaseline {
+        version: 1,
+        algorithm: "hybrid".into(),
+        snapshot_positions: vec![1; 64],
+        trained_until_ms: None,
+    };
     let plan = continuing(linear_hybrid_plan(single_node()), 6, &parent, 1);
     let child = train(&cluster, JobPlan { live_baseline: Some(live), ..plan }).await;
     // Each of 200 users has one new like, and about a quarter of them are sampled.

@@ -7,6 +7,7 @@ mod dataset_size;
 mod fixture;
 mod history_cache;
 mod hybrid;
+mod imported_vectors;
 mod incremental;
 mod item_selection;
 mod live_comparison;

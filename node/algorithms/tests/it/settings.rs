@@ -184,7 +184,7 @@ async fn a_global_part_loads_only_in_its_own_algorithm_and_only_if_complete() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_a_reader_panic(code in 0u8..12, noise in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn no_bytes_make_a_reader_panic(code in 0u8..13, noise in prop::collection::vec(any::<u8>(), 0..300)) {
         for algorithm in ALGORITHMS {
             let _ = algorithm.load(&noise);
             let _ = algorithm.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());

@@ -1,5 +1,9 @@
 //! Exports stored data as streams of pages, with the ids in the form that the caller may see.
 
+mod examples;
+
+pub use examples::ExportedExamples;
+
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};

@@ -1,6 +1,7 @@
 //! Lists, starts and removes training jobs, schedules and studies.
 
 mod convert;
+mod model_uploads;
 
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
@@ -100,6 +101,7 @@ impl<'a> TrainingHandlers<'a> {
     pub fn start_training(self, raw_settings: RawSettings) -> BoxFuture<'a, Result<TrainingJob>> {
         let work = async move {
             let settings = self.gateway.algorithms().parse_settings(raw_settings)?;
+            self.check_job_can_run(&settings)?;
             self.change_job(CoordinatorRequest::StartTraining(settings)).await
         };
         self.gateway.admit(Operation::StartTraining, work)
@@ -148,6 +150,7 @@ impl<'a> TrainingHandlers<'a> {
             schedule.validate()?;
             if !could_complete_restore(&self.gateway.collection(), &schedule) {
                 self.gateway.principal().authorize(Operation::StartTraining)?;
+                self.check_job_can_run(&schedule.settings)?;
             }
             let name = schedule.name.clone();
             self.gateway.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
@@ -187,6 +190,7 @@ impl<'a> TrainingHandlers<'a> {
     pub fn start_study(self, study: Study) -> BoxFuture<'a, Result<StudyState>> {
         let work = async move {
             self.gateway.algorithms().check_study(&study)?;
+            self.check_job_can_run(&study.settings)?;
             let name = study.name.clone();
             self.gateway.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
             let state = self.gateway.collection().studies.get(&name).cloned();

@@ -6,6 +6,7 @@
 pub mod conditional_write;
 mod export;
 mod purges;
+mod vectors;
 
 use crate::listing::{PageReader, USER_LISTING};
 use docent_api::operations::Operation;

@@ -36,14 +36,17 @@ impl RecommendHandlers<'_> {
         let RecommendRequest {
             subject,
             viewer: _,
+            user_vector,
             at_ms: _,
             scenario,
             rules,
             context: _,
             candidates,
+            candidate_scores: _,
             exclude_ids,
             cursor: _,
             explain,
+            features,
             profile,
             deadline_ms,
             session: _,
@@ -58,7 +61,10 @@ impl RecommendHandlers<'_> {
         }
         // A choice of types would let a browser list any part of the user's history.
         refuse_server_field("event_types", matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
+        // The scores for chosen vectors would reveal the imported model.
+        refuse_server_field("user_vector", user_vector.is_some())?;
         refuse_server_field("explain", *explain)?;
+        refuse_server_field("features", *features)?;
         refuse_server_field("profile", *profile)?;
         refuse_server_field("deadline_ms", *deadline_ms != 0)?;
 

@@ -181,8 +181,10 @@ impl<'a> RecommendHandlers<'a> {
     }
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
+    /// Features always need it, because they also hold counts that no anonymity threshold protects.
     fn authorize_reasons(self, request: &RecommendRequest) -> Result<()> {
-        if request.explain && matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..)) {
+        let has_stored_history = matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..));
+        if request.features || (request.explain && has_stored_history) {
             self.gateway.principal().authorize(Operation::GetReasons)?;
         }
         Ok(())

@@ -87,6 +87,7 @@ impl<'a> ModelSearcher<'a> {
                         products: products.clone(),
                         shards: shards.collect(),
                         scan_filter: scan_filter.clone(),
+                        formula: None,
                     })
                 },
                 extract_results: |response| match response {

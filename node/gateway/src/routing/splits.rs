@@ -132,6 +132,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::ReplaceEvents { events } => events.iter().map(|event| &event.user_id).collect(),
         UserCommand::PutProfiles { profiles } => profiles.iter().map(|profile| &profile.user_id).collect(),
         UserCommand::ImportUsers { users, .. } => users.iter().map(|user| &user.user_id).collect(),
+        UserCommand::PutVectors { rows, .. } => rows.iter().map(|row| &row.user_id).collect(),
         UserCommand::ImportUpdates { updates, .. } => updates.iter().map(|update| &update.user.user_id).collect(),
         UserCommand::StoreRecommendations { recommendations, .. } => {
             recommendations.iter().map(|(user_id, _)| user_id).collect()
@@ -157,6 +158,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::RestoreDone(_)
         | UserCommand::ImportErasures { .. }
         | UserCommand::ExpireEvents { .. }
+        | UserCommand::RemoveVectors { .. }
         | UserCommand::MarkPurge { .. }
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,

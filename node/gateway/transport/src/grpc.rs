@@ -5,8 +5,10 @@ mod backup;
 mod collections;
 mod convert;
 pub(crate) mod error_kind_header;
+mod examples;
 mod experiments;
 mod keys;
+mod model_uploads;
 mod purges;
 mod serving_state;
 
@@ -136,6 +138,17 @@ impl Docent for GrpcService {
         let profiles = decode_list("users", request.users)?;
         let result = self.gateway.users().put_users(profiles).await;
         to_grpc_response(result, |()| v1::PutUsersResponse {})
+    }
+
+    async fn put_user_vectors(&self, request: v1::PutUserVectorsRequest) -> GrpcResult<v1::PutUserVectorsResponse> {
+        let rows = decode_list("vectors", request.vectors)?;
+        let result = self.gateway.users().put_user_vectors(request.vector_set, rows).await;
+        to_grpc_response(result, |response| v1::PutUserVectorsResponse {
+            stored: response.stored,
+            erased: response.erased,
+            opted_out: response.opted_out,
+            merged: response.merged,
+        })
     }
 
     async fn get_user(&self, request: v1::GetUserRequest) -> GrpcResult<v1::User> {
@@ -449,6 +462,18 @@ impl Docent for GrpcService {
         to_grpc_response(result, |()| v1::RemoveExperimentResponse {})
     }
 
+    async fn start_model_upload(&self, request: v1::StartModelUploadRequest) -> GrpcResult<v1::ModelUpload> {
+        model_uploads::start(&self.gateway, request).await
+    }
+
+    async fn put_model_chunk(&self, request: v1::PutModelChunkRequest) -> GrpcResult<v1::PutModelChunkResponse> {
+        model_uploads::put_chunk(&self.gateway, request).await
+    }
+
+    async fn import_model(&self, request: v1::ImportModelRequest) -> GrpcResult<v1::Job> {
+        model_uploads::import(&self.gateway, request).await
+    }
+
     async fn start_training(&self, request: v1::StartTrainingRequest) -> GrpcResult<v1::Job> {
         let settings = metadata::settings_from_proto(request.settings.as_ref());
         to_grpc_response(self.gateway.training().start_training(settings).await, |job| (&job).into())
@@ -662,6 +687,10 @@ impl Docent for GrpcService {
             .export_recommendations(rules, scenario)
             .await;
         to_grpc_stream(result, convert::encode_recommendation_page)
+    }
+
+    async fn export_examples(&self, request: v1::ExportExamplesRequest) -> GrpcResult<v1::ExamplePage> {
+        examples::export(&self.gateway, request).await
     }
 
     async fn get_audience(&self, request: v1::GetAudienceRequest) -> GrpcResult<v1::AudienceResponse> {

@@ -14,6 +14,7 @@
 //! | `collections` | handlers that create, describe and drop collections |
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `imports` | handlers for imports, uploads and data quality |
+//! | `model_uploads` | handlers that import item vectors and rankers |
 //! | `recommend` | handlers for recommendations |
 //! | `admin` | handlers for the cluster, models, jobs and health |
 //! | `audience`, `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
@@ -26,12 +27,14 @@ mod collections;
 mod collector;
 mod data;
 pub mod error;
+mod examples;
 mod experiments;
 mod imports;
 mod join_tokens;
 mod json_types;
 mod keys;
 mod listing;
+mod model_uploads;
 mod preconditions;
 pub mod query;
 pub mod recommend;
@@ -165,6 +168,7 @@ fn handler(route: Route) -> RouteHandler {
         Route::GetBrowserSdkSettings => boxed(collector::browser_sdk_settings),
 
         Route::PutUsers | Route::PostUsers => boxed(data::put_users),
+        Route::PutUserVectors => boxed(data::put_user_vectors),
         Route::PutUser => boxed(data::put_user),
         Route::GetUser => boxed(data::get_user),
         Route::ListUsers => boxed(listing::users),
@@ -226,6 +230,7 @@ fn handler(route: Route) -> RouteHandler {
 
         Route::GetJobs => with_metadata_age(boxed(listing::jobs)),
         Route::GetJob => with_metadata_age(boxed(admin::job)),
+        Route::ExportExamples => boxed(examples::export),
         Route::StartTraining => boxed(admin::start_training),
         Route::CancelJob => boxed(admin::cancel_job),
         Route::GetJoinTokens => boxed(join_tokens::list),
@@ -240,6 +245,9 @@ fn handler(route: Route) -> RouteHandler {
         Route::GetModels => with_metadata_age(boxed(admin::models)),
         Route::ActivateModel => boxed(admin::activate_model),
         Route::RollbackModel => boxed(admin::rollback),
+        Route::StartModelUpload => boxed(model_uploads::start),
+        Route::PutModelChunk => boxed(model_uploads::put_chunk),
+        Route::ImportModel => boxed(model_uploads::import),
         Route::PostExperiments => boxed(experiments::start),
         Route::GetExperiments => boxed(experiments::list),
         Route::GetExperiment => boxed(experiments::get),

@@ -111,12 +111,12 @@ impl ExactSegment {
         Ok(())
     }
 
-    fn row_slice(&self, row_index: u32) -> &[f32] {
+    pub(crate) fn row_slice(&self, row_index: u32) -> &[f32] {
         &self.components[row_index as usize * self.dim..][..self.dim]
     }
 
     /// Scores the given rows exactly and returns the best `k`.
-    fn top_k(&self, query: &[f32], k: usize, row_indexes: &[u32]) -> Vec<SearchHit> {
+    pub(crate) fn top_k(&self, query: &[f32], k: usize, row_indexes: &[u32]) -> Vec<SearchHit> {
         let mut top = TopK::new(k);
         for row_index in row_indexes.iter().take(MAX_PREFETCHED_ROWS) {
             prefetch(self.row_slice(*row_index));

@@ -29,6 +29,7 @@ use crate::error::IndexError;
 use crate::exact::{ExactSegment, prefetch};
 use crate::exclusions::{ExclusionSet, Exclusions, FingerprintIndex};
 use crate::ids::{SortedIds, check_id};
+use crate::ivf::{HistoryQuery, IvfCalibration, IvfSegment};
 use crate::score::{check_dim, check_vector};
 use crate::segment::{MAX_SEGMENT_ROWS, SegmentQuery, VectorSegment};
 use crate::settings::{IndexSettings, SearchEngineKind};
@@ -54,6 +55,15 @@ pub struct VectorQuery<'a> {
     pub vector: &'a [f32],
     /// Items to leave out of the results.
     pub exclusions: Exclusions<'a>,
+}
+
+/// The engine with which an index is built.
+#[derive(Clone, Copy)]
+pub enum SegmentEngine<'a> {
+    /// One of those that a node's settings can name.
+    Configured(SearchEngineKind),
+    /// Inverted lists that are calibrated on such queries, or the exact engine if they miss their recall.
+    InvertedLists(&'a HistoryQuery<'a>),
 }
 
 /// The searchable items of one shard under one model version.
@@ -87,7 +97,17 @@ impl ItemIndex {
         engine: SearchEngineKind,
         settings: &IndexSettings,
         dim: usize,
-        mut rows: Vec<(String, Vec<f32>)>,
+        rows: Vec<(String, Vec<f32>)>,
+    ) -> Result<Self, IndexError> {
+        Self::build_with(SegmentEngine::Configured(engine), settings, dim, rows)
+    }
+
+    /// Builds an index like [`Self::build`], with any engine and from rows that may be borrowed.
+    pub fn build_with(
+        engine: SegmentEngine<'_>,
+        settings: &IndexSettings,
+        dim: usize,
+        mut rows: Vec<(String, impl AsRef<[f32]>)>,
     ) -> Result<Self, IndexError> {
         check_dim(dim)?;
         if rows.len() > MAX_SEGMENT_ROWS {
@@ -96,12 +116,15 @@ impl ItemIndex {
         rows.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let ids = SortedIds::new(rows.iter().map(|(id, _)| id.as_str()))?;
         for (id, vector) in &rows {
-            check_vector(dim, vector)
+            check_vector(dim, vector.as_ref())
                 .map_err(|error| IndexError::InvalidItem { id: id.clone(), source: Box::new(error) })?;
         }
         // The iterator consumes the rows, so each vector is freed as soon as it has been copied.
         let exact = ExactSegment::build(dim, rows.into_iter().map(|(_, vector)| vector))?;
-        let (segment, fallback_reason) = build_segment(engine, settings, exact)?;
+        let (segment, fallback_reason) = match engine {
+            SegmentEngine::Configured(engine) => build_segment(engine, settings, exact)?,
+            SegmentEngine::InvertedLists(history_query) => (IvfSegment::build_or_keep(exact, history_query)?, None),
+        };
         let overlay = RwLock::new(Arc::new(IndexOverlay::new(ids.len())));
         Ok(Self {
             base: Arc::new(BaseSegment { ids, segment, fallback_reason }),
@@ -339,10 +362,16 @@ impl ItemIndex {
         self.overlay_snapshot().masked_row_count()
     }
 
-    /// Returns the name of the segment's engine, `exact` or `hnsw`, for status and metrics.
+    /// Returns the name of the segment's engine, `exact`, `hnsw` or `ivf`, for status and metrics.
     #[must_use]
     pub fn engine(&self) -> &'static str {
         self.base.segment.name()
+    }
+
+    /// Returns the measured cost and recall of a search, if the index has inverted lists.
+    #[must_use]
+    pub fn calibration(&self) -> Option<IvfCalibration> {
+        self.base.segment.calibration()
     }
 
     /// Returns true if searches return the true top k.

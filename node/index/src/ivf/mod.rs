@@ -7,8 +7,11 @@
 
 mod clustering;
 mod fast_scan;
+mod segment;
 
 pub use clustering::NumberedRow;
+pub(crate) use segment::IvfSegment;
+pub use segment::{HistoryQuery, IvfCalibration};
 
 use crate::error::IndexError;
 use crate::score::{check_dim, check_vector};
@@ -34,6 +37,12 @@ struct InvertedList {
     numbers: Vec<u32>,
     steps: Vec<f32>,
     codes: FastScanCodes,
+    /// The root mean square of the residuals' components.
+    spread: f32,
+}
+
+fn cluster_into_lists<'a>(dim: usize, rows: &[NumberedRow<'a>]) -> Vec<Vec<NumberedRow<'a>>> {
+    clustering::cluster(dim, rows, rows.len().isqrt().clamp(1, MAX_LISTS))
 }
 
 impl IvfIndex {
@@ -43,10 +52,13 @@ impl IvfIndex {
         for (_, row) in rows {
             check_vector(dim, row)?;
         }
-        let clusters = clustering::cluster(dim, rows, rows.len().isqrt().clamp(1, MAX_LISTS));
+        Ok(IvfIndex::from_clusters(dim, &cluster_into_lists(dim, rows)))
+    }
+
+    fn from_clusters(dim: usize, clusters: &[Vec<NumberedRow<'_>>]) -> IvfIndex {
         let means: Vec<_> = clusters.iter().map(|members| clustering::mean(dim, members)).collect();
         let lists = clusters.iter().zip(&means).map(|(members, mean)| InvertedList::new(members, mean)).collect();
-        Ok(IvfIndex { dim, means: Centroids::new(dim, &means), lists })
+        IvfIndex { dim, means: Centroids::new(dim, &means), lists }
     }
 
     /// Reads up to `max_rows` rows, and returns the numbers of the `count` allowed ones with the highest estimated
@@ -59,13 +71,10 @@ impl IvfIndex {
         is_allowed: &dyn Fn(u32) -> bool,
     ) -> Result<Vec<u32>, IndexError> {
         check_vector(self.dim, query)?;
-        let tables = LookupTables::new(query);
         let mut ranked_lists: Vec<_> = self.means.products(query).into_iter().zip(&self.lists).collect();
         ranked_lists.sort_by(|a, b| b.0.total_cmp(&a.0));
 
-        let mut top = TopK::new(count.min(max_rows));
-        let mut threshold = top.threshold();
-        let mut sums = Vec::new();
+        let mut scan = ListScan::new(query, count.min(max_rows));
         let mut remaining_rows = max_rows;
         for (mean_score, list) in ranked_lists {
             if remaining_rows == 0 {
@@ -73,17 +82,40 @@ impl IvfIndex {
             }
             let row_count = list.numbers.len().min(remaining_rows);
             remaining_rows -= row_count;
-            sums.resize(row_count.div_ceil(BLOCK_ROWS), QuantizedBlockScores::default());
-            list.codes.scan(&tables.entries, &mut sums);
-            for (row, step) in list.steps[..row_count].iter().enumerate() {
-                let score = mean_score + step * tables.product(sums[row / BLOCK_ROWS].0[row % BLOCK_ROWS]);
-                if score > threshold && is_allowed(list.numbers[row]) {
-                    top.offer(SearchHit { row_index: list.numbers[row], score });
-                    threshold = top.threshold();
-                }
+            scan.read(list, mean_score, row_count, is_allowed);
+        }
+        Ok(scan.into_numbers())
+    }
+}
+
+/// Collects the rows with the highest estimated scores for one query.
+struct ListScan {
+    tables: LookupTables,
+    sums: Vec<QuantizedBlockScores>,
+    top: TopK,
+}
+
+impl ListScan {
+    fn new(query: &[f32], count: usize) -> ListScan {
+        ListScan { tables: LookupTables::new(query), sums: Vec::new(), top: TopK::new(count) }
+    }
+
+    /// Offers the allowed ones among the first `row_count` rows of a list.
+    fn read(&mut self, list: &InvertedList, mean_score: f32, row_count: usize, is_allowed: &dyn Fn(u32) -> bool) {
+        self.sums.resize(row_count.div_ceil(BLOCK_ROWS), QuantizedBlockScores::default());
+        list.codes.scan(&self.tables.entries, &mut self.sums);
+        let mut threshold = self.top.threshold();
+        for (row, step) in list.steps[..row_count].iter().enumerate() {
+            let score = mean_score + step * self.tables.product(self.sums[row / BLOCK_ROWS].0[row % BLOCK_ROWS]);
+            if score > threshold && is_allowed(list.numbers[row]) {
+                self.top.offer(SearchHit { row_index: list.numbers[row], score });
+                threshold = self.top.threshold();
             }
         }
-        Ok(top.into_hits().iter().map(|hit| hit.row_index).collect())
+    }
+
+    fn into_numbers(self) -> Vec<u32> {
+        self.top.into_hits().iter().map(|hit| hit.row_index).collect()
     }
 }
 
@@ -92,17 +124,20 @@ impl InvertedList {
         let pair_count = mean.len().div_ceil(2);
         let mut codes = vec![0u8; rows.len() * pair_count];
         let mut steps = Vec::with_capacity(rows.len());
+        let mut squared_sum = 0.0;
         for ((_, row), row_codes) in rows.iter().zip(codes.chunks_exact_mut(pair_count)) {
             let residuals = row.iter().zip(mean).map(|(value, center)| value - center);
             let step = max_magnitude(residuals.clone()) / MIDDLE_CODE;
             for (component, residual) in residuals.enumerate() {
                 let code = round_to_byte(residual / step + MIDDLE_CODE).min(15);
                 row_codes[component / 2] |= code << (4 * (component % 2));
+                squared_sum += f64::from(residual * residual);
             }
             steps.push(step);
         }
         let numbers = rows.iter().map(|(number, _)| *number).collect();
-        InvertedList { numbers, steps, codes: FastScanCodes::new(pair_count, &codes) }
+        let spread = (squared_sum / (rows.len() * mean.len()) as f64).sqrt() as f32;
+        InvertedList { numbers, steps, codes: FastScanCodes::new(pair_count, &codes), spread }
     }
 }
 

@@ -53,6 +53,8 @@ macro_rules! with_built_in_features {
             Age => age,
             ContentVector => content_vector,
             ContentStrongest => content_strongest,
+            ImportedScore => imported_score,
+            ImportedCosine => imported_cosine,
         }
     };
 }

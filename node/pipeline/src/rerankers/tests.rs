@@ -24,6 +24,8 @@ fn candidates_in(categories: &str) -> (Vec<RecommendedItem>, ItemSimilarity) {
             item: Some(Item { categories: vec![category.into()], ..Item::stub(id(rank)) }),
             reasons: Vec::new(),
             main_reason: None,
+            features: Vec::new(),
+            formula_factor: None,
             probability: None,
         })
         .collect();

@@ -106,7 +106,7 @@ fn apply_basket(
 ) {
     let QuerySubject::Basket(events, _) = &context.request.subject else { return };
     let mut changes = Vec::new();
-    for signal in basket::signals(events, context.schema(), context.basket_end_ms()) {
+    for signal in basket::signals(events, context.schema(), context.request_time_ms()) {
         if let Some(change) = selector.change_for(signal.event.event_type.as_deref(), signal.weight) {
             changes.push((signal.timestamp_ms, change, &signal.event.item_id));
         }

@@ -3,6 +3,7 @@
 
 mod bought_together;
 mod buy_again;
+mod personal_search;
 mod personalized_similar;
 
 use crate::backend::{PipelineBackend, read_one_shard};
@@ -23,7 +24,8 @@ use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
-use docent_types::{ItemId, Result};
+use docent_types::{ItemId, Result, ShardId};
+use personal_search::PersonalSearch;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,6 +45,8 @@ pub(crate) struct PreparedQuery {
     pub(crate) channels: Vec<CandidateChannel>,
     /// For a personal list, the search that takes the place of the first channel's source.
     pub(crate) click_search: Option<ClickSearch>,
+    /// The two rankings that the channel combines, if the request has `candidate_scores`.
+    pub(crate) personal_search: Option<Box<PersonalSearch>>,
     pub(crate) excluded: ExcludedItems,
     /// Limits a list of items to buy again to the user's purchases, even its pinned items. Otherwise empty.
     pub(crate) subject_filter: ItemFilter,
@@ -82,6 +86,14 @@ impl PreparedQuery {
     /// Returns the request's rules with the values that they refer to.
     pub(crate) fn rules<'a>(&'a self, context: &'a QueryContext<'_, impl PipelineBackend>) -> &'a CompiledRules {
         self.user_rules.as_deref().unwrap_or(&context.rules)
+    }
+
+    /// Returns the channel by which Docent itself ranks the items.
+    pub(crate) fn main_channel(&self) -> Option<&CandidateChannel> {
+        match &self.personal_search {
+            Some(search) => search.taste_channel.as_ref(),
+            None => self.channels.first(),
+        }
     }
 
     pub(crate) fn has_backfill(&self) -> bool {
@@ -170,12 +182,12 @@ pub(crate) async fn build_query(
         QuerySubject::Basket(events, _) => {
             warn_about_undeclared_event_types(context, events, report);
             let include_seen = context.rules.options.include_seen == Some(true);
-            let hidden = basket::hidden_items(events, context.schema(), context.basket_end_ms(), include_seen);
+            let hidden = basket::hidden_items(events, context.schema(), context.request_time_ms(), include_seen);
             excluded.add(backend, hidden)?;
 
             let mut model_query = None;
-            if history.can_personalize && !events.is_empty() {
-                if context.needs_history_sample() {
+            if history.can_personalize {
+                if context.needs_history_sample() && !events.is_empty() {
                     history_sample = basket::newest_likes(events, context.schema(), MAX_HISTORY_SAMPLE);
                 }
                 model_query = basket_query(context, version, events, report).await?;
@@ -211,13 +223,26 @@ pub(crate) async fn build_query(
     if request.explain || matches!(request.subject, QuerySubject::Similar(_)) {
         warn_about_outdated_anonymity(context, version, report);
     }
+    warn_about_ignored_vector(context, history.can_personalize, report);
     if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
         report.warn("exclude_own has no effect without a user");
     }
 
     let click_search = channels.first().and_then(|first| exposure::click_search(context, first, history.exposure));
-    let mut query =
-        PreparedQuery { user, user_rules, channels, click_search, excluded, subject_filter, history_sample };
+    let mut query = PreparedQuery {
+        user,
+        user_rules,
+        channels,
+        click_search,
+        personal_search: None,
+        excluded,
+        subject_filter,
+        history_sample,
+    };
+    if let Some(scores) = &request.candidate_scores {
+        // The future is boxed so that the future of any other request stays small.
+        Box::pin(personal_search::apply(context, &mut query, scores, report)).await;
+    }
     if let Some(taste) = &user_source
         && let Some(similar) = query.channels.first().filter(|channel| channel.item_source == ItemSource::Similar)
         && let Some(channel) =
@@ -266,6 +291,22 @@ fn warn_about_ignored_context(ignored_keys: &[String], report: &mut QueryReport)
     }
 }
 
+fn warn_about_ignored_vector(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    can_personalize: bool,
+    report: &mut QueryReport,
+) {
+    let Some(vector) = &context.request.user_vector else { return };
+    let version = context.model_version();
+    let reason = match context.backend.collection().vector_set_of_version(version) {
+        _ if !can_personalize => "no model ranked this list".to_owned(),
+        _ if context.user_vector().is_some() => return,
+        Some(set) => format!("it has {} numbers, but model version {version} needs {}", vector.len(), set.dim),
+        None => format!("model version {version} has no imported vectors"),
+    };
+    report.warn(format!("user_vector had no effect: {reason}"));
+}
+
 fn warn_about_outdated_anonymity(
     context: &QueryContext<'_, impl PipelineBackend>,
     version: u64,
@@ -300,7 +341,7 @@ async fn basket_query(
     events: &[BasketEvent],
     report: &mut QueryReport,
 ) -> Result<Option<EncodedQuery>> {
-    let Some(first_event) = events.first() else { return Ok(None) };
+    let Some(shard) = fold_in_shard(context, events)? else { return Ok(None) };
     match fold_in_basket(context, version, events, Vec::new()).await {
         Ok(response) => {
             if response.query.is_some() {
@@ -309,11 +350,22 @@ async fn basket_query(
             Ok(response.query)
         }
         Err(error) => {
-            report.coverage.record_missing_user_state(context.backend.item_shard(&first_event.item_id)?);
+            report.coverage.record_missing_user_state(shard);
             report.warn(format!("the basket was not used: {error}"));
             Ok(None)
         }
     }
+}
+
+/// Returns the shard that builds a basket's query, or `None` if there is nothing to build it from.
+fn fold_in_shard(context: &QueryContext<'_, impl PipelineBackend>, events: &[BasketEvent]) -> Result<Option<ShardId>> {
+    let routing_id = match (events.first(), context.user_vector()) {
+        (Some(first_event), _) => first_event.item_id.clone(),
+        // Any shard can encode a vector. Routing by one of its numbers spreads the load.
+        (None, Some(vector)) => ItemId::new(vector[0].to_bits().to_string())?,
+        (None, None) => return Ok(None),
+    };
+    context.backend.item_shard(&routing_id).map(Some)
 }
 
 /// Asks the shard of a basket's first item to fold the basket into a model query. The response also names the basket
@@ -324,10 +376,9 @@ pub(crate) async fn fold_in_basket(
     events: &[BasketEvent],
     candidates: Vec<ItemId>,
 ) -> Result<FoldInResponse> {
-    let Some(first_event) = events.first() else { return Ok(FoldInResponse::default()) };
+    let Some(shard) = fold_in_shard(context, events)? else { return Ok(FoldInResponse::default()) };
     let backend = context.backend;
-    let shard = backend.item_shard(&first_event.item_id)?;
-    let signals = basket::signals(events, context.schema(), context.basket_end_ms())
+    let signals = basket::signals(events, context.schema(), context.request_time_ms())
         .map(|signal| signal.to_event_signal(context.schema()))
         .collect();
     let basket = FoldInRequest {
@@ -338,6 +389,7 @@ pub(crate) async fn fold_in_basket(
         reasons: context.reason_options(version),
         is_bought_together: matches!(context.request.subject, QuerySubject::BoughtTogether(_)),
         at_ms: context.at_ms(),
+        user_vector: context.user_vector(),
     };
     let request = ShardRequest::FoldIn { shard, basket };
     let extract_results = |response| match response {

@@ -1,5 +1,5 @@
 //! Stage: gives each item its main reason, and the history items that raised its score (decision 0108). It runs only if
-//! the request sets `explain`.
+//! the request sets `explain`. With `features`, it adds the ranker's features.
 //!
 //! | module | contents |
 //! |---|---|
@@ -18,6 +18,8 @@ use crate::stages::build_query::PreparedQuery;
 use crate::stages::hydrate::is_visible;
 use choice::{ListEvidence, RowEvidence};
 use docent_proto::internal::reasons::MAX_TESTED_LIKES;
+use docent_rules::field::ItemField;
+use docent_runtime::threads::block_in_place_if;
 use docent_types::item::{Item, ItemState};
 use docent_types::query::{ItemSource, QuerySubject, RecommendedItem};
 use docent_types::reason::ReasonKind;
@@ -29,6 +31,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const EXTRA_SHORTLISTED_LIKES: usize = 5;
 /// The number of a list's first rows whose ranking features are read. Each costs about as much as a search.
 const MAX_ROWS_WITH_FEATURES: usize = 50;
+/// The number of rows for which a boost formula is evaluated on an async thread.
+const MAX_INLINE_FORMULA_ROWS: usize = 50;
+/// The number of first rows that get their features in a request with `features`.
+const MAX_ROWS_WITH_REQUESTED_FEATURES: usize = 100;
 const INCOMPLETE_WARNING: &str = "some reasons are missing or unverified, because they could not be computed in time";
 
 /// Adds reasons to `items`. A failure makes them less specific and adds a warning, but does not fail the request.
@@ -41,6 +47,7 @@ pub(crate) async fn add_reasons(
     if items.is_empty() {
         return;
     }
+    add_formula_factors(context, query, items, report).await;
     let subject = &context.request.subject;
     let mut rows = read_row_evidence(context, query, items, report).await;
     let list = read_list_evidence(context, query, items, &rows, report).await;
@@ -63,6 +70,58 @@ pub(crate) async fn add_reasons(
     }
 }
 
+/// Gives each item the factor of the request's boost formula, computed as on its shard.
+async fn add_formula_factors(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    items: &mut [RecommendedItem],
+    report: &mut QueryReport,
+) {
+    let Some(formula) = &query.rules(context).formula else { return };
+    let item_ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
+    let popularities = if formula.fields().contains(&ItemField::Popularity) {
+        reads::popularities(context, &item_ids).await
+    } else {
+        item_ids.into_iter().map(|item_id| (item_id, 0.0)).collect()
+    };
+    block_in_place_if(items.len() > MAX_INLINE_FORMULA_ROWS, || {
+        for row in items {
+            let (Some(item), Some(popularity)) = (&row.item, popularities.get(&row.item_id)) else {
+                report.warn_once(INCOMPLETE_WARNING);
+                continue;
+            };
+            row.formula_factor = Some(formula.factor(item, *popularity, context.request_time_ms()).unwrap_or(1.0));
+        }
+    });
+}
+
+/// Adds the ranker's features to `items`, and warns if some get none. A failure does not fail the request.
+pub(crate) async fn add_features(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    items: &mut [RecommendedItem],
+    report: &mut QueryReport,
+) {
+    if items.len() > MAX_ROWS_WITH_REQUESTED_FEATURES {
+        report.warn(format!("only the first {MAX_ROWS_WITH_REQUESTED_FEATURES} items of a page get their features"));
+    }
+    let item_ids = Vec::from_iter(items.iter().take(MAX_ROWS_WITH_REQUESTED_FEATURES).map(|item| item.item_id.clone()));
+    let mut by_item = match reads::features(context, query, &item_ids).await {
+        Ok(by_item) => by_item,
+        Err(error) => {
+            report.warn(format!("the features could not be read: {}", error.message));
+            return;
+        }
+    };
+    for item in &mut items[..item_ids.len()] {
+        item.features = by_item.remove(&item.item_id).unwrap_or_default();
+        if item.features.is_empty() {
+            report.warn_once("some items have no features, because no learned ranker has scored them");
+        }
+        report.exposure.explain(&item.item_id, &mut item.features);
+    }
+}
+
 /// Returns true if a reason may show an item to the user.
 fn may_name(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery, state: &ItemState) -> bool {
     is_visible(state, context.now_ms)
@@ -79,7 +138,8 @@ async fn read_row_evidence(
 ) -> BTreeMap<ItemId, RowEvidence> {
     let is_cart = matches!(context.request.subject, QuerySubject::BoughtTogether(_));
     let candidates = ids_from_source(items, if is_cart { ItemSource::BoughtTogether } else { ItemSource::Model });
-    if candidates.is_empty() {
+    // Nobody knows which likes are behind a vector that came with the request.
+    if candidates.is_empty() || context.user_vector().is_some() {
         return BTreeMap::new();
     }
     let mut estimates = Vec::new();

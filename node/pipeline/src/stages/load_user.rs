@@ -187,6 +187,7 @@ async fn read_state_following_merges(
             schema_revision: context.schema().revision,
             context: context.request.context.clone(),
             at_ms: context.at_ms(),
+            user_vector: context.user_vector(),
             experiment: context.assignment.map(|assignment| assignment.experiment.id),
         };
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;

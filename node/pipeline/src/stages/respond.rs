@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 pub(crate) fn build_response(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
-    page: FinishedPage,
+    mut page: FinishedPage,
     recommendation_id: String,
     mut report: QueryReport,
 ) -> RecommendResponse {
@@ -30,6 +30,13 @@ pub(crate) fn build_response(
     // A field that the viewed item lacks has had a warning of its own.
     report.coverage.absent_attributes.retain(|name| !context.rules.names_viewed_field(name));
     warn_about_ineffective_rules(query.rules(context), &page.items, &mut report);
+
+    // From an item's scores with and without a formula, anybody could compute a private value such as its margin.
+    if context.rules.formula.is_some() && context.backend.is_browser() {
+        for item in &mut page.items {
+            item.score = 0.0;
+        }
+    }
 
     let backfilled_count = item_ids(&page.items).filter(|item_id| report.backfilled_items.contains(*item_id)).count();
     let user_log_position = query.user.resolved.as_ref().map(|user| user.log_position);
@@ -71,6 +78,13 @@ fn warn_about_ineffective_rules(rules: &CompiledRules, items: &[RecommendedItem]
         }
     }
     report.warnings.extend(type_warnings);
+
+    if report.coverage.has_missing_factors {
+        report.warn(
+            "the boost formula has no result for some items, so their factor is 1; a value is missing or an operation \
+             is undefined, for which default(VALUE, NUMBER) can stand in",
+        );
+    }
 
     for (operand, cap) in &rules.caps {
         let has_value = items.iter().flat_map(|item| &item.item).any(|item| !operand.values(item).is_empty());

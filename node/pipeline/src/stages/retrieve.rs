@@ -16,7 +16,7 @@ use crate::stages::build_query::PreparedQuery;
 use docent_proto::internal::clicks::{ClickResults, ClickSearch};
 use docent_proto::internal::products::ProductGrouping;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{FormulaSearch, RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
@@ -25,6 +25,11 @@ use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result};
 
 /// Candidates to retrieve beyond the open positions, so that a few taken-down or capped items cost no further round.
 const EXTRA_CANDIDATES: usize = 8;
+/// The number of items that a boost formula rescores on all shards together. The default model scores about as many
+/// for any list.
+const MIN_FORMULA_POOL: usize = 200;
+/// For a long list, a formula rescores this many items for each one that is wanted.
+const FORMULA_POOL_PER_HIT: usize = 4;
 
 /// Returns the number of candidates to retrieve in fetch round `round`, which counts from 0.
 pub(crate) fn candidate_limit(
@@ -91,8 +96,10 @@ async fn scan_channels(
             break;
         }
         let excluded = query.excluded.with_items(skipped_ids.iter().chain(item_ids(&candidates)));
+        let formula = formula_search(context, query, &channel.retrieval_source, missing_count);
+        let has_boosts = formula.is_some() || !scan_filter.boosts.is_empty();
         // A boost can move a score across 0, so the scan itself must then leave out the items without likes.
-        let only_liked = (channel.requires_positive_score && !scan_filter.boosts.is_empty())
+        let only_liked = (channel.requires_positive_score && has_boosts)
             .then(|| scan_filter.with_additional_filter(ItemFilter::positive_popularity()));
         let click_source = query
             .click_search
@@ -108,7 +115,7 @@ async fn scan_channels(
         // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
         let ScanResults { mut hits, clicks, .. } =
-            run_scan(context.backend, scan, &mut report.coverage, deadline).await;
+            run_scan(context.backend, scan, formula, &mut report.coverage, deadline).await;
         if click_source.is_some() {
             report.exposure.record(clicks);
         }
@@ -121,6 +128,9 @@ async fn scan_channels(
         }
         candidates.extend(hits.into_iter().map(|hit| to_candidate(hit, channel.item_source)));
     }
+    if let Some(search) = &query.personal_search {
+        search.set_sources(&mut candidates);
+    }
     report.record_stage_time(context, "retrieval");
 
     if report.coverage.has_no_responses() {
@@ -128,6 +138,31 @@ async fn scan_channels(
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
     Ok(candidates)
+}
+
+/// Returns the request's boost formula, if it has one, for a scan that wants `limit` items of `source`.
+fn formula_search(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    source: &RetrievalSource,
+    limit: u32,
+) -> Option<Box<FormulaSearch>> {
+    let rules = query.rules(context);
+    let formula = rules.formula.as_ref()?;
+    let pool_size = match (source, &context.request.candidates) {
+        (RetrievalSource::Scored(items), _) => items.len(),
+        (_, Some(candidates)) => candidates.len(),
+        (_, None) => {
+            let shard_count = context.backend.collection().shards_in_keyspace(Keyspace::Items).count();
+            MIN_FORMULA_POOL.max(FORMULA_POOL_PER_HIT * limit as usize).div_ceil(shard_count.max(1))
+        }
+    };
+    Some(Box::new(FormulaSearch {
+        formula: EncodedQuery::new(formula),
+        store_code: rules.selected_store().map(str::to_owned),
+        request_ms: context.request_time_ms(),
+        pool_size: pool_size as u32,
+    }))
 }
 
 /// Appends to a pool of `candidates` a uniform sample of the other eligible items that have no likes, pass `filter` and
@@ -158,7 +193,7 @@ pub(crate) async fn add_unliked_sample(
         scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) },
     };
     let ScanResults { hits, item_count, .. } =
-        run_scan(context.backend, scan, &mut report.coverage, context.partial_deadline(50)).await;
+        run_scan(context.backend, scan, None, &mut report.coverage, context.partial_deadline(50)).await;
     report.record_stage_time(context, "retrieval");
     candidates.extend(hits.into_iter().map(|hit| to_candidate(ScoredItem { score: 0.0, ..hit }, ItemSource::Explored)));
     item_count
@@ -172,6 +207,8 @@ pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedIt
         item: None,
         reasons: Vec::new(),
         main_reason: None,
+        features: Vec::new(),
+        formula_factor: None,
         probability: None,
     }
 }
@@ -195,21 +232,22 @@ pub(crate) async fn scan_item_shards(
     coverage: &mut CoverageTracker,
     deadline: Deadline,
 ) -> Vec<ScoredItem> {
-    run_scan(backend, scan, coverage, deadline).await.hits
+    run_scan(backend, scan, None, coverage, deadline).await.hits
 }
 
 /// The merged results of all item shards that responded.
-struct ScanResults {
-    hits: Vec<ScoredItem>,
+pub(crate) struct ScanResults {
+    pub(crate) hits: Vec<ScoredItem>,
     /// The sum of the item counts that the shards report.
     item_count: u64,
-    clicks: Option<ClickResults>,
+    pub(crate) clicks: Option<ClickResults>,
 }
 
 /// Like [`scan_item_shards`], but returns everything that the shards report.
-async fn run_scan(
+pub(crate) async fn run_scan(
     backend: &impl PipelineBackend,
     scan: ScanRequest<'_>,
+    formula: Option<Box<FormulaSearch>>,
     coverage: &mut CoverageTracker,
     deadline: Deadline,
 ) -> ScanResults {
@@ -228,6 +266,7 @@ async fn run_scan(
                 shards: shards.iter().map(|shard| scan.excluded.for_shard(*shard)).collect(),
                 scan_filter: encoded_filter.clone(),
                 products: products.clone(),
+                formula: formula.clone(),
             })
         },
         extract_results: |response| match response {

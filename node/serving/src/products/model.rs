@@ -45,6 +45,7 @@ impl ProductHistory {
             liked: liked.into_iter().map(merge_interactions).collect(),
             disliked: disliked.into_iter().map(merge_interactions).collect(),
             attribute_features: feedback.attribute_features.clone(),
+            user_vector: feedback.user_vector.clone(),
         };
         ProductHistory { feedback, newest_variants }
     }

@@ -374,6 +374,10 @@ impl Retriever for ProductRetriever {
         self.products.unfiltered_work()
     }
 
+    fn ranking_work(&self) -> usize {
+        self.products.ranking_work()
+    }
+
     fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -9,6 +9,7 @@ use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId, restore_i
 use docent_types::command::{RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::user::{Consent, User};
+use docent_types::user_vector::UserVectorRow;
 use docent_types::{SLOTS, Slot};
 
 const RESTORE: RestoreId = [1; 16];
@@ -172,4 +173,14 @@ fn a_stored_list_can_be_followed_by_a_newer_one_but_not_by_another_backup() {
     shard.apply(UserCommand::RestoreErasureList { restore: restore_id(1, 1), entries: Vec::new() });
     assert_eq!(begin(&mut shard, restore_id(1, 2)), RestoreOutcome::NextChunk(1));
     assert_eq!(begin(&mut shard, restore_id(2, 2)), RestoreOutcome::OtherBackup);
+}
+
+#[test]
+fn a_merge_deletes_the_visitors_vector_and_keeps_the_accounts() {
+    let mut shard = TestShard::default();
+    let rows = [0, 1].map(|user| UserVectorRow { user_id: user_id(user), vector: [0.5].into() });
+    shard.apply(UserCommand::PutVectors { vector_set: 7, rows: rows.into() });
+    shard.merge(0, 1);
+    let stored = [0, 1].map(|user| user_shard().export_user(&shard.state, &user_id(user), None).unwrap());
+    assert_eq!(stored.map(|page| page.records.vectors.len()), [0, 1]);
 }

@@ -127,7 +127,9 @@ impl Model {
                 self.erased.insert(user_id.clone(), mark);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
-            UserCommand::RefundOrder { .. } => unreachable!("this command is tested on a cluster"),
+            UserCommand::RefundOrder { .. } | UserCommand::PutVectors { .. } | UserCommand::RemoveVectors { .. } => {
+                unreachable!("these commands are tested on a cluster")
+            }
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } | UserCommand::ExpireEvents { .. } => {

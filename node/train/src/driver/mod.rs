@@ -299,6 +299,7 @@ impl<'a> JobContext<'a> {
             live_baseline: plan.live_baseline.clone().filter(|_| is_evaluation),
             hold_out: plan.settings.evaluation.as_ref().filter(|_| is_evaluation).map(|evaluation| evaluation.hold_out),
             parent: plan.parent.clone().filter(|_| !is_evaluation || plan.settings.is_incremental()),
+            imports: plan.imports.clone(),
             is_count_only: false,
             page_timeout_ms: u64::try_from(plan.page_timeout.as_millis()).unwrap_or(u64::MAX),
         }
@@ -333,7 +334,9 @@ impl<'a> JobContext<'a> {
             let TrainResponse::TimesSampled(sampled) = response else { return Err(unexpected_response(node)) };
             samples.extend(sampled);
         }
-        let cut = TimeCut::choose(&samples.into_values().collect::<Vec<_>>(), fraction);
+        let imports = self.plan.imports.vectors.iter().chain(&self.plan.imports.ranker);
+        let trained_until_ms: Vec<i64> = imports.map(|input| input.import.trained_until_ms).collect();
+        let cut = TimeCut::choose(&samples.into_values().collect::<Vec<_>>(), fraction, &trained_until_ms);
         self.broadcast(&self.plan.nodes(), &TrainRequest::SetTimeCut { key, cut }).await?;
         self.has_chosen_time_cut = true;
         if let Some(cut) = cut {

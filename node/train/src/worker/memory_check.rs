@@ -78,6 +78,20 @@ impl LoadingCheck {
 }
 
 impl TrainingSession {
+    /// Checks memory that does not follow from the events: `job_bytes` on this worker, and later this node's share of
+    /// `index_bytes`, the size of all shards' indexes. `purpose` and `advice` complete the error message.
+    pub fn check_memory(
+        &self,
+        job_bytes: u64,
+        index_bytes: u64,
+        purpose: &str,
+        advice: &str,
+    ) -> Result<(), TrainError> {
+        let Some(check) = self.context.memory_check(self.request.key.job, false) else { return Ok(()) };
+        let served_bytes = (index_bytes as f64 * check.budget.served_item_share) as u64;
+        check.check(job_bytes.max(served_bytes), purpose, advice)
+    }
+
     /// Checks that the whole job fits on this owner, before any of the model is allocated.
     pub(super) fn check_model_memory(&self, items: &ItemSide) -> Result<(), TrainError> {
         // The estimate covers all runs. A later run has slightly more data, which must not fail a half-finished job.

@@ -6,6 +6,7 @@ mod exposure_comparison;
 mod history_cache;
 mod item_numbering;
 mod item_selection;
+mod kept_examples;
 mod live_comparison;
 mod memory_check;
 mod progress;
@@ -18,6 +19,7 @@ pub use checkpoint::{VirtualWorkerStates, concat_states};
 pub use evaluation::EvaluationInput;
 pub(crate) use exposure_comparison::reduce_exposure_sums;
 pub use item_numbering::{ItemNumbering, ItemOwners, OwnedItems};
+pub use kept_examples::ExamplePageReader;
 pub use publish::{PartWriter, PublishedOutput};
 pub use session::{TrainingSession, unknown_worker};
 pub use users::WorkerUsers;
@@ -38,6 +40,7 @@ use docent_runtime::{BlockingExecutor, Clock};
 use docent_types::scratch::ScratchSpace;
 use futures::future::BoxFuture;
 use history_cache::TrainingHistoryCache;
+use kept_examples::KeptExamples;
 use memory_check::JobBudget;
 use parking_lot::Mutex;
 use progress::PhaseProgress;
@@ -98,6 +101,7 @@ struct WorkerContext {
     compute: ComputeThread,
     checkpoint_index: CheckpointIndex,
     history_cache: TrainingHistoryCache,
+    kept_examples: KeptExamples,
     job_budget: JobBudget,
     phase_progress: PhaseProgress,
 }
@@ -119,6 +123,7 @@ impl TrainingWorker {
             compute,
             checkpoint_index: CheckpointIndex::default(),
             history_cache: TrainingHistoryCache::default(),
+            kept_examples: KeptExamples::default(),
             job_budget: JobBudget::default(),
             phase_progress: PhaseProgress::default(),
         };
@@ -201,10 +206,12 @@ impl TrainingWorker {
         self.registry.lock().abort(job, reason);
     }
 
-    /// Deletes the sessions and checkpoints of finished jobs, and expires cached histories. Call it periodically.
+    /// Deletes the sessions and checkpoints of finished jobs, and expires cached histories and kept examples. Call it
+    /// periodically.
     pub fn evict_finished_jobs(&self, is_running: impl Fn(u64) -> bool) {
         self.registry.lock().close_finished(&is_running);
         self.context.history_cache.expire(self.context.dependencies.clock.monotonic());
+        self.context.kept_examples.expire(self.context.dependencies.clock.monotonic());
         if self.context.checkpoint_index.retain(is_running)
             && let Err(error) = self.context.delete_unreferenced_states()
         {
@@ -212,14 +219,15 @@ impl TrainingWorker {
         }
     }
 
-    /// Drops the cached histories, and the sessions, scratch files and checkpoints of finished jobs, because all may
-    /// include users who have been erased since.
+    /// Drops the cached histories, and the sessions, scratch files, examples and checkpoints of finished jobs, because
+    /// all may include users who have been erased since.
     ///
     /// # Errors
     /// [`TrainError::Sink`] if a checkpoint cannot be deleted.
     pub fn purge(&self, is_running: impl Fn(u64) -> bool) -> Result<(), TrainError> {
         self.registry.lock().close_finished(&is_running);
         self.context.history_cache.clear();
+        self.context.kept_examples.retain_jobs(&is_running);
         if self.context.checkpoint_index.retain(is_running) {
             self.context.delete_unreferenced_states()?;
         }

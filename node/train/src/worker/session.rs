@@ -10,7 +10,7 @@ use crate::{
     algorithm::{self, TrainableAlgorithm, WorkerTrainer},
     blob::{self, BlobContent},
     message::{BlobId, BlobStream, OpenSessionRequest, PartialSums, ReadBlobRequest, ReadSource},
-    plan::{HoldoutStrategy, ParentVersion, WorkerAssignment},
+    plan::{HoldoutStrategy, ParentVersion, PartRef, WorkerAssignment},
     shuffle::{self, ItemSide},
     time_split::{TimeCut, TimeSample},
     user_side::{ItemKey, LoadedBatch},
@@ -415,16 +415,21 @@ impl TrainingSession {
         self.compute(work).await?
     }
 
+    /// Fetches a part of another version or a chunk of an upload. Later calls read it from this node's disk.
+    pub async fn fetch_file(&self, file: &PartRef) -> Result<Vec<u8>, TrainError> {
+        self.context.dependencies.source.get(file).await
+    }
+
     /// Fetches the part of a virtual worker from the version that the run continues from.
     pub async fn fetch_parent_part(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
         let part = self.parent()?.parts.get(usize::from(virtual_worker));
         let part = part.ok_or_else(|| TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")))?;
-        self.context.dependencies.source.get(part).await
+        self.fetch_file(part).await
     }
 
     /// Fetches the global part of the version that the run continues from.
     pub async fn fetch_parent_global(&self) -> Result<Vec<u8>, TrainError> {
-        self.context.dependencies.source.get(&self.parent()?.global).await
+        self.fetch_file(&self.parent()?.global).await
     }
 
     fn parent(&self) -> Result<&ParentVersion, TrainError> {

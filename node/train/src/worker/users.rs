@@ -162,5 +162,6 @@ fn split_options<'a>(context: &WorkerContext, request: &'a OpenSessionRequest) -
         history_max: request.history_max as usize,
         parent_snapshot_positions: request.parent.as_ref().map_or(&[], |parent| &parent.snapshot_positions),
         live_snapshot_positions: live.map_or(&[], |live| &live.snapshot_positions),
+        live_trained_until_ms: live.and_then(|live| live.trained_until_ms),
     })
 }

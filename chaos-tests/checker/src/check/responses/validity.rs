@@ -83,7 +83,13 @@ impl<'a> ResponseValidator<'a> {
             );
             report("too few items", message);
         }
-        if let Some(item) = self.find_out_of_range_score(recommendation) {
+        let has_formula = operation.call.user_list().is_some_and(|call| call.list == UserListKind::WithFormula {});
+        if let Some(UserListKind::Search { items }) = operation.call.user_list().map(|call| &call.list) {
+            // The scores of a search are not on the model's scale, so their range says nothing.
+            if let Some(id) = ids.iter().find(|id| !items.contains(**id)) {
+                report("excluded item shown", format!("{id} is not among the search's hits"));
+            }
+        } else if !has_formula && let Some(item) = self.find_out_of_range_score(recommendation) {
             let version = recommendation.version.unwrap_or_default();
             report(
                 "mixed versions",
@@ -137,6 +143,10 @@ fn requested_size_and_exclusions(call: &ClientCall) -> (usize, Option<&BTreeSet<
 
 /// Returns the items that must be in order of their scores. Trials and reserved items have fixed positions instead.
 fn ranked_items<'a>(call: &ClientCall, recommendation: &'a RecordedRecommendation) -> Vec<&'a RecordedItem> {
+    // A further round of fetching rescores further items, which a formula may lift above those of the first round.
+    if call.user_list().is_some_and(|call| call.list == UserListKind::WithFormula {}) {
+        return Vec::new();
+    }
     let mut ranked: Vec<&RecordedItem> = recommendation.items.iter().collect();
     ranked.retain(|item| item.source != RecordedItemSource::Trial);
     if let Some(UserListKind::WithReserve { items }) = call.user_list().map(|call| &call.list) {

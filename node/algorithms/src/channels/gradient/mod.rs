@@ -214,7 +214,12 @@ impl VectorAlgorithm for SoftmaxAlgorithm {
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError> {
         let SoftmaxGlobal { settings, means, .. } = SoftmaxGlobal::decode(global)?;
         let score_scale = ScoreScale::LogOdds { unit: settings.temperature };
-        Ok(VectorParameters { encoder: UserEncoder::sum(settings.dim, means.all.len()), means, score_scale })
+        Ok(VectorParameters {
+            encoder: UserEncoder::sum(settings.dim, means.all.len()),
+            means,
+            score_scale,
+            search: Default::default(),
+        })
     }
 
     /// The channel starts with weight 0, so it is used only if it significantly improves the holdout metric.

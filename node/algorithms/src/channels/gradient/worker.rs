@@ -331,9 +331,9 @@ impl WorkerTrainer for GradientWorker {
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let run = self.run;
         let table = self.table()?;
-        let select = move |side: &ItemSide, range: &Range<usize>| {
+        let select = move |_, side: &ItemSide, range: &Range<usize>| {
             let versioned = table.read();
-            SelectedRows::new(&run, side, range).to_part(&run, side, versioned.table.rows())
+            Ok(SelectedRows::new(&run, side, range).to_part(&run, side, versioned.table.rows()))
         };
         means::publish_selected(&self.session, writer, run.published_dim(), select).await
     }

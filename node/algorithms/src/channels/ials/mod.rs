@@ -218,7 +218,12 @@ impl VectorAlgorithm for IalsAlgorithm {
         let solver = FoldInSolver::new(settings, TrainingKernel::detect(), &item_gramian, items)?;
         // A score estimates the probability of a like.
         let score_scale = ScoreScale::Odds { smoothing: BLEND_SCORE_UNIT };
-        Ok(VectorParameters { encoder: UserEncoder::ridge(solver, means.all.len()), means, score_scale })
+        Ok(VectorParameters {
+            encoder: UserEncoder::ridge(solver, means.all.len()),
+            means,
+            score_scale,
+            search: Default::default(),
+        })
     }
 
     /// iALS starts with a non-zero weight. It helps on nearly all datasets, but small ones have too few users to show

@@ -39,7 +39,7 @@ impl SequenceModel {
         let means = global.means.clone();
         let encoder = UserEncoder::sum(global.settings.base.dim, means.all.len());
         let score_scale = ScoreScale::LogOdds { unit: global.settings.base.temperature };
-        let vectors = VectorParameters { encoder, means, score_scale };
+        let vectors = VectorParameters { encoder, means, score_scale, search: Default::default() };
         Ok(Self {
             encoder: global.encoder()?,
             length: global.settings.length,

@@ -1,6 +1,9 @@
 //! Fold-in: computes a user's vector from a history under a published version. Used for serving, and by later jobs to
 //! evaluate that version.
-use docent_model::{FoldInSolver, ModelError, TrainingKernel, softmax::user};
+use docent_model::{FoldInSolver, ModelError, TrainingKernel, discriminant::LinearDiscriminant, softmax::user};
+use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::ScoreScale;
+use std::sync::Arc;
 
 /// Computes user vectors for one version of a vector model.
 #[derive(Debug)]
@@ -16,6 +19,8 @@ enum FoldInMethod {
     Ridge(FoldInSolver),
     /// Sampled softmax: normalizes the weighted sum of the rows.
     Sum(SumPooling),
+    /// Imported vectors: centers and decorrelates the weighted mean of the rows.
+    Discriminant(Arc<LinearDiscriminant>),
 }
 
 /// Derives a user's vector from a sum of rows.
@@ -31,6 +36,8 @@ pub(crate) enum EncodedUser {
     Ridge(docent_model::fold_in::FoldInSolution),
     /// The pooled vector of sampled softmax.
     Sum(Vec<f32>, SumPooling),
+    /// The vector for imported item vectors.
+    Discriminant(Vec<f32>, Arc<LinearDiscriminant>),
 }
 
 impl UserEncoder {
@@ -42,6 +49,25 @@ impl UserEncoder {
     /// Creates an encoder that pools the first `dim` values of rows with `width` values.
     pub(crate) fn sum(dim: u16, width: usize) -> Self {
         Self { dim: width, method: FoldInMethod::Sum(SumPooling { dim: usize::from(dim) }) }
+    }
+
+    /// Creates the encoder for imported vectors.
+    pub(crate) fn discriminant(solver: LinearDiscriminant) -> Self {
+        Self { dim: solver.dim(), method: FoldInMethod::Discriminant(Arc::new(solver)) }
+    }
+
+    /// Returns the scale of a query's scores if the vectors are imported. Their scale is unknown, so one standard
+    /// deviation counts as one unit of log odds. For BPR, whose scores are log odds, that is about right.
+    pub(crate) fn score_scale(&self, query: &EncodedQuery) -> docent_types::Result<Option<ScoreScale>> {
+        let FoldInMethod::Discriminant(solver) = &self.method else { return Ok(None) };
+        let vector: Vec<f32> = query.decode()?;
+        Ok(Some(ScoreScale::LogOdds { unit: solver.score_deviation(&vector) }))
+    }
+
+    /// Returns the standard deviation of a vector's scores if the items' vectors are imported, and otherwise 1.
+    pub(crate) fn score_deviation(&self, vector: &[f32]) -> f32 {
+        let FoldInMethod::Discriminant(solver) = &self.method else { return 1.0 };
+        solver.score_deviation(vector)
     }
 
     /// Returns the length of an item row, which is also that of a user vector.
@@ -80,6 +106,9 @@ impl UserEncoder {
                 vector.resize(self.dim, 1.0);
                 Ok(EncodedUser::Sum(vector, pooling.clone()))
             }
+            FoldInMethod::Discriminant(solver) => {
+                Ok(EncodedUser::Discriminant(solver.user_vector(history), solver.clone()))
+            }
         }
     }
 }
@@ -97,7 +126,7 @@ impl EncodedUser {
     pub(crate) fn vector(&self) -> &[f32] {
         match self {
             EncodedUser::Ridge(solution) => solution.vector(),
-            EncodedUser::Sum(vector, _) => vector,
+            EncodedUser::Sum(vector, _) | EncodedUser::Discriminant(vector, _) => vector,
         }
     }
 
@@ -109,6 +138,7 @@ impl EncodedUser {
     pub(crate) fn contributions(&self, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, ModelError> {
         match self {
             EncodedUser::Ridge(solution) => solution.contributions(item, history),
+            EncodedUser::Discriminant(_, solver) => Ok(solver.contributions(item, history)),
             EncodedUser::Sum(_, pooling) => {
                 let item = item.get(..pooling.dim).unwrap_or(item);
                 user::contributions(TrainingKernel::detect(), item, &pooling.strip_biases(history))

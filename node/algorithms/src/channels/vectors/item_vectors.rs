@@ -321,6 +321,7 @@ mod tests {
                 score_scale: ScoreScale::LOGITS,
                 means: MeanVectors { all: vec![0.5, 0.5], categories: Vec::new() },
                 encoder: UserEncoder::sum(2, 2),
+                search: Default::default(),
             });
             let head_size = HEAD_LEN * usize::from(VIRTUAL_WORKERS);
             let vectors =

@@ -106,23 +106,23 @@ pub(crate) async fn publish(
     dim: u16,
 ) -> Result<PublishedOutput, TrainError> {
     let width = usize::from(dim);
-    let select_all = move |side: &ItemSide, range: &Range<usize>| {
-        (PartItem::from_item_side(side, range), rows[range.start * width..range.end * width].to_vec())
+    let select_all = move |_, side: &ItemSide, range: &Range<usize>| {
+        Ok((PartItem::from_item_side(side, range), rows[range.start * width..range.end * width].to_vec()))
     };
     publish_selected(session, writer, dim, select_all).await
 }
 
-/// Like [`publish`], but `select` returns the items and the vectors of the part for a range of the owner's rows.
+/// Like [`publish`], but `select` returns the items and the vectors for a virtual worker and its range of the rows.
 pub(crate) async fn publish_selected(
     session: &TrainingSession,
     writer: PartWriter,
     dim: u16,
-    select: impl Fn(&ItemSide, &Range<usize>) -> (Vec<PartItem>, Vec<f32>) + Send + Sync + 'static,
+    select: impl Fn(u16, &ItemSide, &Range<usize>) -> Result<(Vec<PartItem>, Vec<f32>), TrainError> + Send + Sync + 'static,
 ) -> Result<PublishedOutput, TrainError> {
     let input = session.item_input()?;
     let work = move || {
         writer.write_parts(|virtual_worker, range| {
-            let (items, vectors) = select(&writer.items, range);
+            let (items, vectors) = select(virtual_worker, &writer.items, range)?;
             let keys: Vec<ItemKey> = items.iter().map(|item| (item.slot, item.id.clone())).collect();
             let sums = sum_by_category(input.items(virtual_worker)?, &keys, &vectors, usize::from(dim));
             let part = part::VectorPart { dim, slots: PartWriter::slots(virtual_worker), items, vectors };

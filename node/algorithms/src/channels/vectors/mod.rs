@@ -66,8 +66,20 @@ pub(crate) trait VectorAlgorithm: TrainableAlgorithm {
 pub(crate) struct VectorParameters {
     pub(crate) means: MeanVectors,
     pub(crate) encoder: UserEncoder,
-    /// How the inner products relate to odds.
+    /// How the inner products relate to odds, unless the encoder has a [`UserEncoder::score_scale`].
     pub(crate) score_scale: ScoreScale,
+    pub(crate) search: VectorSearch,
+}
+
+/// How a model's vectors are searched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum VectorSearch {
+    /// With the engine of the node's settings.
+    #[default]
+    Configured,
+    Exact,
+    /// With inverted lists, unless the node is set to a specific engine.
+    InvertedLists,
 }
 
 /// History items with their rows and confidences, in the order that the solver sums.
@@ -162,11 +174,14 @@ struct VectorModel(Arc<VectorParameters>);
 
 impl ServingModel for VectorModel {
     fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId> {
+        if feedback.user_vector.is_some() {
+            return Vec::new();
+        }
         self.0.required_rows(feedback)
     }
 
     fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
-        Ok(self.0.user_vector(feedback, rows)?.map(|vector| EncodedQuery::new(&vector)))
+        Ok(self.user_vector(feedback, rows)?.map(|vector| EncodedQuery::new(&vector)))
     }
 
     fn required_payloads(&self, _: &UserFeedback) -> Vec<ItemPayloadKind> {
@@ -188,7 +203,10 @@ impl ServingModel for VectorModel {
     }
 
     fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
-        self.0.user_vector(feedback, rows)
+        match &feedback.user_vector {
+            Some(vector) => Ok(Some(vector.to_vec())),
+            None => self.0.user_vector(feedback, rows),
+        }
     }
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {

@@ -4,9 +4,11 @@
 //! the item changes. Replicas that applied the same log therefore hold the same vectors, no matter when they loaded the
 //! version.
 
-use super::VectorParameters;
+use super::{VectorParameters, VectorSearch};
 use crate::part;
-use docent_index::{Exclusions, ItemIndex, ScoredItem, VectorQuery};
+use docent_index::items::SegmentEngine;
+use docent_index::ivf::IvfCalibration;
+use docent_index::{Exclusions, ItemIndex, ScoredItem, SearchEngineKind, VectorQuery};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
@@ -16,6 +18,7 @@ use docent_serving::algorithm::{
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::{Error, ErrorKind, Result, SlotRange};
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -70,24 +73,23 @@ impl VectorRetriever {
         (items.for_each_item)(&mut |state| {
             let id = state.item.item_id.as_str();
             let row = if let Some(row) = trained.remove(id) {
-                row.to_vec()
+                Cow::Borrowed(row)
             } else if let Some(row) = cold_start.cold_start_vector(&state.item) {
                 untrained_items.insert(id.to_owned());
-                row
+                Cow::Owned(row)
             } else {
                 return;
             };
-            let list = if state.is_taken_down { &mut hidden } else { &mut visible };
-            list.push((id.to_owned(), row));
+            if state.is_taken_down {
+                hidden.push((id.to_owned(), row.into_owned()));
+            } else {
+                visible.push((id.to_owned(), row));
+            }
         })?;
         // The remaining trained items have been deleted from the shard.
         hidden.extend(trained.into_iter().map(|(id, row)| (id.to_owned(), row.to_vec())));
 
-        let index = ItemIndex::build(items.engine, items.settings, vectors.means.all.len(), visible)
-            .map_err(index_build_error)?;
-        if let Some(error) = index.fallback_reason() {
-            tracing::warn!(%error, "cannot use faiss; falling back to the exact search engine");
-        }
+        let index = build_index(vectors, items, visible)?;
         let index = index.with_fingerprints(fingerprint).with_hidden(hidden).map_err(index_build_error)?;
         Ok(VectorRetriever { vectors: vectors.clone(), cold_start, index, untrained_items })
     }
@@ -169,8 +171,8 @@ impl Retriever for VectorRetriever {
         vectors.into_iter().zip(results).map(|(decoded, result)| decoded.and(result)).collect()
     }
 
-    fn score_scale(&self, _: &EncodedQuery) -> Result<ScoreScale> {
-        Ok(self.vectors.score_scale)
+    fn score_scale(&self, query: &EncodedQuery) -> Result<ScoreScale> {
+        Ok(self.vectors.encoder.score_scale(query)?.unwrap_or(self.vectors.score_scale))
     }
 
     /// Uses only the item's direction, so that popularity does not count as similarity.
@@ -245,6 +247,34 @@ impl Retriever for VectorRetriever {
     }
 }
 
+/// Indexes the visible rows with the engine that the model and the node choose.
+fn build_index(
+    vectors: &VectorParameters,
+    items: &ShardItems<'_>,
+    rows: Vec<(String, Cow<'_, [f32]>)>,
+) -> Result<ItemIndex> {
+    let history_query = |rows: &[&[f32]]| {
+        let history: Vec<_> = rows.iter().map(|row| (*row, 1.0)).collect();
+        // An empty query fails the build.
+        vectors.encoder.solve(&history, &[]).map(|user| user.vector().to_vec()).unwrap_or_default()
+    };
+    let engine = match (vectors.search, items.engine) {
+        (VectorSearch::Exact, _) => SegmentEngine::Configured(SearchEngineKind::Exact),
+        (VectorSearch::InvertedLists, SearchEngineKind::Auto) => SegmentEngine::InvertedLists(&history_query),
+        (_, engine) => SegmentEngine::Configured(engine),
+    };
+    let index =
+        ItemIndex::build_with(engine, items.settings, vectors.means.all.len(), rows).map_err(index_build_error)?;
+    if let Some(error) = index.fallback_reason() {
+        tracing::warn!(%error, "cannot use faiss; falling back to the exact search engine");
+    } else if let Some(IvfCalibration { scanned_rows, recall }) = index.calibration() {
+        tracing::info!(rows = index.len(), scanned_rows, recall, "vector search uses an IVF index");
+    } else if matches!(engine, SegmentEngine::InvertedLists(_)) && !index.is_empty() {
+        tracing::warn!("the recall of an IVF index is too low; falling back to the exact search engine");
+    }
+    Ok(index)
+}
+
 /// Returns the rows of the parts' items that lie in `slots`.
 fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<HashMap<&str, &[f32]>> {
     let mut rows = HashMap::with_capacity(parts.iter().map(|part| part.items.len()).sum());
@@ -285,6 +315,7 @@ mod tests {
             score_scale: ScoreScale::LOGITS,
             means: MeanVectors { all: vec![0.5, 0.5], categories },
             encoder: UserEncoder::sum(2, 2),
+            search: Default::default(),
         }
         .into_model()
     }

@@ -6,7 +6,7 @@ use crate::ranker::features::BuiltInFeature;
 use docent_model::ranker::FeatureVector;
 
 /// The features that only the weights of freshness read.
-const FRESHNESS_FEATURES: [BuiltInFeature; 3] =
+pub(super) const FRESHNESS_FEATURES: [BuiltInFeature; 3] =
     [BuiltInFeature::Age, BuiltInFeature::ContentVector, BuiltInFeature::ContentStrongest];
 
 fn age_days(features: &FeatureVector) -> f32 {

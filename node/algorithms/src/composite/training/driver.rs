@@ -45,6 +45,11 @@ pub(in crate::composite) async fn run_job(
         let trained = train_channels(preset, job, 0, None, &mut saved).await?;
         return finish_incremental_job(job, trained).await;
     }
+    let keeps_examples = job.plan.settings.algorithm.keeps_examples();
+    if keeps_examples {
+        // A checkpoint does not hold the examples, so this attempt must not skip the replay.
+        saved = saved.filter(|saved| saved.evaluation_results().learned_parameters.is_empty());
+    }
     let mut evaluated = None;
     let mut evaluated_sequence: Option<Bytes> = None;
     if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
@@ -66,6 +71,14 @@ pub(in crate::composite) async fn run_job(
     } else {
         let mut trained = train_channels(preset, job, 0, None, &mut saved).await?;
         if trained.last.input.counts.items == 0 {
+            if keeps_examples {
+                return Err(TrainError::Invalid("there are no examples without likes; import events first".into()));
+            }
+            if job.plan.imports.ranker.is_some() {
+                return Err(TrainError::Invalid(
+                    "an imported ranker needs likes to rank by; import events first".into(),
+                ));
+            }
             job.evaluation_results.learned_parameters = wire::encode(&ModelRanker::Learned(Box::default()));
         } else {
             fit_and_evaluate(job, &mut trained, should_retrain).await?;
@@ -286,6 +299,10 @@ async fn fit_and_evaluate(
         channels.sections.insert(SequenceChannel.name(), Bytes::new());
         SequenceStatus::Dropped.record(&mut job.evaluation_results.metrics);
         job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::DropSequenceParts.to_request(key)).await?;
+    }
+    if job.plan.settings.algorithm.keeps_examples() {
+        let has_sequence_model = channels.sections.get(SequenceChannel.name()).is_some_and(|bytes| !bytes.is_empty());
+        job.exchange(&user_nodes, &CompositeRequest::KeepExamples { has_sequence_model }.to_request(key)).await?;
     }
 
     let results = &mut job.evaluation_results;

@@ -63,6 +63,8 @@ pub enum CompositeRequest {
     FindAncillaryItems,
     /// Asks the chief worker to measure similar items against item-kNN. The response is a [`StatisticsReport`].
     EvaluateSimilarItems,
+    /// Asks a user worker to keep its examples for export after the job.
+    KeepExamples { has_sequence_model: bool },
 }
 
 impl AlgorithmMessage for CompositeRequest {
@@ -110,6 +112,8 @@ pub enum CompositeBlob {
     /// Built on request in an incremental job: the global section of the parent's sequence model. It is empty if the
     /// parent has none.
     ParentSequenceGlobal,
+    /// Served by the chief worker once it has fitted the ranker: where exported examples are split.
+    SplitBoundaries,
 }
 
 impl AlgorithmMessage for CompositeBlob {

@@ -16,6 +16,7 @@
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
 //! | `spilled_examples` | keeping those examples in scratch files while the ranker is fitted |
+//! | `example_export` | keeping them with their users and items, for an export |
 //! | `dated_examples` | the candidates on which freshness is fitted |
 //! | `ancillary_items` | finding postage, bags and fees in a sample of orders |
 //! | `evaluation` | ranking for the offline evaluation |
@@ -24,6 +25,7 @@ mod ancillary_items;
 mod dated_examples;
 mod driver;
 mod evaluation;
+mod example_export;
 mod like_log;
 mod message;
 mod owner_index;

@@ -75,6 +75,8 @@ pub(super) enum OwnerCall {
     Retrieve { queries: Vec<ReplayQuery>, limit: usize },
     /// Asks for the scores of items by number. The response has their fingerprints and scores for each query.
     Score(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
+    /// Asks for items by number. The response has the number and the id of each one that the owner has.
+    ListIds(Vec<u32>),
 }
 
 impl AlgorithmMessage for OwnerCall {
@@ -209,6 +211,16 @@ impl OwnerIndex {
         let segments: Vec<_> = self.segments.iter().map(|segment| (segment, segment.index.lock())).collect();
         match call {
             OwnerCall::LookUp(ids) => Ok(wire::encode(&self.look_up(&ids))),
+            OwnerCall::ListIds(model_numbers) => {
+                let mut ids = Vec::new();
+                for (segment, index) in &segments {
+                    for &model_number in &model_numbers {
+                        let number = segment.number_in_index(model_number);
+                        ids.extend(number.map(|number| (model_number, index.item_id(number))));
+                    }
+                }
+                Ok(wire::encode(&ids))
+            }
             OwnerCall::Propose { queries, limit, is_exhaustive } => {
                 let lists = parallel::map(threads, queries, |query| {
                     OwnerSearch::new(&segments, &query.query).propose(&query.seen, limit, is_exhaustive)

@@ -9,7 +9,7 @@ use docent_model::ranker::FeatureVector;
 use docent_train::worker::TrainingSession;
 use docent_train::{TrainError, wire};
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The items of the model that some users refer to, by id.
@@ -53,6 +53,12 @@ impl RemoteOwners<'_> {
     pub(super) async fn look_up(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
         let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUp(ids.into_iter().collect())).await?;
         Ok(found.into_iter().flatten().map(|item| (item.id.clone(), item)).collect())
+    }
+
+    /// Returns the ids of the items with these numbers.
+    pub(super) async fn item_ids(self, numbers: BTreeSet<u32>) -> Result<BTreeMap<u32, String>, TrainError> {
+        let found: Vec<Vec<(u32, String)>> = self.call(OwnerCall::ListIds(numbers.into_iter().collect())).await?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Returns each query's lists of candidates for a response of `limit` items.

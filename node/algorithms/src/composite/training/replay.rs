@@ -12,6 +12,7 @@
 //!
 //! A blend is fitted on one example per user, whose ground truth is all held-out items that are new to the user.
 
+use super::example_export::IdentifiedExample;
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
@@ -22,7 +23,7 @@ use crate::channels::{CandidateList, EventTypeTable};
 use crate::composite::query::with_time_features;
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
 use crate::ranker::learned::{LearnedRankerOptions, standalone_ndcg};
-use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser};
+use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser, SplitKey};
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::parallel;
 use docent_model::ranker::{Hit, PackedFeatures, RankingExample};
@@ -30,6 +31,7 @@ use docent_train::timeline::TimelineEvent;
 use docent_train::worker::{EvaluationInput, TrainingSession};
 use docent_train::{TrainError, UserInput, VIRTUAL_WORKERS};
 use docent_types::clicked_lists::ClickedList;
+use docent_types::ranker_examples::ExampleKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -53,8 +55,19 @@ pub(super) struct Replayer {
     pub(super) event_types: EventTypeTable,
     /// The time from which everybody's events are held out, if the data is split by time.
     pub(super) common_cut_ms: Option<i64>,
+    /// False if imported vectors may have seen the held-out events. A ranker would then trust them far too much, so the
+    /// examples lack them, and their features keep the default weights.
+    pub(super) uses_imported_vectors: bool,
     /// `None` for a blend.
     pub(super) options: Option<Arc<LearnedRankerOptions>>,
+}
+
+/// The result of replaying some users.
+#[derive(Default)]
+pub(super) struct ReplayOutput {
+    pub(super) users: Vec<ReplayedUser>,
+    /// Their examples again, if the job keeps them. These name their users, so they stay on this worker.
+    pub(super) to_export: Vec<IdentifiedExample>,
 }
 
 /// A user who is going to be replayed.
@@ -147,14 +160,24 @@ impl Replayer {
         session: &TrainingSession,
         virtual_worker: u16,
         rows: Range<usize>,
-    ) -> Result<Vec<ReplayedUser>, TrainError> {
+    ) -> Result<ReplayOutput, TrainError> {
         let replayer = self.clone();
         let users = session.compute(move || replayer.select_users(virtual_worker, rows)).await??;
-        let mut replayed = Vec::with_capacity(users.len());
+        let mut output = ReplayOutput::default();
         for batch in into_batches(&self.evaluation.users.side, users, |user| user.row) {
-            replayed.extend(self.replay_batch(session, batch).await?);
+            let replayed = self.replay_batch(session, batch).await?;
+            output.users.extend(replayed.users);
+            output.to_export.extend(replayed.to_export);
         }
-        Ok(replayed)
+        Ok(output)
+    }
+
+    pub(super) fn keeps_examples(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.keep_examples == Some(true))
+    }
+
+    fn split_key(&self, row: usize, time_ms: i64) -> SplitKey {
+        SplitKey::new(self.common_cut_ms.and(Some(time_ms)), self.user_hash(row))
     }
 
     fn user(&self, row: usize) -> TimelineView<'_> {
@@ -240,10 +263,11 @@ impl Replayer {
         self: &Arc<Self>,
         session: &TrainingSession,
         users: Vec<SelectedUser>,
-    ) -> Result<Vec<ReplayedUser>, TrainError> {
+    ) -> Result<ReplayOutput, TrainError> {
         let owners = RemoteOwners(session);
         let known = owners.look_up(self.item_ids(&users)).await?;
         let mut replayed: Vec<ReplayedUser> = users.iter().map(|user| self.empty_result(user)).collect();
+        let rows: Vec<usize> = users.iter().map(|user| user.row).collect();
         let replayer = self.clone();
         let points = session.compute(move || replayer.plan_batch(&known, &users)).await??;
 
@@ -264,6 +288,7 @@ impl Replayer {
         let replayer = self.clone();
         let work = move || {
             let point_count = points.len();
+            let mut to_export = Vec::new();
             for (index, (point, mut candidates)) in points.into_iter().zip(candidates).enumerate() {
                 if replayer.options.is_some() {
                     let is_sampled = index * DATED_POINTS_PER_BATCH % point_count < DATED_POINTS_PER_BATCH;
@@ -272,9 +297,12 @@ impl Replayer {
                     }
                     candidates.remove_freshness(point.shown.is_some());
                 }
+                if replayer.keeps_examples() {
+                    to_export.extend(replayer.identify_example(rows[point.user], &point, &candidates));
+                }
                 replayer.add_example(&mut replayed[point.user], point, &candidates);
             }
-            replayed
+            ReplayOutput { users: replayed, to_export }
         };
         session.compute(work).await
     }
@@ -295,6 +323,7 @@ impl Replayer {
         let cut_ms = self.user(user.row).timeline.cut_ms;
         ReplayedUser {
             half: cross_fit_fold(self.user_hash(user.row)),
+            split_key: SplitKey::new(None, self.user_hash(user.row)),
             is_split_at_common_time: cut_ms.is_some() && cut_ms == self.common_cut_ms,
             ..ReplayedUser::default()
         }
@@ -324,7 +353,11 @@ impl Replayer {
         past: &[TimelineEvent],
         now_ms: i64,
     ) -> Result<CompositeQuery, TrainError> {
-        user.build_query(&self.model, known, user.interactions(past, &self.event_types)?, now_ms)
+        let mut query = user.build_query(&self.model, known, user.interactions(past, &self.event_types)?, now_ms)?;
+        if !self.uses_imported_vectors {
+            query.imported = None;
+        }
+        Ok(query)
     }
 
     /// Plans a user's one example for a blend.
@@ -372,7 +405,7 @@ impl Replayer {
             point.whole_holdout = Some(GroundTruth::whole_holdout(user, known));
         }
         if chosen.request_weight > 0.0 {
-            point.request = Some(self.describe_request(user, known, chosen, past, &next));
+            point.request = Some(self.describe_request(selected.row, known, chosen, past, &next));
         }
         let mut points = vec![point];
         if let Some((query, likes)) = with_context {
@@ -388,12 +421,13 @@ impl Replayer {
     /// Determines which items serving would have hidden at a point, and which of the `next` likes are repeats.
     fn describe_request(
         &self,
-        user: TimelineView<'_>,
+        row: usize,
         known: &KnownItems,
         chosen: &ChosenPoint,
         past: &[TimelineEvent],
         next: &[TargetLike],
     ) -> ReplayedRequest {
+        let user = self.user(row);
         let now_ms = next.first().map_or(i64::MAX, |like| like.event.timestamp_ms);
         let own: BTreeSet<u32> = past.iter().map(|event| event.item).collect();
         let hiding = past.iter().filter(|event| self.event_types.hides_at(event, now_ms));
@@ -404,6 +438,7 @@ impl Replayer {
             example: None,
             is_report_only: false,
             is_visit_start: chosen.kind == PointKind::VisitStart,
+            split_key: self.split_key(row, now_ms),
             weight: chosen.request_weight,
             hidden: hidden.iter().filter_map(|item| Some(known.get(user.item_id(*item))?.number)).collect(),
             discovery_count: next.len() as u32 - count_among(&own),
@@ -508,6 +543,34 @@ impl Replayer {
         if !example.hits.is_empty() {
             user.dated.push(example);
         }
+    }
+
+    /// Returns a point's example for an export, or `None` if the ranker is not fitted on it.
+    fn identify_example(
+        &self,
+        row: usize,
+        point: &ReplayPoint,
+        candidates: &ScoredCandidates,
+    ) -> Option<IdentifiedExample> {
+        let example = point.ground_truth.to_example(&point.query.query, candidates);
+        if point.is_report_only || example.hits.is_empty() {
+            return None;
+        }
+        let kind = match (&point.shown, &point.request) {
+            (Some(_), _) => ExampleKind::Shown,
+            (None, Some(_)) => ExampleKind::Replayed,
+            (None, None) => ExampleKind::Varied,
+        };
+        let timestamp_ms = point.query.query.counts_time_ms?;
+        Some(IdentifiedExample {
+            user_id: self.user(row).timeline.id.clone(),
+            timestamp_ms,
+            split_key: self.split_key(row, timestamp_ms),
+            kind,
+            item_numbers: candidates.numbers.clone(),
+            positions: point.shown.as_ref().map(|shown| shown.values().copied().collect()),
+            example,
+        })
     }
 
     fn add_example(&self, user: &mut ReplayedUser, point: ReplayPoint, candidates: &ScoredCandidates) {

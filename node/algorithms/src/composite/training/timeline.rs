@@ -134,7 +134,8 @@ impl<'a> TimelineView<'a> {
                 rows.insert(like.item_id.clone(), item.payload.clone());
             }
         }
-        let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: self.attributes().to_vec() };
+        let feedback =
+            UserFeedback { liked, attribute_features: self.attributes().to_vec(), ..UserFeedback::default() };
 
         let mut query = CompositeQuery::new(model, &feedback, &rows)?;
         // With a random holdout split, the history can contain likes from after `now_ms`.

@@ -1,6 +1,8 @@
 //! The worker's side of a composite model. Each run's channel is trained by its own algorithm, and its parts are
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
+mod imported_ranker;
+mod imported_vectors;
 mod incremental;
 mod order_sample;
 mod sequence;
@@ -8,10 +10,11 @@ mod similarity_evaluation;
 mod unliked_items;
 
 use super::evaluation::CompositeRanker;
+use super::example_export::{self, ExampleExport};
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
-use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
+use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, ReplayOutput, Replayer};
 use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
 use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
@@ -19,6 +22,7 @@ use super::spilled_examples::ExampleSpiller;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::content::TextAnalysis;
 use crate::channels::graph::GraphChannel;
+use crate::channels::imported::channel::ImportedChannel;
 use crate::channels::nearby::TravelRange;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
@@ -32,7 +36,7 @@ use crate::part::{ChannelSections, ItemActivity, PartFormatError, VectorPart, de
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::features::windows::{self, DailyLikes};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
-use crate::ranker::{ModelRanker, RankerKind, ReplayedUser};
+use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::parallel;
@@ -69,6 +73,8 @@ struct PhaseResults {
     model: Option<Arc<ModelParameters>>,
     index: Option<Arc<OwnerIndex>>,
     cross_fitted_rankers: Option<[ModelRanker; 2]>,
+    /// The pages of examples of each virtual worker, if the job keeps them.
+    example_pages: BTreeMap<u16, Vec<RetainedBytes>>,
 }
 
 /// Encodes one blob for each virtual worker, with the values of its items. May block.
@@ -312,6 +318,10 @@ impl CompositeWorker {
         let mut channel_names: Vec<&str> = self.preset.trained_channels().map(|channel| channel.name()).collect();
         let allowed_names = self.preset.channel_names(self.session.request.cluster_format);
         channel_names.retain(|name| allowed_names.contains(name));
+        if let Some(source) = self.vector_source() {
+            self.retain_imported_parts(source, &side).await?;
+            channel_names.push(ImportedChannel.name());
+        }
         // An incremental job keeps its parent's ranker and vocabulary.
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
@@ -374,6 +384,10 @@ impl CompositeWorker {
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
             (None, RankerKind::Blend) => ModelRanker::Blend(initial_blend(&[], settings)?),
         };
+
+        if let Some(source) = self.vector_source() {
+            sections.insert(ImportedChannel.name(), self.imported_section(source).await?);
+        }
 
         let mut statistics = CatalogStatistics::default();
         let mut metrics = BTreeMap::new();
@@ -464,10 +478,16 @@ impl CompositeWorker {
             shown_lists,
             event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
+            uses_imported_vectors: self.do_vectors_predate_holdout(),
             options: self.options.clone(),
         });
         for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
-            let users = replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
+            let ReplayOutput { users, to_export } =
+                replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
+            if replayer.keeps_examples() {
+                let pages = example_export::store_pages(&self.session, to_export).await?;
+                self.results.lock().example_pages.insert(*virtual_worker, pages);
+            }
             let scratch = self.session.scratch_space();
             let encode = move || RetainedBytes::spill(&*scratch, wire::encode(&users).into());
             let encoded = self.session.compute(encode).await?;
@@ -499,16 +519,21 @@ impl CompositeWorker {
         let pulls = stream::iter(0..VIRTUAL_WORKERS)
             .map(|virtual_worker: u16| self.pull_examples(virtual_worker, spiller.clone()));
         let users: Vec<ReplayedUser> = pulls.buffered(MAX_CONCURRENT_PULLS).try_concat().await?;
+        self.serve(CompositeBlob::SplitBoundaries, wire::encode(&SplitBoundaries::choose(&users)));
         let mut metrics = retrieval_metrics(&users);
+        if self.vector_source().is_some() {
+            metrics.insert("import.vectors_in_replay".to_owned(), f64::from(self.do_vectors_predate_holdout()));
+        }
         if let Some(range) = TravelRange::fit(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref()))) {
             range.record(&mut metrics);
         }
         let options = self.options.clone();
+        let imported = self.fetch_imported_trees().await?;
         let request = self.session.request.clone();
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
         let work = move || match options {
-            Some(options) => fit_ranker(users, &options, threads, &stop),
+            Some(options) => fit_ranker(users, &options, imported, threads, &stop),
             None => fit_blend(&users, &request.algorithm, threads),
         };
         let outcome = self.session.compute(work).await?;
@@ -516,6 +541,17 @@ impl CompositeWorker {
         let mut fitted = outcome?;
         fitted.metrics.extend(metrics);
         Ok(TrainResponse::Algorithm(fitted.to_encoded()))
+    }
+
+    /// Hands the pages of examples to the node's worker, which outlives this session.
+    async fn keep_examples(&self, has_sequence_model: bool) -> Result<(), TrainError> {
+        let chief = chief_worker(&self.session.request.assignment);
+        let boundaries = self.pull(chief, CompositeBlob::SplitBoundaries).await?;
+        let model = self.results.lock().model.clone().ok_or_else(too_early)?;
+        let pages = self.results.lock().example_pages.clone();
+        let uses_imported_vectors = self.do_vectors_predate_holdout();
+        let export = ExampleExport::new(pages, boundaries, &model.features, has_sequence_model, uses_imported_vectors);
+        self.session.keep_examples(Arc::new(move |position| export.read_page(position)))
     }
 
     fn set_rankers(&self, rankers: [ModelRanker; 2]) -> Result<(), TrainError> {
@@ -586,6 +622,7 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::Replay { item_counts } => self.replay(&ItemNumbering::new(&item_counts)?).await?,
             CompositeRequest::FitRanker => return self.fit_ranker().await,
             CompositeRequest::SetRankers(rankers) => self.set_rankers(rankers)?,
+            CompositeRequest::KeepExamples { has_sequence_model } => self.keep_examples(has_sequence_model).await?,
             CompositeRequest::Publish => return self.store_parts().await,
             CompositeRequest::ListPositives => self.list_positives().await?,
             CompositeRequest::UpdateGlobalPart { sections } => return self.update_global_part(sections).await,

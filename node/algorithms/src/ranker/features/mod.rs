@@ -1,4 +1,4 @@
-//! The features of the learned ranker, one file each. docs/recommending.md explains them to users.
+//! The features of the learned ranker, one file each. Their head comments become docs/ranking-features.md.
 //!
 //! Training and serving compute features with the same code. To add one, write a file like `content.rs`, declare its
 //! module below, and add a line to the list in `node/model/src/ranker/feature_list.rs`. Models that were trained
@@ -17,6 +17,8 @@ mod embedding_short_term;
 pub(crate) mod graph;
 mod graph_recent;
 mod history_length;
+mod imported_cosine;
+mod imported_score;
 mod lift_attributes;
 mod lift_context;
 mod orders;
@@ -24,6 +26,8 @@ mod popularity;
 mod popularity_week;
 mod proximity_history;
 mod proximity_request;
+#[cfg(test)]
+mod reference;
 mod repeat;
 mod repeat_age;
 mod repeat_count;

@@ -1,4 +1,4 @@
-//! How close the item is to the nearest of the user's recent items. It is 0 without locations.
+//! `ln(1 + 100 / (0.1 + km))` for the distance to the nearest of the user's last 16 items. It is 0 without locations.
 
 use super::{FeatureInput, RankingFeature, proximity};
 

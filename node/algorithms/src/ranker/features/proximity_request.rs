@@ -1,4 +1,4 @@
-//! How close the item is to the request's location. It is 0 if either location is unknown.
+//! `ln(1 + 100 / (0.1 + km))` for the distance to the request's location. It is 0 if either location is unknown.
 
 use super::{FeatureInput, RankingFeature, proximity};
 

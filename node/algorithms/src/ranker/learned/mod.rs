@@ -6,12 +6,14 @@
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
 //! | `freshness`, `freshness_training` | what an item's age adds to its score, and fitting that |
 //! | `sequence_selection` | deciding whether the sequence model is kept |
+//! | `imported` | trees that were trained elsewhere, in the place of the fitted ones |
 //! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
 mod boosted_trees;
 mod freshness;
 mod freshness_training;
+mod imported;
 mod position_bias;
 mod report;
 mod scorer;
@@ -19,11 +21,12 @@ mod sequence_selection;
 mod training;
 
 pub(super) use freshness::{FreshnessScorer, FreshnessWeights};
+pub use imported::ImportedScorer;
 pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
 pub(crate) use training::{fit_ranker, standalone_ndcg};
 
-use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::SettingDefault::{Fixed, Unset};
 use docent_types::training::{flag, integer, number};
 
 docent_types::settings! {
@@ -44,5 +47,7 @@ docent_types::settings! {
         /// Hold out up to 256 users entirely, to learn what suits new users, unless enough begin after the cut;
         /// always false without refit
         cold_start_holdout: bool = flag(), Fixed("true");
+        /// Keep the ranker's training examples for a few hours, for `docent export examples`
+        keep_examples: Option<bool> = flag(), Unset("false");
     }
 }

@@ -91,6 +91,12 @@ pub(in crate::ranker) struct ColdStartLine {
     typical_log_likes: f32,
 }
 
+impl ColdStartLine {
+    pub(super) fn is_finite(&self) -> bool {
+        [self.intercept, self.slope, self.typical_log_likes].iter().all(|value| value.is_finite())
+    }
+}
+
 const DEFAULT_COLD_START_LINE: ColdStartLine = ColdStartLine { intercept: 0.0, slope: 6.0, typical_log_likes: 2.0 };
 
 impl Default for LearnedScorer {
@@ -113,13 +119,15 @@ impl LearnedScorer {
         LearnedScorer::without_cold_start(LinearRanker { base, ..LinearRanker::default() }.into())
     }
 
-    /// Returns the scorer for a history that has only cold-start items. Popularity orders equally similar items.
+    /// Returns the scorer for a history that has only cold-start items, or a user's vector without a history.
+    /// Popularity orders equally similar items.
     pub(crate) fn by_content() -> LearnedScorer {
         let mut base = default_weights().base;
         let affinity = affinity(DEFAULT_COLD_START_LINE.slope);
         let channels = ..BuiltInFeature::Popularity as usize;
         base[channels].copy_from_slice(&affinity[channels]);
         base[BuiltInFeature::Popularity as usize] = 0.1;
+        base[BuiltInFeature::ImportedScore as usize] = 2.0;
         LearnedScorer::without_cold_start(LinearRanker { base, ..LinearRanker::default() }.into())
     }
 
@@ -130,22 +138,8 @@ impl LearnedScorer {
 
     /// Fits the cold-start regressions to the ranker's scores of `examples`.
     pub(crate) fn new(rankers: VisitRankers, examples: &[&RankingExample]) -> LearnedScorer {
-        let sampled = examples.iter().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1));
-        let mut sums = [[RegressionSums::default(); HISTORY_BUCKETS]; 2];
-        for RankingExample { query, candidates, .. } in sampled {
-            let candidates = candidates.unpack();
-            // Each example serves both kinds of queries, because the data may have only one.
-            for is_visit_start in [false, true] {
-                let query = QueryFeatures { is_visit_start, ..*query };
-                let proximity = proximity_weights(&rankers, query);
-                let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
-                let scored = candidates.iter().zip(rankers.scores(query, &candidates));
-                for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
-                    bucket_sums.add(features, score - dot(&proximity, features));
-                }
-            }
-        }
-        let cold_start_lines = sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)));
+        let cold_start_lines =
+            fit_cold_start_lines(&rankers, examples, &|query, candidates| rankers.scores(query, candidates));
         LearnedScorer { cold_start_lines, rankers, freshness: None }
     }
 
@@ -179,10 +173,20 @@ impl LearnedScorer {
         query: QueryFeatures,
         features: &FeatureVector,
     ) -> Option<FeatureVector> {
+        self.contributions_on_lines(&self.cold_start_lines, query, features)
+    }
+
+    /// Returns the [`Self::cold_start_contributions`] under other regressions.
+    pub(super) fn contributions_on_lines(
+        &self,
+        lines: &ColdStartLines,
+        query: QueryFeatures,
+        features: &FeatureVector,
+    ) -> Option<FeatureVector> {
         if features[BuiltInFeature::Popularity as usize] != 0.0 || is_repeat(features) {
             return None;
         }
-        let line = self.cold_start_lines[usize::from(query.is_visit_start)][history_bucket(query.history_len)];
+        let line = lines[usize::from(query.is_visit_start)][history_bucket(query.history_len)];
         let likes = exp(f64::from(features[BuiltInFeature::PopularityWeek as usize])) - 1.0;
         let typical_likes = exp(f64::from(line.typical_log_likes));
         let constant = feature_vector([
@@ -192,8 +196,8 @@ impl LearnedScorer {
             (BuiltInFeature::TrendSurge, COLD_START_SURGE_WEIGHT * features[BuiltInFeature::TrendSurge as usize]),
         ]);
         let affinity = affinity(line.slope);
-        let proximity = proximity_weights(&self.rankers, query);
-        Some(std::array::from_fn(|index| constant[index] + (affinity[index] + proximity[index]) * features[index]))
+        let shared = shared_weights(&self.rankers, query);
+        Some(std::array::from_fn(|index| constant[index] + (affinity[index] + shared[index]) * features[index]))
     }
 
     /// Returns true if the sequence features have a weight. They have none by default, and get none if they are always
@@ -205,17 +209,46 @@ impl LearnedScorer {
     }
 
     pub(crate) fn is_valid(&self) -> bool {
-        let is_finite =
-            |line: &ColdStartLine| [line.intercept, line.slope, line.typical_log_likes].iter().all(|x| x.is_finite());
         self.rankers.within_visit.is_valid()
             && self.rankers.visit_start.is_valid()
-            && self.cold_start_lines.as_flattened().iter().all(is_finite)
+            && self.cold_start_lines.as_flattened().iter().all(ColdStartLine::is_finite)
             && self.freshness.as_ref().is_none_or(FreshnessWeights::is_valid)
     }
 }
 
 /// The number of examples to which the cold-start regressions are fitted. Each has hundreds of candidates.
 const MAX_REGRESSION_EXAMPLES: usize = 1_024;
+
+/// Scores the candidates of a query.
+pub(super) type ScoreCandidates<'a> = &'a (dyn Fn(QueryFeatures, &[FeatureVector]) -> Vec<f32> + Sync);
+
+/// Iterates over at most [`MAX_REGRESSION_EXAMPLES`] evenly spaced examples.
+pub(super) fn regression_sample<'a>(examples: &[&'a RankingExample]) -> impl Iterator<Item = &'a RankingExample> {
+    examples.iter().copied().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1))
+}
+
+/// Fits the cold-start regressions to some scores of `examples`, less the part of the [`shared_weights`].
+pub(super) fn fit_cold_start_lines(
+    rankers: &VisitRankers,
+    examples: &[&RankingExample],
+    score_candidates: ScoreCandidates<'_>,
+) -> ColdStartLines {
+    let mut sums = [[RegressionSums::default(); HISTORY_BUCKETS]; 2];
+    for RankingExample { query, candidates, .. } in regression_sample(examples) {
+        let candidates = candidates.unpack();
+        // Each example serves both kinds of queries, because the data may have only one.
+        for is_visit_start in [false, true] {
+            let query = QueryFeatures { is_visit_start, ..*query };
+            let shared = shared_weights(rankers, query);
+            let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
+            let scored = candidates.iter().zip(score_candidates(query, &candidates));
+            for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
+                bucket_sums.add(features, score - dot(&shared, features));
+            }
+        }
+    }
+    sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)))
+}
 
 /// The sums for a simple linear regression of the score on the affinity.
 #[derive(Clone, Copy, Default)]
@@ -260,11 +293,16 @@ fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) 
     }
 }
 
-/// Returns the ranker's weights of the distance features, which apply to cold-start items as to any other.
-fn proximity_weights(rankers: &VisitRankers, query: QueryFeatures) -> FeatureVector {
+/// Returns the ranker's weights of distances and imported vectors, which apply to cold-start items as to any other.
+fn shared_weights(rankers: &VisitRankers, query: QueryFeatures) -> FeatureVector {
     let weights = rankers.get(query.is_visit_start).linear.weights_for(query);
     feature_vector(
-        [BuiltInFeature::ProximityRequest, BuiltInFeature::ProximityHistory]
-            .map(|feature| (feature, weights[feature as usize])),
+        [
+            BuiltInFeature::ProximityRequest,
+            BuiltInFeature::ProximityHistory,
+            BuiltInFeature::ImportedScore,
+            BuiltInFeature::ImportedCosine,
+        ]
+        .map(|feature| (feature, weights[feature as usize])),
     )
 }

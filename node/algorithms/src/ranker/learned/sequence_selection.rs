@@ -64,11 +64,16 @@ pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: 
     let loss_gain = ndcg_gain(&without_features.losses, &with_features.losses);
     let has_enough_users = with_features.ndcg.len() >= MIN_REPLAYED_USERS;
     if has_enough_users && gain.mean() > 0.0 && loss_gain.mean() > loss_gain.standard_error() {
-        for candidates in candidates_mut(users) {
-            candidates.set_disabled_features(&[]);
-        }
+        restore_features(users);
     }
     Some(gain)
+}
+
+/// Gives the examples their sequence features back.
+pub(super) fn restore_features(users: &mut [ReplayedUser]) {
+    for candidates in candidates_mut(users) {
+        candidates.set_disabled_features(&[]);
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use super::boosted_trees::fit_boosted_trees;
 use super::freshness_training::fit_freshness;
+use super::imported::use_imported_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
 use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
@@ -13,6 +14,7 @@ use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, LinearRanker, RankingExample, VisitRankers, WeightPrior};
 use docent_model::reduction_tree::TreeSum;
+use docent_model::tree_ensemble::TreeEnsemble;
 use docent_train::TrainError;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
 use std::collections::BTreeMap;
@@ -33,18 +35,20 @@ const LABEL_SMOOTHING: f32 = 0.14;
 const DEFAULT_WEIGHTS_SHARE: f32 = 0.3;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
-const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [
+const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 6] = [
     ("graph", BuiltInFeature::Graph),
     ("ials", BuiltInFeature::EmbeddingDot),
     ("transitions", BuiltInFeature::TransitionsShortTerm),
     ("content", BuiltInFeature::Content),
     ("sequence", BuiltInFeature::SequenceNew),
+    ("imported", BuiltInFeature::ImportedScore),
 ];
 
-/// Corrects the examples for position bias, then fits and selects the ranker.
+/// Corrects the examples for position bias, then fits and selects the ranker. `imported` trees then take its place.
 pub(crate) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
     options: &LearnedRankerOptions,
+    imported: Option<TreeEnsemble>,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
@@ -70,7 +74,9 @@ pub(crate) fn fit_ranker(
         fitted.metrics.extend(names.into_iter().zip([gain.mean(), gain.standard_error()]));
     }
     fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
-    Ok(fitted)
+    let Some(trees) = imported else { return Ok(fitted) };
+    sequence_selection::restore_features(&mut users);
+    use_imported_trees(fitted, trees, &users, threads)
 }
 
 /// Selects the ranker.

@@ -133,7 +133,7 @@ fn enrollment_names(collection: &CollectionState, enrollment: &Enrollment) -> Op
 }
 
 fn present_records(ids: &mut IdTranslator, records: UserRecords) -> Result<UserRecords> {
-    let UserRecords { user, mut merges, mut erasures, mut recommendations, enrollments } = records;
+    let UserRecords { user, mut merges, mut erasures, mut recommendations, enrollments, vectors } = records;
     for (alias, _) in &mut merges {
         *alias = ids.present_user_id(alias)?;
     }
@@ -145,5 +145,5 @@ fn present_records(ids: &mut IdTranslator, records: UserRecords) -> Result<UserR
         event.event_id = ids.present_event_id(&event.event_id)?;
     }
     let user = user.map(|user| ids.present_user(user)).transpose()?;
-    Ok(UserRecords { user, merges, erasures, recommendations, enrollments })
+    Ok(UserRecords { user, merges, erasures, recommendations, enrollments, vectors })
 }

@@ -57,12 +57,15 @@ pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModel
 }
 
 pub(super) async fn job(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Job> {
-    let job_id = decode_segment(path)?.parse().map_err(|_| Error::invalid("job", "the id of a job is a number"))?;
-    Ok(axum::Json(app.gateway.training().get_job(job_id).await?.into()))
+    Ok(axum::Json(app.gateway.training().get_job(parse_job_id(path)?).await?.into()))
+}
+
+pub(super) fn parse_job_id(path: PathSegment) -> Result<u64, HttpError> {
+    Ok(decode_segment(path)?.parse().map_err(|_| Error::invalid("job", "the id of a job is a number"))?)
 }
 
 /// Parses the number in a path segment such as `7:activate`. `field` names the number in errors.
-fn parse_id_before_action(path: PathSegment, field: &str, action: &str) -> Result<u64, HttpError> {
+pub(super) fn parse_id_before_action(path: PathSegment, field: &str, action: &str) -> Result<u64, HttpError> {
     let text = decode_segment(path)?;
     let number = text.strip_suffix(action).and_then(|number| number.parse().ok());
     number

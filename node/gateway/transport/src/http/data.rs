@@ -12,6 +12,7 @@ use docent_api::Empty;
 use docent_api::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
 use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
 use docent_api::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
+use docent_api::user_vectors::{PutUserVectorsRequest, PutUserVectorsResponse};
 use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
 use docent_gateway::data::attribute_check::check_changed_attributes;
 use docent_handlers::items::conditional_write::ItemWrite;
@@ -20,6 +21,7 @@ use docent_proto::convert::parse_item_ids;
 use docent_types::api_key::Role;
 use docent_types::command::EventSelector;
 use docent_types::user::{self, UserProfile};
+use docent_types::user_vector::UserVectorRow;
 use docent_types::{Error, ErrorKind, EventId, ItemId, UserId};
 
 /// The response to a write that returns no data.
@@ -77,6 +79,16 @@ pub(super) async fn put_users(
     })?;
     app.gateway.users().put_users(profiles).await?;
     EMPTY_RESPONSE
+}
+
+pub(super) async fn put_user_vectors(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<PutUserVectorsRequest>,
+) -> JsonResult<PutUserVectorsResponse> {
+    let rows = convert_list("vectors", body.vectors, |row| {
+        Ok(UserVectorRow { user_id: UserId::new(row.user_id)?, vector: row.vector.into() })
+    })?;
+    Ok(axum::Json(app.gateway.users().put_user_vectors(body.vector_set, rows).await?))
 }
 
 pub(super) async fn put_user(

@@ -40,22 +40,26 @@ pub fn to_recommend_request(mut body: recommendations::RecommendRequest) -> doce
         user_id: parse_user_or_visitor(body.user_id, body.session_id.as_deref())?,
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
+        user_vector: body.user_vector.map(Into::into),
         event_types: body.event_types,
         category: body.category.map(query::validate_category).transpose()?,
     };
-    let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
+    let RecommendRequest { subject, viewer, user_vector, .. } = subject_fields.into_request()?;
 
     Ok(RecommendRequest {
         subject,
         viewer,
+        user_vector,
         at_ms: body.at.map(|time| time.0),
         scenario: body.scenario,
         rules,
         context: body.context,
         candidates: body.candidates.map(|ids| parse_item_ids("candidates", ids)).transpose()?,
+        candidate_scores: body.candidate_scores,
         exclude_ids: query::parse_exclude_ids(body.exclude_ids)?,
         cursor: body.cursor,
         explain: body.explain,
+        features: body.features,
         profile: body.profile,
         deadline_ms: body.deadline_ms,
         session: body.session,

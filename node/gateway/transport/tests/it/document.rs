@@ -144,6 +144,7 @@ async fn every_request_body_has_examples_that_the_gateway_accepts() {
     for (method, template, operation) in operations() {
         let Some(content) = operation.pointer("/requestBody/content/application~1json") else { continue };
         let path = template.replace("users/{id}", "users/ann").replace("{id}", "i7").replace("{name}", "home");
+        let path = path.replace("{upload}", "1");
         let examples = resolve_reference(&content["schema"])["examples"].as_array();
         let examples = examples.unwrap_or_else(|| panic!("{method} {template} has no example"));
         assert_eq!(content["example"], examples[0], "{method} {template}");

@@ -393,6 +393,7 @@ impl FakeClusterState {
             has_incomplete_counts: false,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            has_missing_factors: false,
             clicks: None,
         }
     }

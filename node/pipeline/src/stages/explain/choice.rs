@@ -132,7 +132,7 @@ impl ListEvidence<'_> {
             ItemSource::Pinned => MainReason::new(ReasonKind::Pinned),
             ItemSource::Trial | ItemSource::Explored => MainReason::new(ReasonKind::Discovery),
             ItemSource::Popular if is_trending_list && !row.is_backfilled => MainReason::new(ReasonKind::Trending),
-            ItemSource::Popular => self.general_reason(item),
+            ItemSource::Popular | ItemSource::Search => self.general_reason(item),
             ItemSource::BoughtTogether => bought_with(item),
             ItemSource::Similar => self
                 .shared_label_reason(item)

@@ -100,7 +100,7 @@ pub(super) async fn measure(
 
 fn signals(context: &QueryContext<'_, impl PipelineBackend>, events: &[BasketEvent]) -> Vec<EventSignal> {
     let schema = context.schema();
-    basket::signals(events, schema, context.basket_end_ms()).map(|signal| signal.to_event_signal(schema)).collect()
+    basket::signals(events, schema, context.request_time_ms()).map(|signal| signal.to_event_signal(schema)).collect()
 }
 
 fn extract_measured(response: ShardResponse) -> Option<PerShard<MeasuredReasons>> {
@@ -117,7 +117,7 @@ pub(crate) async fn features(
     query: &PreparedQuery,
     item_ids: &[ItemId],
 ) -> Result<BTreeMap<ItemId, Vec<FeatureContribution>>> {
-    let main_source = query.channels.first().map(|channel| channel.retrieval_source.clone());
+    let main_source = query.main_channel().map(|channel| channel.retrieval_source.clone());
     let Some(RetrievalSource::Model { version, query: model_query }) = main_source else { return Ok(BTreeMap::new()) };
 
     let backend = context.backend;
@@ -170,12 +170,21 @@ pub(super) async fn liked_items(
     context: &QueryContext<'_, impl PipelineBackend>,
     item_ids: &[ItemId],
 ) -> BTreeSet<ItemId> {
+    let popularities = popularities(context, item_ids).await;
+    popularities.into_iter().filter(|(_, popularity)| *popularity > 0.0).map(|(item_id, _)| item_id).collect()
+}
+
+/// Returns the popularity of those of `item_ids` whose shards respond.
+pub(super) async fn popularities(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    item_ids: &[ItemId],
+) -> BTreeMap<ItemId, f32> {
     if item_ids.is_empty() {
-        return BTreeSet::new();
+        return BTreeMap::new();
     }
     let filter = ItemFilter::from_item_ids(item_ids);
     let hits = scan_popular(context, filter, item_ids.len() as u32, &mut CoverageTracker::default()).await;
-    hits.into_iter().filter(|hit| hit.score > 0.0).map(|hit| hit.item_id).collect()
+    hits.into_iter().map(|hit| (hit.item_id, hit.score)).collect()
 }
 
 async fn scan_popular(

@@ -66,6 +66,7 @@ fn live_model(settings: TrainSettings) -> RegisteredModel {
         anonymity_threshold: 1,
         product_attribute: None,
         full_run_ms: 0,
+        is_scheduled: false,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },

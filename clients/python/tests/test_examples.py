@@ -30,7 +30,9 @@ def test_an_example_runs(example, output, capsys):
 def run_code_blocks(document, name):
     blocks = re.findall(rf"<!-- test: {name} -->\n```python\n(.*?)```", document.read_text(), re.DOTALL)
     assert blocks
-    exec("\n".join(blocks), {})
+    variables = {}
+    exec("\n".join(blocks), variables)
+    return variables
 
 
 def test_the_code_of_the_readme_and_the_guide_runs(cluster, tmp_path, monkeypatch):

@@ -22,6 +22,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._event_queue import BatchingOptions
+from ._examples import RankerExamples
 from ._experiments import Experiment, ExperimentOptions
 from ._frames import to_pandas, to_polars
 from ._lists import ArmAssignment, ListOptions, OnboardingOptions, Recommendation, Recommendations
@@ -53,6 +54,7 @@ __all__ = [
     "NotFoundError",
     "OnboardingOptions",
     "QueueFullError",
+    "RankerExamples",
     "Recommendation",
     "Recommendations",
     "RejectedRow",

@@ -182,6 +182,10 @@ class Client:
     item_vectors = _blocking(Operations.item_vectors)
     user_vectors = _blocking(Operations.user_vectors)
 
+    import_vectors = _blocking(Operations.import_vectors)
+    export_examples = _blocking(Operations.export_examples)
+    import_ranker = _blocking(Operations.import_ranker)
+
     put_scenario = _blocking(Operations.put_scenario)
     list_scenarios = _blocking(Operations.list_scenarios)
     delete_scenario = _blocking(Operations.delete_scenario)

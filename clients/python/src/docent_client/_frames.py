@@ -129,7 +129,8 @@ class _PolarsReader(FrameReader):
                 self._columns[name] = column.cast(polars.List(polars.String)).cast(polars.List(polars.Float64))
 
 
-def _is_frame_of(library: str, data: object) -> bool:
+def is_frame_of(library: str, data: object) -> bool:
+    """Returns true for a `DataFrame` of `pandas` or `polars`, without importing that library."""
     module = sys.modules.get(library)
     return module is not None and isinstance(data, module.DataFrame)
 
@@ -138,9 +139,9 @@ def open_rows(rows: Rows, columns: Mapping[str, str] | None) -> FrameReader | It
     """Returns a reader for a frame, with `columns` renamed to their fields. Dictionaries are returned as they are."""
     data: Any = rows
     reader: FrameReader
-    if _is_frame_of("pandas", data):
+    if is_frame_of("pandas", data):
         reader = _PandasReader(data)
-    elif _is_frame_of("polars", data):
+    elif is_frame_of("polars", data):
         reader = _PolarsReader(data)
     elif isinstance(data, Mapping | str | bytes) or not isinstance(data, Iterable):
         raise TypeError(f"expected a pandas or polars DataFrame or a list of dictionaries, not {type(data).__name__}")

@@ -7,6 +7,7 @@ import msgspec
 
 from . import types
 from ._errors import ApiError, error_from_detail
+from ._frames import FrameReader, open_rows
 from ._lists import Recommendations
 from ._transport import ApiRequest, Backoff, Deadline, Transport
 from ._values import to_id, to_json, to_milliseconds, without_none
@@ -25,13 +26,31 @@ Query = dict[str, Any]
 
 def to_query(fields: Mapping[str, Any]) -> Query:
     """Converts the fields of a request for a list, and leaves out those that are `None`."""
+    fields = without_none(fields)
+    if hits := _read_search_hits(fields.get("candidates")):
+        if "candidate_scores" in fields:
+            raise TypeError("the candidates have scores already, so leave out candidate_scores")
+        fields = {**fields, **hits}
     query = {}
-    for name, value in without_none(fields).items():
+    for name, value in fields.items():
         try:
             query[name] = _convert_field(name, value)
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from None
     return query
+
+
+def _read_search_hits(candidates: Any) -> Query | None:
+    """Splits a mapping or a frame into ids and scores. Returns `None` for plain ids, which a Series holds too."""
+    if isinstance(candidates, Mapping):
+        return {"candidates": candidates.keys(), "candidate_scores": candidates.values()}
+    frame = open_rows(candidates, None) if hasattr(candidates, "columns") else None
+    if not isinstance(frame, FrameReader):
+        return None
+    if "item_id" not in frame.names or "score" not in frame.names:
+        raise ValueError(f"candidates: a frame needs the columns item_id and score; it has {frame.names}")
+    rows = slice(frame.row_count)
+    return {"candidates": frame.cells("item_id", rows), "candidate_scores": frame.cells("score", rows)}
 
 
 def _convert_field(name: str, value: Any) -> Any:

@@ -1,11 +1,11 @@
 """Lists of recommended items: the options of a request, and the result with its forms for people and for frames."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypedDict, overload
 
 from . import types
-from ._frames import add_attribute_columns
+from ._frames import DataFrame, add_attribute_columns, collect_columns
 from ._tables import TabularResult
 from ._values import Id, Time
 
@@ -18,8 +18,12 @@ class ListOptions(TypedDict, total=False):
     filter: str | None
     store: str | None
     exclude_ids: Iterable[Id] | None
-    candidates: Iterable[Id] | None
+    candidates: Iterable[Id] | Mapping[Any, float] | DataFrame | None
+    candidate_scores: Iterable[float] | None
+    personalization: float | None
+    user_vector: Iterable[float] | None
     boost: Sequence[types.Boost] | None
+    boost_formula: str | None
     pins: Sequence[types.Pin] | None
     reserve: Sequence[types.Reserve] | None
     caps: Sequence[types.Cap] | None
@@ -37,6 +41,7 @@ class ListOptions(TypedDict, total=False):
     session_id: Id | None
     cursor: str | None
     explain: bool | None
+    features: bool | None
     profile: bool | None
     deadline_ms: int | None
     session: str | None
@@ -50,6 +55,7 @@ class OnboardingOptions(TypedDict, total=False):
     filter: str | None
     store: str | None
     exclude_ids: Iterable[Id] | None
+    boost_formula: str | None
     diversity: float | None
     exploration: float | None
     serendipity: float | None
@@ -81,6 +87,8 @@ class Recommendation:
         reasons: With `explain=True`, the items of the user's history that contributed most.
         probability: With `exploration`, the probability of this item in this position.
         main_reason: With `explain=True`, why the item is in the list. Its `text` can be shown as it is.
+        formula_factor: With `explain=True`, the factor that `boost_formula` gave the item.
+        features: With `features=True`, the values of the ranker's features by name.
     """
 
     id: str
@@ -93,6 +101,8 @@ class Recommendation:
     reasons: Sequence[types.Reason]
     probability: float | None
     main_reason: types.MainReason | None = None
+    formula_factor: float | None = None
+    features: Mapping[str, float] = field(default_factory=dict)
 
 
 def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommendation:
@@ -108,6 +118,8 @@ def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommend
         reasons=entry["reasons"],
         probability=entry.get("probability"),
         main_reason=entry.get("main_reason"),
+        formula_factor=entry.get("formula_factor"),
+        features={feature["name"]: feature["value"] for feature in entry.get("features") or []},
     )
 
 
@@ -195,6 +207,9 @@ class Recommendations(Sequence[Recommendation], TabularResult):
             columns["reasons"] = [[reason["item_id"] for reason in item.reasons] for item in self]
         if any(item.main_reason for item in self):
             columns["main_reason"] = [item.main_reason["text"] if item.main_reason else None for item in self]
+        if any(item.formula_factor is not None for item in self):
+            columns["formula_factor"] = [item.formula_factor for item in self]
+        columns |= collect_columns([item.features for item in self])
         add_attribute_columns(columns, [item.attributes for item in self])
         return columns
 

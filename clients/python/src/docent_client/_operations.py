@@ -20,19 +20,21 @@ from ._entities import ITEM_UPDATES, ITEMS, USERS, EntityFormat, batch_entities
 from ._errors import ApiError, DocentError, NotFoundError, QueueFullError, TrainingError
 from ._event_queue import BatchingOptions, EventQueue
 from ._events import DEFAULT_TYPE, EventBatcher, encode_tracked_event
+from ._examples import RankerExamples
 from ._experiments import Experiment, ExperimentOptions
 from ._frames import DataFrame, FrameReader, Rows, open_rows
 from ._imports import Uploader, UploadSource
 from ._io import BlockingIo, Io, PerProcess
 from ._list_requests import ListRequester, to_query
 from ._lists import ListOptions, OnboardingOptions, Recommendations
+from ._model_uploads import ModelUploader
 from ._nodes import NodePool
 from ._reports import ImportReport, SendReport
 from ._settings import resolve_settings
 from ._training import Evaluation, Job, Model
 from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
 from ._values import Id, Time, merge_patch, quote_id, to_id, to_json, without_none
-from ._vectors import Keyspace, Vectors
+from ._vectors import FactorModel, Keyspace, Vectors, VectorSource
 
 logger = logging.getLogger("docent_client")
 
@@ -94,7 +96,8 @@ class Operations(ABC):
     ) -> Recommendations:
         """Recommends items for a user, for a basket of `item_ids`, or for a session of `events` that are not stored.
 
-        An unknown user gets popular items. With the option `candidates`, only those items are ranked.
+        An unknown user gets popular items. With the option `candidates`, only those items are ranked. Give a search
+        engine's hits as a mapping from ids to scores, or as a frame with `item_id` and `score`.
         """
         return await self._fetch_list(options, user_id=user_id, item_ids=item_ids, events=events)
 
@@ -658,6 +661,108 @@ class Operations(ABC):
         The ids are pseudonyms with `pseudonymous`, and for a key without the role `personal-data`.
         """
         return await self._export_vectors("users", version, timeout, is_pseudonymous=pseudonymous)
+
+    # Models that were trained elsewhere
+
+    async def import_vectors(
+        self,
+        items: "VectorSource | FactorModel",
+        item_ids: Iterable[Id] | None = None,
+        *,
+        users: "VectorSource | None" = None,
+        user_ids: Iterable[Id] | None = None,
+        as_channel: bool = False,
+        source: str | None = None,
+        trained_until: Time | None = None,
+        timeout: float = _DEFAULT_CHUNK_TIMEOUT_S,
+        **settings: Unpack[types.TrainSettings],
+    ) -> Model:
+        """Makes a version that ranks by the dot product of your vectors, and waits like `train`. It needs NumPy.
+
+        Args:
+            items: A matrix, which may be a memory map; a fitted model of `implicit`; or a frame with the column or
+                index `item_id`, and either the column `vector` or a column for each dimension.
+            item_ids: The id of each row, in order, unless `items` has them.
+            users, user_ids: The same for users. A fitted model needs only `user_ids`. Other users get a vector from
+                their history. Users who have opted out, or were erased or merged, are skipped with a logged warning.
+            as_channel: Stages that version, and returns a new version of the default model with the vectors as a
+                channel. The settings, except `search`, are then those of the default model.
+            source: A note on where the vectors come from, which their versions show.
+            trained_until: The vectors were fitted only on events before this time. Default: now.
+            timeout: The seconds for which each chunk is retried.
+        """
+        from ._vector_import import read_vectors
+
+        self._check_open()
+        item_table, user_table = await self._io.call_blocking(lambda: read_vectors(items, item_ids, users, user_ids))
+        await self._send_tracked_events_first()
+        uploader = ModelUploader(self._transport, timeout)
+        upload = await uploader.start({"kind": "vectors", "dim": item_table.dim, "source": source}, trained_until)
+        chunk_count = await uploader.send_chunks(upload["id"], item_table.item_chunks(upload))
+        if user_table is not None:
+            await uploader.send_user_vectors(upload["id"], user_table.user_batches())
+
+        import_settings = settings
+        if as_channel:
+            import_settings = {"activate": False, "search": settings.pop("search", None)}
+        job = await uploader.finish(upload["id"], chunk_count, import_settings)
+        model = await self.wait_for_model(job.id)
+        if not as_channel:
+            return model
+        settings["vectors_from"] = model.version
+        return await self.train(**settings)
+
+    async def export_examples(
+        self, job_id: int | None = None, *, pseudonymous: bool = False, **settings: Unpack[types.TrainSettings]
+    ) -> RankerExamples:
+        """Reads the examples on which the default model's ranker is fitted into memory, to train your own on them.
+
+        Without a job, it runs one with `keep_examples` and the settings, whose model stays staged. `replay_points` sets
+        the size. User ids are pseudonyms with `pseudonymous`, and for a key without the role `personal-data`.
+        """
+        if job_id is None:
+            defaults: types.TrainSettings = {"algorithm": "hybrid", "keep_examples": True, "activate": False}
+            job = await self.start_training(**(defaults | settings))
+            job_id = job.id
+        elif settings:
+            raise TypeError("give either a job or the settings for a new one")
+        await self._wait_for_job(job_id, Deadline(math.inf))
+
+        examples = RankerExamples(job_id)
+        async for page in self._read_pages(f"/v1/jobs/{quote_id(job_id)}/examples", {"pseudonymous": pseudonymous}):
+            examples.add_page(page)
+            logger.info("job %d: read %.0f %% of the examples", job_id, 100 * page["progress"])
+        return examples
+
+    async def import_ranker(
+        self,
+        model: object,
+        samples: DataFrame,
+        *,
+        source: str | None = None,
+        trained_until: Time | None = None,
+        timeout: float = _DEFAULT_CHUNK_TIMEOUT_S,
+        **settings: Unpack[types.TrainSettings],
+    ) -> Model:
+        """Trains a version of the default model with your trees as its ranker, and waits like `train`.
+
+        Args:
+            model: An estimator or a `Booster` of LightGBM or XGBoost, fitted on named features of `export_examples`.
+                After early stopping, the rounds up to the best one count.
+            samples: Rows with those features, such as the validation split. The library scores some thousands of them,
+                and the cluster refuses the model unless it computes the same scores.
+            source, trained_until, timeout: As in `import_vectors`. The default source is the library and its version.
+        """
+        from ._ranker_import import read_ranker
+
+        self._check_open()
+        ranker = await self._io.call_blocking(lambda: read_ranker(model, samples))
+        await self._send_tracked_events_first()
+        uploader = ModelUploader(self._transport, timeout)
+        upload = await uploader.start({"kind": "ranker", "source": source or ranker.library}, trained_until)
+        chunk_count = await uploader.send_chunks(upload["id"], ranker.chunks(upload))
+        job = await uploader.finish(upload["id"], chunk_count, settings, ranker.samples)
+        return await self.wait_for_model(job.id)
 
     # Scenarios and experiments
 

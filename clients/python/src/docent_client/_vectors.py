@@ -1,15 +1,25 @@
 """The embeddings of a model's items or users."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
+
+from ._frames import DataFrame
 
 if TYPE_CHECKING:
     import numpy
     import pandas
     import polars
-    from numpy.typing import NDArray
+    from numpy.typing import ArrayLike, NDArray
 
 Keyspace = Literal["items", "users"]
+VectorSource: TypeAlias = "ArrayLike | DataFrame | Vectors"
+
+
+class FactorModel(Protocol):
+    """A fitted matrix factorisation, such as those of the library `implicit`."""
+
+    item_factors: Any
+    user_factors: Any
 
 
 @dataclass(frozen=True, repr=False, eq=False)

@@ -23,10 +23,13 @@ const IDEMPOTENT_POSTS = new Set<string>([
   "/v1/items/{id}/users:check",
   "/v1/items/{id}:restore",
   "/v1/items/{id}:take-down",
+  "/v1/model-uploads/{upload}/chunks",
+  "/v1/model-uploads/{upload}:import",
   "/v1/recommend",
   "/v1/recommend:batch",
   "/v1/recommend:preview",
   "/v1/recommend:rows",
+  "/v1/user-vectors",
   "/v1/users",
   "/v1/users/{id}/merge",
 ] satisfies PathFor<"post">[]);

@@ -217,6 +217,19 @@ describe("with a real node", () => {
     await assert.rejects(client.imports.preview(new File([packed.subarray(0, 99)], "cut.gz")), /cannot be unpacked/);
   });
 
+  it("uploaded vectors become a version that personalizes search hits", async () => {
+    const ids = ["camera-0", "tent-0"];
+    const { id } = await client.models.startUpload({ kind: "vectors", dim: 2 });
+    const data = Buffer.from(Float32Array.of(1, 0, 0, 1).buffer).toString("base64");
+    await client.models.putChunk(id, { index: 0, ids, data });
+    await client.models.putUserVectors({ vector_set: id, vectors: [{ user_id: "u2", vector: [0, 1] }] });
+    const job = await client.models.importUpload(id, { chunks: 1, settings: { holdout: 0, activate: false } });
+    const { version } = await client.jobs.wait(job.id);
+    await client.models.activate(version, { force: true });
+    const hits = await client.recommend({ user_id: "u2", candidates: ids, candidate_scores: [5, 5] });
+    assert.deepEqual(idsOf(hits), ["tent-0", "camera-0"]);
+  });
+
   it("a client acts in its collection, from its creation to its drop", async () => {
     assert.throws(() => connect({ collection: "" }), TypeError);
     await client.collections.create({ name: "shop", limits: { requests_per_second: 1000 } });

@@ -601,6 +601,43 @@ describe("a shop's files on one node", () => {
     await chooseList("To ask a new user about");
     await page.getByRole("list", { name: "Items of To ask a new user about" }).waitFor();
   });
+
+  step("corrects a boost formula, sees its factor, and saves it", async () => {
+    await chooseList("For a user");
+    const formula = 'if(id == "P59", 500, 1)';
+    await tab.expectingStatus(400, async () => {
+      await page.getByLabel("Boost formula").fill("2 * / 3");
+      assert.equal(await page.getByRole("mark").textContent(), "/");
+      await page.getByLabel("Boost formula").fill(formula);
+      await page.getByText("(formula ×500)").waitFor();
+    });
+    await tab.inspect("playground-formula");
+    await button("Save as scenario").click();
+    await dialog().getByLabel("Name").fill("lanterns");
+    await confirm("Save scenario");
+    assert.equal((await client.scenarios.get("lanterns")).boost_formula, formula);
+  });
+
+  step("sees where imported vectors come from, and that they may have seen the held-out events", async () => {
+    const ids = Array.from({ length: 60 }, (_, index) => `P${index}`);
+    const vectors = Float32Array.from(ids.flatMap((_, index) => [Math.cos(index / 10), Math.sin(index / 10)]));
+    const { id } = await client.models.startUpload({ kind: "vectors", dim: 2, source: "color wheel" });
+    await client.models.putChunk(id, { index: 0, ids, data: Buffer.from(vectors.buffer).toString("base64") });
+    const job = await client.models.importUpload(id, { chunks: 1, settings: { activate: false } });
+    const { version } = await client.jobs.wait(job.id);
+
+    await tab.openView("Models");
+    await link(`Compare version ${version}`).click();
+    await page.getByText(`Version ${version} may have seen the held-out events`).waitFor();
+    await page.goBack();
+    await page
+      .getByRole("row", { name: /imported vectors/ })
+      .getByRole("link", { name: /warning/ })
+      .click();
+    await page.getByText("color wheel").waitFor();
+    await page.getByText("imported model may have seen the held-out events").waitFor();
+    await tab.inspect("models-imported");
+  });
 });
 
 describe("a secure cluster behind a proxy with a path prefix", () => {

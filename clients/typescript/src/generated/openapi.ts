@@ -741,6 +741,23 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/jobs/{job}/examples": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Read a page of the ranker's training examples */
+    get: operations["export_examples"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/jobs/{job}:cancel": {
     parameters: {
       query?: never;
@@ -834,6 +851,66 @@ export interface paths {
      * @description Within two seconds, every node that reaches the coordinators refuses the key.
      */
     delete: operations["revoke_key"];
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/model-uploads": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Start to upload item vectors or a ranker
+     * @description An upload that no job reads is removed after six idle hours. A collection keeps four, and a fifth replaces the one that has been idle for longest.
+     */
+    post: operations["start_model_upload"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/model-uploads/{upload}/chunks": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Store a chunk of item vectors or of a ranker's file
+     * @description Chunks may be sent to any node, in any order and more than once.
+     */
+    post: operations["put_model_chunk"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/model-uploads/{upload}:import": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Queue the job that imports an upload
+     * @description Repeating the request returns the same job, unless that has failed or was cancelled.
+     */
+    post: operations["import_model"];
+    delete?: never;
     options?: never;
     head?: never;
     patch?: never;
@@ -1413,6 +1490,23 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/user-vectors": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /** Write the vectors of several users */
+    post: operations["put_user_vectors"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/users": {
     parameters: {
       query?: never;
@@ -1879,7 +1973,8 @@ export interface components {
     BatchBoost: {
       /**
        * Format: double
-       * @description 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them.
+       * @description 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. To compute a factor for each item,
+       *     use `boost_formula`.
        */
       factor: number;
       /** @description Expression in the language of `filter`. */
@@ -1972,6 +2067,13 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["BatchBoost"][] | null;
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      boost_formula?: string | null;
+      /**
+       * @description A search engine's score for each of the `candidates`, on any scale where higher is better.
+       *     `personalization` weighs them against the user's taste.
+       */
+      candidate_scores?: number[] | null;
       /** @description Ids of the only items to rank, at most 1,000. `n` then defaults to their number. */
       candidates?: components["schemas"]["BatchId"][] | null;
       /** @description Limits on items that share a value; at most 4. */
@@ -2009,6 +2111,8 @@ export interface components {
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
       exploration?: number | null;
+      /** @description Adds the ranker's `features` to each of the first 100 items. It needs the role for personal data. */
+      features?: boolean;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
       filter?: string | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -2021,6 +2125,11 @@ export interface components {
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
       n?: number | null;
+      /**
+       * Format: double
+       * @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. Must be a number from 0 to 1.
+       */
+      personalization?: number | null;
       /** @description Items in fixed positions; at most 50. */
       pins?: components["schemas"]["BatchPin"][] | null;
       /** @description Adds the milliseconds that each stage took. */
@@ -2047,6 +2156,8 @@ export interface components {
        */
       trials?: number | null;
       user_id?: null | components["schemas"]["BatchId"];
+      /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
+      user_vector?: number[] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
     };
@@ -2082,7 +2193,8 @@ export interface components {
     Boost: {
       /**
        * Format: double
-       * @description 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them.
+       * @description 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. To compute a factor for each item,
+       *     use `boost_formula`.
        */
       factor: number;
       /** @description Expression in the language of `filter`. */
@@ -2950,6 +3062,55 @@ export interface components {
       /** @description Type of the events. */
       type: string;
     };
+    /** @description The candidates of one request, which a ranker learns to order. */
+    ExampleGroup: {
+      /** @description The features of one candidate after the other, as little-endian 32-bit floats in Base64. */
+      features: string;
+      /**
+       * Format: int64
+       * @description Id of the group. Ids ascend within an export.
+       */
+      group: number;
+      /** @description Ids of the candidates. */
+      item_ids: string[];
+      /**
+       * @description `replayed` for the request just before a like, `varied` for one with a context or only a part of the history,
+       *     and `shown` for a list that the user saw.
+       */
+      kind: string;
+      /** @description For each candidate: 0 unless the user went on to like it, and otherwise 1 to 3. */
+      labels: number[];
+      /** @description For each candidate: its position in a shown list, from 1, and otherwise 0. */
+      positions: number[];
+      /** @description `train`, `validation` or `test`, which follow each other in time. */
+      split: string;
+      /**
+       * Format: int64
+       * @description Time of the request, in milliseconds since 1970.
+       */
+      timestamp_ms: number;
+      /** @description Id of the user. It is a pseudonym without the role for personal data. */
+      user_id: string;
+    };
+    /** @description A page of the ranker's examples. */
+    ExamplePage: {
+      /** @description Names of the features, which docs/ranking-features.md describes. They are the same on every page of a job. */
+      feature_names: string[];
+      /** @description The groups. A page may have none although more follow. */
+      groups: components["schemas"]["ExampleGroup"][];
+      /** @description Value of `cursor` for the next page. It is absent on the last one. */
+      next_cursor?: string | null;
+      /**
+       * Format: int32
+       * @description Number of this page's groups that were left out, because their users have opted out or were erased or merged.
+       */
+      omitted_groups: number;
+      /**
+       * Format: float
+       * @description Approximate share of the examples that have been read, from 0 to 1.
+       */
+      progress: number;
+    };
     /** @description An experiment with its results. */
     Experiment: {
       /** @description The control, followed by the other arms. */
@@ -3172,6 +3333,16 @@ export interface components {
       /** @description The alias. */
       user_id: string;
     };
+    /** @description A vector that was imported for a person. */
+    ExportedUserVector: {
+      /** @description The vector as it was sent. */
+      vector: number[];
+      /**
+       * Format: int64
+       * @description Id of the imported item vectors to which it belongs.
+       */
+      vector_set: number;
+    };
     /** @description What lists showed on one day in UTC. */
     ExposureDay: {
       /**
@@ -3234,7 +3405,7 @@ export interface components {
        * @description The feature's contribution to the score before boosts. The contributions add up to that score.
        */
       contribution: number;
-      /** @description One of the names in docs/recommending.md. */
+      /** @description One of the names in docs/ranking-features.md. */
       name: string;
       /**
        * Format: float
@@ -3359,6 +3530,25 @@ export interface components {
      * @enum {string}
      */
     ImportKind: "events" | "items" | "users";
+    /**
+     * @description Completes an upload.
+     * @example {
+     *       "chunks": 1,
+     *       "settings": {
+     *         "activate": false
+     *       }
+     *     }
+     */
+    ImportModelRequest: {
+      /**
+       * Format: int32
+       * @description Number of chunks that were sent.
+       */
+      chunks: number;
+      samples?: null | components["schemas"]["RankerSamples"];
+      /** @description Settings of the job. Its algorithm follows from the upload. */
+      settings?: components["schemas"]["TrainSettings"];
+    };
     /** @description How a file would be imported, judging by a sample of its first rows. */
     ImportPreview: {
       /** @description The first 200 columns, or keys of the first JSON objects. */
@@ -3580,7 +3770,7 @@ export interface components {
      * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own purchases, a pin, or exploration.
      * @enum {string}
      */
-    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial";
+    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial" | "search";
     /** @description A training job with its settings and state. */
     Job: {
       /**
@@ -3604,6 +3794,8 @@ export interface components {
       full_run_reason?: string | null;
       /** Format: int64 */
       id: number;
+      imported_ranker?: null | components["schemas"]["ModelImport"];
+      imported_vectors?: null | components["schemas"]["ModelImport"];
       progress?: null | components["schemas"]["JobProgress"];
       /** @description The final progress of each phase and epoch, oldest first. Present only for the latest ten jobs. */
       progress_history?: components["schemas"]["ProgressSample"][];
@@ -3903,6 +4095,8 @@ export interface components {
       global: components["schemas"]["ModelPart"];
       /** @description Reason that automatic activation was withheld, for example that this version is worse than the live one. */
       held_back?: string | null;
+      imported_ranker?: null | components["schemas"]["ModelImport"];
+      imported_vectors?: null | components["schemas"]["ModelImport"];
       /**
        * Format: int64
        * @description Id of the job that trained it.
@@ -3930,6 +4124,27 @@ export interface components {
        */
       version: number;
     };
+    /**
+     * @description Some item vectors, or a piece of a ranker's file.
+     * @example {
+     *       "data": "AACAPwAAAEA=",
+     *       "ids": [
+     *         "i7"
+     *       ],
+     *       "index": 0
+     *     }
+     */
+    ModelChunk: {
+      /** @description Standard Base64 of the file's bytes, or of one vector after the other as little-endian 32-bit floats. */
+      data: string;
+      /** @description Item of each vector. A ranker has none. */
+      ids?: components["schemas"]["Id"][];
+      /**
+       * Format: int32
+       * @description Position of the chunk in the upload, from 0.
+       */
+      index: number;
+    };
     /** @description The comparison by which a model is presented. */
     ModelHeadline: {
       baseline: components["schemas"]["QualityBaseline"];
@@ -3954,6 +4169,41 @@ export interface components {
       /** @description Reasons why the gain may be smaller in production. Show them with the verdict. */
       warnings: string[];
     };
+    /** @description Item vectors or a ranker that were trained elsewhere. */
+    ModelImport: {
+      /**
+       * Format: int32
+       * @description Number of values in each vector, or 0 for a ranker.
+       */
+      dim: number;
+      /**
+       * Format: int64
+       * @description Id of the upload. Versions with the same id have the same vectors or ranker.
+       */
+      id: number;
+      /**
+       * Format: int64
+       * @description Number of uploaded vectors, or 0 for a ranker.
+       */
+      rows: number;
+      /** @description The uploader's note on where it comes from. It may be empty. */
+      source: string;
+      /**
+       * Format: int64
+       * @description It was trained only on events before this time, in milliseconds since 1970.
+       */
+      trained_until_ms: number;
+      /**
+       * Format: int64
+       * @description Time at which the upload began, in milliseconds since 1970.
+       */
+      uploaded_ms: number;
+    };
+    /**
+     * @description What an upload holds: item vectors, or the model file of a ranker from LightGBM or XGBoost.
+     * @enum {string}
+     */
+    ModelImportKind: "vectors" | "ranker";
     /** @description One file of a model. */
     ModelPart: {
       /**
@@ -4006,6 +4256,24 @@ export interface components {
      * @enum {string}
      */
     ModelState: "validated" | "staged" | "live" | "retired" | "failed";
+    /** @description An upload that is ready for its chunks. */
+    ModelUpload: {
+      /**
+       * Format: int64
+       * @description Id of the upload, and of its vector set. It is below 2^53.
+       */
+      id: number;
+      /**
+       * Format: int32
+       * @description Most bytes in a chunk: those of the decoded `data` and of the ids together.
+       */
+      max_chunk_bytes: number;
+      /**
+       * Format: int32
+       * @description Most vectors in a chunk.
+       */
+      max_chunk_rows: number;
+    };
     /**
      * @description Cause of a move: an operator's command, a lost replica, a draining node, or the balance between nodes.
      * @enum {string}
@@ -4232,6 +4500,44 @@ export interface components {
       items: components["schemas"]["Item"][];
     };
     /**
+     * @description Body of `POST /v1/user-vectors`.
+     * @example {
+     *       "vector_set": 7,
+     *       "vectors": [
+     *         {
+     *           "user_id": "ann",
+     *           "vector": [
+     *             0.5,
+     *             -0.25
+     *           ]
+     *         }
+     *       ]
+     *     }
+     */
+    PutUserVectorsRequest: {
+      /**
+       * Format: uint64
+       * @description The item vectors to which these belong: the `id` of their upload, or of a version's `imported_vectors`.
+       */
+      vector_set: number;
+      /** @description Vectors, at most 10,000. Each replaces the user's earlier one in this set. */
+      vectors: components["schemas"]["UserVector"][];
+    };
+    /** @description The result of writing user vectors. */
+    PutUserVectorsResponse: {
+      /** @description Users who were skipped because they have been erased. */
+      erased: string[];
+      /** @description Ids that were skipped because they have been merged into an account. */
+      merged: string[];
+      /** @description Users who were skipped because they have withdrawn any consent. */
+      opted_out: string[];
+      /**
+       * Format: int32
+       * @description Number of vectors that were stored.
+       */
+      stored: number;
+    };
+    /**
      * @description Body of `PUT /v1/users`.
      * @example {
      *       "users": [
@@ -4257,6 +4563,18 @@ export interface components {
       metric: string;
       /** Format: double */
       value: number;
+    };
+    /**
+     * @description Rows of features with the raw scores that the ranker's own library gives them. The import is refused if Docent
+     *     computes other scores.
+     */
+    RankerSamples: {
+      /** @description Names of the columns. */
+      features: string[];
+      /** @description Rows with a value for each feature. `null` is a missing value. */
+      rows: (number | null)[][];
+      /** @description Score of each row. */
+      scores: number[];
     };
     /** @description The contribution of an item in the user's history to a recommended item's score. */
     Reason: {
@@ -4344,6 +4662,13 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      boost_formula?: string | null;
+      /**
+       * @description A search engine's score for each of the `candidates`, on any scale where higher is better.
+       *     `personalization` weighs them against the user's taste.
+       */
+      candidate_scores?: number[] | null;
       /** @description Ids of the only items to rank, at most 1,000. `n` then defaults to their number. */
       candidates?: components["schemas"]["Id"][] | null;
       /** @description Limits on items that share a value; at most 4. */
@@ -4381,6 +4706,8 @@ export interface components {
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
       exploration?: number | null;
+      /** @description Adds the ranker's `features` to each of the first 100 items. It needs the role for personal data. */
+      features?: boolean;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
       filter?: string | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -4393,6 +4720,11 @@ export interface components {
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
       n?: number | null;
+      /**
+       * Format: double
+       * @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. Must be a number from 0 to 1.
+       */
+      personalization?: number | null;
       /** @description Items in fixed positions; at most 50. */
       pins?: components["schemas"]["Pin"][] | null;
       /** @description Adds the milliseconds that each stage took. */
@@ -4419,6 +4751,8 @@ export interface components {
        */
       trials?: number | null;
       user_id?: null | components["schemas"]["Id"];
+      /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
+      user_vector?: number[] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
     };
@@ -4578,6 +4912,13 @@ export interface components {
     };
     /** @description A recommended item. */
     RecommendedItem: {
+      /** @description Inputs of the ranker and their parts of the score. Present if the request set `features`. */
+      features?: components["schemas"]["Feature"][];
+      /**
+       * Format: float
+       * @description With `explain` and a `boost_formula`: the factor by which that multiplies the item's odds.
+       */
+      formula_factor?: number | null;
       /** @description Id of the item. */
       id: string;
       item?: null | components["schemas"]["Item"];
@@ -4698,6 +5039,8 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      boost_formula?: string | null;
       /** @description Limits on items that share a value; at most 4. */
       caps?: components["schemas"]["Cap"][] | null;
       /**
@@ -4721,6 +5064,11 @@ export interface components {
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
       n?: number | null;
+      /**
+       * Format: double
+       * @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. Must be a number from 0 to 1.
+       */
+      personalization?: number | null;
       /** @description Items in fixed positions; at most 50. */
       pins?: components["schemas"]["Pin"][] | null;
       /** @description Parts of each page for the best items that match a filter; at most 4. */
@@ -5022,6 +5370,25 @@ export interface components {
       trust_browsers?: boolean | null;
     };
     /**
+     * @description Describes the item vectors or the ranker that will be uploaded.
+     * @example {
+     *       "dim": 2,
+     *       "kind": "vectors",
+     *       "source": "implicit ALS"
+     *     }
+     */
+    StartModelUploadRequest: {
+      /**
+       * Format: int32
+       * @description Number of values in each vector. Vectors require it, and a ranker does not take it.
+       */
+      dim?: number | null;
+      kind: components["schemas"]["ModelImportKind"];
+      /** @description A note on where the model comes from, which its versions show. */
+      source?: string | null;
+      trained_until?: null | components["schemas"]["Timestamp"];
+    };
+    /**
      * @description Body of `PUT /v1/studies/{name}`.
      * @example {
      *       "metric": "ndcg@20",
@@ -5176,10 +5543,10 @@ export interface components {
       /** @description Make the version live, unless it is worse than the live one [true or false; default: true] */
       activate?: boolean | null;
       /**
-       * @description Algorithm: hybrid (graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker), blend (graph, another algorithm and popularity in one ranking), ials (matrix factorisation), graph (item-item graph filter), softmax (vectors trained by gradient descent), sequence (a recurrent network that predicts the next item), transitions (counts of item transitions, for next-item prediction) [default: the first of these that suits the other settings]
+       * @description Algorithm: hybrid (graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker), blend (graph, another algorithm and popularity in one ranking), ials (matrix factorisation), graph (item-item graph filter), softmax (vectors trained by gradient descent), sequence (a recurrent network that predicts the next item), transitions (counts of item transitions, for next-item prediction), imported (uploaded item vectors) [default: the first of these that suits the other settings]
        * @enum {string|null}
        */
-      algorithm?: "hybrid" | "blend" | "ials" | "graph" | "softmax" | "sequence" | "transitions" | null;
+      algorithm?: "hybrid" | "blend" | "ials" | "graph" | "softmax" | "sequence" | "transitions" | "imported" | null;
       /** @description transitions: Weight of a step back, relative to a step forward: users often choose items in either order [a number from 0 to 1; default: 0.5] */
       backward?: number | null;
       /** @description softmax, sequence: Approximate number of positives per step, across all nodes [a whole number from 64 to 16777216; default: 65536]. With sequence: Approximate number of events per step, across all nodes [a whole number from 64 to 1048576; default: 4096] */
@@ -5230,6 +5597,8 @@ export interface components {
       item_norm?: "positives" | "weights" | "length" | null;
       /** @description Maximum number of items in the model; the most liked are kept [a whole number, at least 1; default: no bound] */
       items_max?: number | null;
+      /** @description hybrid: Keep the ranker's training examples for a few hours, for `docent export examples` [true or false; default: false] */
+      keep_examples?: boolean | null;
       /** @description softmax, sequence: Initial step size for vectors; decays to 0 over the job [a number above 0 and at most 10; default: 2] */
       learning_rate?: number | null;
       /** @description graph: Weight of an item's length in its norm; k1 b / (k1 + 1) in BM25 [a number from 0 to 1; default: 0.75 where item_norm is length] */
@@ -5253,6 +5622,8 @@ export interface components {
       position_bias?: number | null;
       /** @description graph: Power to which each edge weight is raised; above 1 favors the strongest neighbours [a number above 0 and at most 4; default: 1.8] */
       power?: number | null;
+      /** @description hybrid: Version whose imported ranker this model keeps [a whole number, at least 1; default: the built-in ranker] */
+      ranker_from?: number | null;
       /** @description transitions: Weight of each older item of a history, relative to the next newer one; the newest 20 count [a number above 0 and at most 1; default: 0.6] */
       recency?: number | null;
       /** @description Train again on everything after the evaluation [true or false; default: true] */
@@ -5268,6 +5639,11 @@ export interface components {
        * @enum {string|null}
        */
       row_precision?: "bf16" | "f32" | null;
+      /**
+       * @description imported: Search of imported vectors: exact, or approximate with faiss. auto is exact up to 16 million numbers [one of auto, exact, approximate; default: auto]
+       * @enum {string|null}
+       */
+      search?: "auto" | "exact" | "approximate" | null;
       /** @description hybrid, blend: Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors and a quarter as many content postings, and the metric candidates.vector_recall says what that misses [a whole number from 64 to 1073741824; default: 32768] */
       search_items_max?: number | null;
       /** @description Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42] */
@@ -5305,6 +5681,8 @@ export interface components {
       unobserved_weight?: number | null;
       /** @description graph: Down-weights active users: each counts with their number of likes to the minus this power [a number from 0 to 2; default: 0.3] */
       user_exponent?: number | null;
+      /** @description hybrid: Version whose imported item vectors become a channel of this model [a whole number, at least 1; default: none] */
+      vectors_from?: number | null;
       /** @description ials: Epochs to train from the live version, if it has the same algorithm and dimensions. The evaluated model still trains from scratch, because the live version has seen the held-out data [a whole number from 0 to 1000; default: none] */
       warm_epochs?: number | null;
       /** @description hybrid, blend, ials: Version to continue from: staged, live or previously live [a whole number, at least 1; default: the live one] */
@@ -5634,6 +6012,15 @@ export interface components {
       /** @description Stored recommendations, newest first. */
       recommendations: components["schemas"]["StoredRecommendation"][];
       user?: null | components["schemas"]["User"];
+      /** @description The vectors that were imported for the person. */
+      vectors?: components["schemas"]["ExportedUserVector"][];
+    };
+    /** @description The vector of one user. */
+    UserVector: {
+      /** @description Id of the user. */
+      user_id: components["schemas"]["Id"];
+      /** @description As many numbers as each item's vector has. */
+      vector: number[];
     };
   };
   responses: never;
@@ -5722,6 +6109,8 @@ export type EventId = components['schemas']['EventId'];
 export type EventResult = components['schemas']['EventResult'];
 export type EventType = components['schemas']['EventType'];
 export type EventWarning = components['schemas']['EventWarning'];
+export type ExampleGroup = components['schemas']['ExampleGroup'];
+export type ExamplePage = components['schemas']['ExamplePage'];
 export type Experiment = components['schemas']['Experiment'];
 export type ExperimentArm = components['schemas']['ExperimentArm'];
 export type ExperimentConclusion = components['schemas']['ExperimentConclusion'];
@@ -5736,6 +6125,7 @@ export type Explanation = components['schemas']['Explanation'];
 export type ExportedEnrollment = components['schemas']['ExportedEnrollment'];
 export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
+export type ExportedUserVector = components['schemas']['ExportedUserVector'];
 export type ExposureDay = components['schemas']['ExposureDay'];
 export type Feature = components['schemas']['Feature'];
 export type FileContent = components['schemas']['FileContent'];
@@ -5746,6 +6136,7 @@ export type Id = components['schemas']['Id'];
 export type Import = components['schemas']['Import'];
 export type ImportCounts = components['schemas']['ImportCounts'];
 export type ImportKind = components['schemas']['ImportKind'];
+export type ImportModelRequest = components['schemas']['ImportModelRequest'];
 export type ImportPreview = components['schemas']['ImportPreview'];
 export type ImportWarning = components['schemas']['ImportWarning'];
 export type Impression = components['schemas']['Impression'];
@@ -5781,11 +6172,15 @@ export type MergeUserRequest = components['schemas']['MergeUserRequest'];
 export type MergeUserResponse = components['schemas']['MergeUserResponse'];
 export type MetricDifference = components['schemas']['MetricDifference'];
 export type Model = components['schemas']['Model'];
+export type ModelChunk = components['schemas']['ModelChunk'];
 export type ModelHeadline = components['schemas']['ModelHeadline'];
+export type ModelImport = components['schemas']['ModelImport'];
+export type ModelImportKind = components['schemas']['ModelImportKind'];
 export type ModelPart = components['schemas']['ModelPart'];
 export type ModelQuality = components['schemas']['ModelQuality'];
 export type ModelRef = components['schemas']['ModelRef'];
 export type ModelState = components['schemas']['ModelState'];
+export type ModelUpload = components['schemas']['ModelUpload'];
 export type MoveCause = components['schemas']['MoveCause'];
 export type NextChunk = components['schemas']['NextChunk'];
 export type NodeState = components['schemas']['NodeState'];
@@ -5801,8 +6196,11 @@ export type Profile = components['schemas']['Profile'];
 export type ProgressSample = components['schemas']['ProgressSample'];
 export type PurgeStatus = components['schemas']['PurgeStatus'];
 export type PutItemsRequest = components['schemas']['PutItemsRequest'];
+export type PutUserVectorsRequest = components['schemas']['PutUserVectorsRequest'];
+export type PutUserVectorsResponse = components['schemas']['PutUserVectorsResponse'];
 export type PutUsersRequest = components['schemas']['PutUsersRequest'];
 export type QualityBaseline = components['schemas']['QualityBaseline'];
+export type RankerSamples = components['schemas']['RankerSamples'];
 export type Reason = components['schemas']['Reason'];
 export type ReasonKind = components['schemas']['ReasonKind'];
 export type ReceiptReplica = components['schemas']['ReceiptReplica'];
@@ -5834,6 +6232,7 @@ export type ShardSplit = components['schemas']['ShardSplit'];
 export type SplitProgressStep = components['schemas']['SplitProgressStep'];
 export type StageTime = components['schemas']['StageTime'];
 export type StartExperimentRequest = components['schemas']['StartExperimentRequest'];
+export type StartModelUploadRequest = components['schemas']['StartModelUploadRequest'];
 export type StartStudyRequest = components['schemas']['StartStudyRequest'];
 export type StoredRecommendation = components['schemas']['StoredRecommendation'];
 export type Study = components['schemas']['Study'];
@@ -5858,6 +6257,7 @@ export type UploadedFile = components['schemas']['UploadedFile'];
 export type User = components['schemas']['User'];
 export type UserChange = components['schemas']['UserChange'];
 export type UserExport = components['schemas']['UserExport'];
+export type UserVector = components['schemas']['UserVector'];
 export type $defs = Record<string, never>;
 export interface operations {
   get_health: {
@@ -6606,6 +7006,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -6634,6 +7036,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
         trials?: number;
+        /** @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. */
+        personalization?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -7355,6 +7759,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -7383,6 +7789,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
         trials?: number;
+        /** @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. */
+        personalization?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -7463,6 +7871,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -7491,6 +7901,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
         trials?: number;
+        /** @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. */
+        personalization?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -7763,6 +8175,34 @@ export interface operations {
       };
     };
   };
+  export_examples: {
+    parameters: {
+      query?: {
+        /** @description `next_cursor` from the previous page, on any node */
+        cursor?: string;
+        /** @description Whether the page has pseudonyms instead of user ids. Default: false */
+        pseudonymous?: boolean;
+      };
+      header?: never;
+      path: {
+        /** @description Id of the job */
+        job: number;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description Groups of candidates with their features and labels */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ExamplePage"];
+        };
+      };
+    };
+  };
   cancel_job: {
     parameters: {
       query?: never;
@@ -7907,6 +8347,108 @@ export interface operations {
       };
     };
   };
+  start_model_upload: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "dim": 2,
+         *       "kind": "vectors",
+         *       "source": "implicit ALS"
+         *     }
+         */
+        "application/json": components["schemas"]["StartModelUploadRequest"];
+      };
+    };
+    responses: {
+      /** @description The upload is ready for its chunks */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ModelUpload"];
+        };
+      };
+    };
+  };
+  put_model_chunk: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Id of the upload */
+        upload: number;
+      };
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "data": "AACAPwAAAEA=",
+         *       "ids": [
+         *         "i7"
+         *       ],
+         *       "index": 0
+         *     }
+         */
+        "application/json": components["schemas"]["ModelChunk"];
+      };
+    };
+    responses: {
+      /** @description The chunk is stored */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Empty"];
+        };
+      };
+    };
+  };
+  import_model: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Id of the upload */
+        upload: number;
+      };
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "chunks": 1,
+         *       "settings": {
+         *         "activate": false
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["ImportModelRequest"];
+      };
+    };
+    responses: {
+      /** @description The upload's job */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Job"];
+        };
+      };
+    };
+  };
   get_models: {
     parameters: {
       query?: never;
@@ -7980,6 +8522,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -8254,6 +8798,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -9277,6 +9823,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -9381,6 +9929,44 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["FinalizeUpgradeResponse"];
+        };
+      };
+    };
+  };
+  put_user_vectors: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "vector_set": 7,
+         *       "vectors": [
+         *         {
+         *           "user_id": "ann",
+         *           "vector": [
+         *             0.5,
+         *             -0.25
+         *           ]
+         *         }
+         *       ]
+         *     }
+         */
+        "application/json": components["schemas"]["PutUserVectorsRequest"];
+      };
+    };
+    responses: {
+      /** @description The vectors are stored, except those of the listed users */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["PutUserVectorsResponse"];
         };
       };
     };
@@ -9714,6 +10300,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -9742,6 +10330,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
         trials?: number;
+        /** @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. */
+        personalization?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -10051,6 +10641,8 @@ export interface operations {
         n?: number;
         /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. */
         filter?: string;
+        /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. */
+        boost_formula?: string;
         /** @description Prefers items that differ from those above them in the page. Default: 0. */
         diversity?: number;
         /** @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. */
@@ -10079,6 +10671,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
         trials?: number;
+        /** @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. */
+        personalization?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */

@@ -13,7 +13,7 @@ const PREVIEW_BYTES = 4 << 20;
 const MAX_WHOLE_FILE_BYTES = 32 << 20;
 
 /** A chunk can have megabytes, which take long on a slow uplink. */
-const UPLOAD_POLICY = { attemptTimeoutMs: 120_000 };
+export const UPLOAD_POLICY = { attemptTimeoutMs: 120_000 };
 const DEFAULT_UPLOAD_TIMEOUT_MS = 300_000;
 
 /** With the pauses between them, these attempts outlast the restart of a node. */
@@ -78,7 +78,7 @@ export class ImportsResource extends Resource {
   }
 }
 
-function withUploadTimeout(options: CallOptions = {}): CallOptions {
+export function withUploadTimeout(options: CallOptions = {}): CallOptions {
   return { ...options, timeoutMs: options.timeoutMs ?? DEFAULT_UPLOAD_TIMEOUT_MS };
 }
 

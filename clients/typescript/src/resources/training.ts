@@ -4,6 +4,7 @@ import { ApiError, DocentError, TimeoutError } from "../errors.js";
 import type * as api from "../generated/openapi.js";
 import { awaitDeletion, Resource, type QueryOf } from "../routes.js";
 import { sleep, type CallOptions } from "../transport/budget.js";
+import { UPLOAD_POLICY, withUploadTimeout } from "./imports.js";
 
 const POLL_INTERVAL_MS = 250;
 /** For this long, a node may not know a job that another node has just queued. */
@@ -96,6 +97,15 @@ export class JobsResource extends Resource {
     return isPending ? undefined : model;
   }
 
+  /** Returns one page of the ranker's examples, from a job that has set `keep_examples`. */
+  examples(
+    job: number,
+    query: QueryOf<"get", "/v1/jobs/{job}/examples"> = {},
+    options?: CallOptions,
+  ): Promise<api.ExamplePage> {
+    return this.routes.json("get", "/v1/jobs/{job}/examples", { path: { job }, query }, options);
+  }
+
   /** Cancels a job that is queued or running. */
   cancel(job: number, options?: CallOptions): Promise<api.Job> {
     return this.routes.json("post", "/v1/jobs/{job}:cancel", { path: { job } }, options);
@@ -121,6 +131,30 @@ export class ModelsResource extends Resource {
   /** Makes the previous version the live one again. */
   rollBack(options?: CallOptions): Promise<api.ActivateModelResponse> {
     return this.routes.json("post", "/v1/models:rollback", {}, options);
+  }
+
+  /** Opens an upload of item vectors or of a ranker. Send them with `putChunk`, and then call `importUpload`. */
+  startUpload(body: api.StartModelUploadRequest, options?: CallOptions): Promise<api.ModelUpload> {
+    return this.routes.json("post", "/v1/model-uploads", { body }, options);
+  }
+
+  /** Stores one chunk of an upload. */
+  putChunk(upload: number, chunk: api.ModelChunk, options?: CallOptions): Promise<api.Empty> {
+    const parts = { path: { upload }, body: chunk };
+    const callOptions = withUploadTimeout(options);
+    return this.routes.json("post", "/v1/model-uploads/{upload}/chunks", parts, callOptions, UPLOAD_POLICY);
+  }
+
+  /** Stores users' vectors for the item vectors of an upload. The response lists the users that were skipped. */
+  putUserVectors(body: api.PutUserVectorsRequest, options?: CallOptions): Promise<api.PutUserVectorsResponse> {
+    return this.routes.json("post", "/v1/user-vectors", { body }, withUploadTimeout(options), UPLOAD_POLICY);
+  }
+
+  /** Queues the job that makes a version of an upload. `jobs.wait` returns that version. */
+  importUpload(upload: number, body: api.ImportModelRequest, options?: CallOptions): Promise<api.Job> {
+    const parts = { path: { upload }, body };
+    const callOptions = withUploadTimeout(options);
+    return this.routes.json("post", "/v1/model-uploads/{upload}:import", parts, callOptions, UPLOAD_POLICY);
   }
 }
 

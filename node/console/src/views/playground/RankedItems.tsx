@@ -6,7 +6,7 @@ import { ItemLink } from "@/catalog/ItemLink";
 import type { PickedItem } from "@/catalog/ItemPicker";
 import { ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
-import { pluralize } from "@/lib/format";
+import { formatCompact, pluralize } from "@/lib/format";
 
 /** For callers whose role does not allow reasons. */
 const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
@@ -18,6 +18,7 @@ const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
   pinned: "Pinned by a rule",
   explored: "Drawn for exploration",
   trial: "Shown as a trial",
+  search: "Ranked by the search engine",
 };
 
 interface RankedItemsProps {
@@ -65,7 +66,8 @@ export function RankedItems({ listName, items, otherListName = "", otherItems, o
 }
 
 export function describeReason(item: RecommendedItem): string {
-  return item.main_reason?.text ?? SOURCE_DESCRIPTIONS[item.source];
+  const reason = item.main_reason?.text ?? SOURCE_DESCRIPTIONS[item.source];
+  return item.formula_factor == null ? reason : `${reason} (formula ×${formatCompact(item.formula_factor)})`;
 }
 
 function OnlyHereMark({ otherListName, onWhyNot }: { otherListName: string; onWhyNot?(): void }) {

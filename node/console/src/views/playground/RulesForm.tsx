@@ -1,4 +1,4 @@
-// The model version, filter, boosts and re-ranking options of one list.
+// The model version, filter, boosts, formula and re-ranking options of one list.
 
 import { ApiError, type Boost, type Scenario } from "@docent/client";
 import { Plus, X } from "lucide-react";
@@ -16,11 +16,11 @@ const MAX_BOOSTS = 6;
 const RERANKING_OPTIONS = ["diversity", "serendipity", "exploration"] as const;
 
 /** The fields of a scenario that this form edits or replaces. It keeps the others as they are. */
-const EDITED_FIELDS = ["filter", "boost", "n", "revision", ...RERANKING_OPTIONS];
+const EDITED_FIELDS = ["filter", "boost", "boost_formula", "n", "revision", ...RERANKING_OPTIONS];
 
 /** Returns true if the form shows this error at one of its fields. */
 export function isShownInForm(error: Error): boolean {
-  return error instanceof ApiError && /^(request\.)?(filter$|boost\[)/.test(error.field ?? "");
+  return error instanceof ApiError && /^(request\.)?(filter$|boost_formula$|boost\[)/.test(error.field ?? "");
 }
 
 interface RulesFormProps {
@@ -45,6 +45,14 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
         error={errorOfField(list, "filter")}
         rejectedFilter={list.request?.filter ?? undefined}
         onChange={(filter) => changeRules({ filter })}
+      />
+      <FilterField
+        label="Boost formula"
+        placeholder="Such as log(1 + price)"
+        value={rules.boost_formula ?? ""}
+        error={errorOfField(list, "boost_formula")}
+        rejectedFilter={list.request?.boost_formula ?? undefined}
+        onChange={(formula) => changeRules({ boost_formula: formula })}
       />
       {boosts.map((boost, index) => (
         <BoostRow

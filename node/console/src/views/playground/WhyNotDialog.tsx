@@ -74,7 +74,7 @@ function ExplanationText({ explanation: { message, scored, features = [] } }: { 
       )}
       {features.length > 0 && (
         <details className="small">
-          <summary>What the score is made of</summary>
+          <summary>What the score is made of, before boosts</summary>
           <Table
             label="Features"
             columns={FEATURE_COLUMNS}

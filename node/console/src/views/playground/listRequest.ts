@@ -43,6 +43,7 @@ export function withoutBlanks({ revision: _, ...rules }: Scenario): Scenario {
     ...rules,
     filter: rules.filter?.trim() ? rules.filter : undefined,
     boost: boost?.length ? boost : undefined,
+    boost_formula: rules.boost_formula?.trim() ? rules.boost_formula : undefined,
     diversity: rules.diversity || undefined,
     serendipity: rules.serendipity || undefined,
     exploration: rules.exploration || undefined,

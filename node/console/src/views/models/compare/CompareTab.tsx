@@ -6,6 +6,7 @@ import { useModels } from "@/api/queries";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { Age, Card, EmptyState, Loaded, Notice, SelectField } from "@/ui";
+import { mayHaveSeenHoldout } from "../origin";
 import { MetricComparison, SettingComparison } from "./ComparisonTables";
 
 export function CompareTab() {
@@ -53,6 +54,11 @@ export function CompareTab() {
           onChange={(version) => showComparison(candidate.version, version)}
         />
       </div>
+      {[...new Set([candidate, reference])].filter(mayHaveSeenHoldout).map(({ version }) => (
+        <Notice key={version} tone="warning" title={`Version ${version} may have seen the held-out events`}>
+          Its vectors or its ranker were trained elsewhere, so its figures may be far too high.
+        </Notice>
+      ))}
       {!haveSameTestData(candidate, reference) && (
         <Notice tone="warning" title="These versions were not measured on exactly the same events">
           A difference may come from the data and not from the model. An{" "}

@@ -6,6 +6,7 @@ import { useJobs } from "@/api/queries";
 import { formatDuration, NO_VALUE } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Age, ApiText, Card, type Column, EmptyState, Loaded, ProgressBar, RelativeTime, Table } from "@/ui";
+import { describeAlgorithm } from "../origin";
 import { JobStateBadge } from "../StateBadges";
 
 const COLUMNS: Column<Job>[] = [
@@ -19,7 +20,7 @@ const COLUMNS: Column<Job>[] = [
   },
   { header: "State", cell: (job) => <JobStateBadge job={job} /> },
   { header: "Result", cell: (job) => <JobResult job={job} /> },
-  { header: "Algorithm", isSecondary: true, cell: (job) => job.settings.algorithm },
+  { header: "Algorithm", isSecondary: true, cell: (job) => describeAlgorithm(job) },
   { header: "Queued", isSecondary: true, cell: (job) => <RelativeTime timeMs={job.created_ms} /> },
   {
     header: "Ran for",

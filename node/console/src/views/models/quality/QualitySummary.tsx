@@ -44,8 +44,8 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
       ))}
       {!isBrief && (
         <p className="muted small">
-          NDCG@20 is from 0 to 1. It says how well a list of 20 predicted what {users} went on to like, which training
-          did not see. The baseline is the best list that needs no training.
+          NDCG@20 is from 0 to 1. It says how well a list of 20 predicted what {users} went on to like, in the held-out
+          events. The baseline is the best list that needs no training.
         </p>
       )}
     </div>

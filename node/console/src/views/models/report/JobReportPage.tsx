@@ -6,6 +6,7 @@ import { useJobs, useModels } from "@/api/queries";
 import { formatBytes, formatCount, formatDuration } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Age, ApiText, Card, EmptyState, Facts, Loaded, Notice, Page, RelativeTime } from "@/ui";
+import { importFacts } from "../origin";
 import { isUnfinished, JobProgressCard } from "../jobs/JobProgressCard";
 import { modelBytes } from "../quality/metrics";
 import { JobStateBadge } from "../StateBadges";
@@ -67,6 +68,7 @@ function JobFacts({ job, model }: { job: Job | undefined; model: Model | undefin
     <Facts
       facts={[
         { label: "Algorithm", value: (job ?? model)?.settings.algorithm },
+        ...importFacts(model ?? job),
         { label: "Queued", value: job && <RelativeTime timeMs={job.created_ms} /> },
         { label: "Ran for", value: progress && formatDuration(progress.seconds) },
         { label: "Attempt", value: job && job.attempt > 1 ? job.attempt : undefined },

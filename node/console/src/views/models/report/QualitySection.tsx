@@ -19,7 +19,9 @@ export function QualitySection({ model }: { model: Model }) {
   ];
   const headline = model.quality?.headline;
   const notes = model.comparison?.split("; ") ?? [];
-  const furtherNotes = notes.filter((note) => note !== headline?.text && !headline?.warnings.includes(note));
+  // A warning that has a semicolon is split into several notes.
+  const shownTexts = headline ? [headline.text, ...headline.warnings] : [];
+  const furtherNotes = notes.filter((note) => !shownTexts.some((text) => text.includes(note)));
   return (
     <div className="columns">
       <Card title="Quality">

@@ -6,6 +6,7 @@ import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
 import { toSentence } from "@/lib/format";
 import { Checkbox, type Choice, ErrorNotice, LoadingState, SelectField, TextField } from "@/ui";
+import { IMPORTED_ALGORITHM } from "../origin";
 import {
   listAlgorithms,
   readSettingSchemas,
@@ -48,7 +49,7 @@ export function SettingsFields({ form: { schemas, error, texts, setText } }: { f
     return error ? <ErrorNotice error={error} /> : <LoadingState />;
   }
 
-  const algorithms = listAlgorithms(schemas);
+  const algorithms = listAlgorithms(schemas).filter(({ name }) => name !== IMPORTED_ALGORITHM);
   const chosenAlgorithm = algorithms.find(({ name }) => name === texts.algorithm);
   const advancedNames = Object.keys(texts).filter((name) => !BASIC_SETTINGS.includes(name));
   const otherNames = Object.keys(schemas).filter((name) => !(name in texts));

@@ -6,6 +6,7 @@ import { useModels } from "@/api/queries";
 import { formatBytes, formatCount } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Age, Card, EmptyState, Facts, Loaded, RelativeTime } from "@/ui";
+import { importFacts } from "../origin";
 import { CurrentJobs } from "../jobs/CurrentJobs";
 import { modelBytes } from "../quality/metrics";
 import { QualitySummary } from "../quality/QualitySummary";
@@ -41,6 +42,7 @@ function LiveModel({ model }: { model: Model }) {
         <Facts
           facts={[
             { label: "Algorithm", value: model.settings.algorithm },
+            ...importFacts(model),
             { label: "Trained", value: <RelativeTime timeMs={model.created_ms} /> },
             { label: "Size", value: formatBytes(modelBytes(model)) },
             { label: "Trained users", value: users && formatCount(users) },

@@ -3,9 +3,10 @@
 import type { Model } from "@docent/client";
 import { useState } from "react";
 import { useIsAllowed } from "@/api/queries";
-import { NO_VALUE } from "@/lib/format";
+import { NO_VALUE, pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { ApiText, Button, type Column, LinkButton, RelativeTime, Table } from "@/ui";
+import { describeAlgorithm } from "../origin";
 import { MetricValue } from "../quality/MetricValue";
 import { describeGain, VerdictBadge } from "../quality/QualitySummary";
 import { ModelStateBadge } from "../StateBadges";
@@ -64,16 +65,22 @@ function VersionName({ model }: { model: Model }) {
       <a className="nowrap" href={hrefTo(["models", "jobs", model.job])}>
         Version {model.version}
       </a>
-      <div className="muted small">{model.settings.algorithm}</div>
+      <div className="muted small">{describeAlgorithm(model)}</div>
     </>
   );
 }
 
 function VersionState({ model }: { model: Model }) {
   const reason = model.state === "staged" ? model.held_back : model.error;
+  const warningCount = model.quality?.headline?.warnings.length ?? 0;
   return (
     <>
       <ModelStateBadge model={model} />
+      {warningCount > 0 && (
+        <p className="small table-note">
+          <a href={hrefTo(["models", "jobs", model.job])}>{pluralize(warningCount, "warning")}</a>
+        </p>
+      )}
       {reason && (
         <p className="muted small table-note">
           <ApiText text={reason} />

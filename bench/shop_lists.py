@@ -37,15 +37,15 @@ def utc_ms(text: str) -> int:
 class RetailShop:
     """The orders of known customers without cancellations, shifted so that they end now."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, training_end: str = TRAINING_END) -> None:
         self.titles: dict[str, str] = {}
         self.countries: dict[str, str] = {}
         self.invoices: dict[tuple[str, str, int], str] = {}
-        shift_ms = int(time.time() * 1_000) - utc_ms(TRAINING_END)
+        shift_ms = int(time.time() * 1_000) - utc_ms(training_end)
         with gzip.open(path, "rt", encoding="utf-8", newline="") as file:
             for line in csv.DictReader(file):
                 customer, item = line["CustomerID"], line["StockCode"]
-                if customer and int(line["Quantity"]) > 0 and line["InvoiceDate"] < TRAINING_END:
+                if customer and int(line["Quantity"]) > 0 and line["InvoiceDate"] < training_end:
                     self.titles.setdefault(item, line["Description"].strip())
                     self.countries[customer] = line["Country"]
                     self.invoices[customer, item, utc_ms(line["InvoiceDate"]) + shift_ms] = line["InvoiceNo"]

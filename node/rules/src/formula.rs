@@ -206,7 +206,7 @@ impl BoostFormula {
             };
             values.insert(field, field_values);
         }
-        let batch = ItemBatch { item_count, request_ms, values };
+        let batch = FormulaInputs { item_count, request_ms, values };
         let results = batch.evaluate(&self.steps).unwrap_or([f64::NAN; FORMULA_BATCH_ITEMS]);
         results[..item_count].iter().copied().map(to_factor).collect()
     }
@@ -217,13 +217,13 @@ fn to_factor(result: f64) -> Option<f32> {
 }
 
 /// The inputs of a formula for a batch of items.
-struct ItemBatch<'a> {
+struct FormulaInputs<'a> {
     item_count: usize,
     request_ms: i64,
     values: BTreeMap<&'a ItemField, Vec<BatchValue<'a>>>,
 }
 
-impl ItemBatch<'_> {
+impl FormulaInputs<'_> {
     /// Returns `None` if an operand is lacking, which it never is in a formula from the parser.
     fn evaluate(&self, steps: &[FormulaStep]) -> Option<BatchNumbers> {
         let mut stack: Vec<BatchNumbers> = Vec::new();

@@ -72,7 +72,7 @@ pub(crate) struct ParsedFormula {
     pub formula: BoostFormula,
     pub type_mismatch: Option<Error>,
     pub comparisons: Vec<AttributeComparison>,
-    /// The fields in the first argument of a `default`.
+    /// The fields for which the formula has a fallback, as `price` in `default(price, 1)`.
     pub fields_with_default: Vec<ItemField>,
 }
 

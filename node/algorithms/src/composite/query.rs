@@ -6,7 +6,7 @@ use super::parameters::ModelParameters;
 use super::user_priors::PreferredTerms;
 use crate::channels::content::ProfileLookup;
 use crate::channels::graph::GraphQuery;
-use crate::channels::imported::channel::{ImportedParameters, ImportedQuery};
+use crate::channels::imported::channel::{ImportedChannelQuery, ImportedParameters};
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
@@ -226,7 +226,7 @@ pub struct CompositeQuery {
     /// The user's vector in the sequence model. Empty if there is none, or it knows none of the newest items.
     pub(crate) sequence_vector: Vec<f32>,
     /// The user's vector among the imported ones, if the version has any.
-    pub(crate) imported: Option<ImportedQuery>,
+    pub(crate) imported: Option<ImportedChannelQuery>,
     /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
     pub(crate) recent_directions: [Vec<f32>; 2],
     /// The TF-IDF profile of the whole history.

@@ -32,7 +32,7 @@ pub type HistoryQuery<'a> = dyn Fn(&[&[f32]]) -> Vec<f32> + 'a;
 /// What the build of inverted lists has measured.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct IvfCalibration {
-    /// The number of allowed rows after which a search for a short list stops.
+    /// A search for up to 20 hits stops once it has read this many vectors that pass its filter.
     pub scanned_rows: usize,
     /// The share of the 20 best rows that such a search found.
     pub recall: f64,

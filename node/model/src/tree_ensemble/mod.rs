@@ -121,7 +121,7 @@ impl TreeEnsemble {
         self.trees.iter().map(DecisionTree::depth).sum()
     }
 
-    /// Returns the columns that any split reads.
+    /// Returns the indexes in [`Self::feature_names`] of the features that any tree tests.
     pub fn used_columns(&self) -> BTreeSet<usize> {
         self.trees.iter().flat_map(DecisionTree::split_columns).collect()
     }

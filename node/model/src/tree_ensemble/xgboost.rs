@@ -48,7 +48,7 @@ struct Booster {
 #[serde(default)]
 struct BoosterModel {
     gbtree_model_param: Parameters,
-    trees: BoundedList<TreeColumns, MAX_TREES>,
+    trees: BoundedList<XgboostTree, MAX_TREES>,
     /// The weight of each tree of a DART model.
     weight_drop: BoundedList<f32>,
 }
@@ -56,7 +56,7 @@ struct BoosterModel {
 /// One tree, with an entry for each node in each list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TreeColumns {
+struct XgboostTree {
     left_children: BoundedList<i32>,
     right_children: BoundedList<i32>,
     split_indices: BoundedList<u32>,
@@ -160,7 +160,7 @@ fn raw_base_score(learner: &Learner) -> Result<f32, TreeFileError> {
     Ok(ln(f64::from(odds)) as f32)
 }
 
-impl TreeColumns {
+impl XgboostTree {
     fn node(&self, index: usize, tree_weight: f32) -> Option<FileNode> {
         let left = *self.left_children.0.get(index)?;
         let condition = *self.split_conditions.0.get(index)?;

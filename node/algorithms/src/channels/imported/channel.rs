@@ -36,7 +36,7 @@ pub(crate) struct ImportedParameters {
 
 /// A user's unit vector, with the distribution of its dot products with the catalog.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ImportedQuery {
+pub(crate) struct ImportedChannelQuery {
     direction: Vec<f32>,
     mean_score: f32,
     standard_deviation: f32,
@@ -52,7 +52,11 @@ impl ImportedParameters {
     }
 
     /// Returns `None` if the user has no vector and likes no item that has one, or if the vector is zero.
-    pub(crate) fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<ImportedQuery>> {
+    pub(crate) fn build_query(
+        &self,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
+    ) -> Result<Option<ImportedChannelQuery>> {
         let vector = match &feedback.user_vector {
             Some(vector) => Some(vector.to_vec()),
             None => self.vectors.user_vector(feedback, rows)?,
@@ -61,7 +65,7 @@ impl ImportedParameters {
         let direction = with_norm(vector, 1.0);
         let mean_score = dot(&direction, &self.vectors.means.all);
         let standard_deviation = self.vectors.encoder.score_deviation(&direction);
-        Ok(Some(ImportedQuery { direction, mean_score, standard_deviation }))
+        Ok(Some(ImportedChannelQuery { direction, mean_score, standard_deviation }))
     }
 
     /// Indexes a shard's vectors. Training searches exactly, so that its examples do not depend on the number of nodes.
@@ -115,7 +119,7 @@ impl ChannelIndex for ImportedIndex {
 struct ImportedSearch<'a> {
     retriever: &'a VectorRetriever,
     items: &'a IndexedItems,
-    query: &'a ImportedQuery,
+    query: &'a ImportedChannelQuery,
 }
 
 impl ChannelSearch for ImportedSearch<'_> {

@@ -30,13 +30,13 @@ use docent_types::quality::imported_vectors::{
 use docent_types::training::{AlgorithmSettings, AlgorithmSpec, SettingDefault::Fixed, SettingsTable, choice};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use worker::{ImportBlob, ImportPhase, ImportSummary, ImportWorker};
+use worker::{ImportBlob, ImportPhase, ImportWorker, VectorImportSums};
 
 /// The number of values from which `auto` is approximate. An exact search reads up to one byte for each.
 const MIN_APPROXIMATE_VALUES: u64 = 1 << 24;
 
 docent_types::settings! {
-    struct ImportedOptions {
+    struct VectorSearchOptions {
         /// Search of imported vectors: exact, or approximate with faiss. auto is exact up to 16 million numbers
         search: String = choice(&["auto", "exact", "approximate"]), Fixed("auto");
     }
@@ -55,7 +55,7 @@ impl AlgorithmSpec for ImportedAlgorithm {
     }
 
     fn tables(&self) -> &'static [SettingsTable] {
-        &[ImportedOptions::TABLE]
+        &[VectorSearchOptions::TABLE]
     }
 
     fn import_kind(&self) -> Option<ModelImportKind> {
@@ -158,7 +158,7 @@ impl DriverTrainer for ImportDriver {
         for node in owners {
             blobs.push((node, job.fetch_blob(node, input.key, ImportBlob::Summary.into()).await?));
         }
-        let ImportSummary { moments, catalog_items, matched_items } = ImportSummary::combine(blobs)?;
+        let VectorImportSums { moments, catalog_items, matched_items } = VectorImportSums::combine(blobs)?;
         if matched_items == 0 {
             return Err(TrainError::Diverged(format!(
                 "none of the uploaded ids is among the {catalog_items} items of the catalog; import the items first, \
@@ -166,7 +166,7 @@ impl DriverTrainer for ImportDriver {
             )));
         }
 
-        self.is_approximate = match ImportedOptions::read(&job.plan.settings.algorithm)?.search.as_str() {
+        self.is_approximate = match VectorSearchOptions::read(&job.plan.settings.algorithm)?.search.as_str() {
             "auto" => moments.count * moments.sum.len() as u64 >= MIN_APPROXIMATE_VALUES,
             search => search == "approximate",
         };

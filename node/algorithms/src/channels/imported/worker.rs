@@ -37,7 +37,7 @@ impl AlgorithmMessage for ImportPhase {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum ImportBlob {
-    /// An owner's partial sums of the [`ImportSummary`].
+    /// An owner's partial sums of the [`VectorImportSums`].
     Summary,
     /// An optional vector for each of a virtual worker's items that has a training positive.
     LikedRows { virtual_worker: u16 },
@@ -49,14 +49,14 @@ impl AlgorithmMessage for ImportBlob {
 
 /// The sums over the vectors and the items of some virtual workers.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ImportSummary {
+pub(super) struct VectorImportSums {
     pub(super) moments: RowMoments,
     pub(super) catalog_items: u64,
     /// The items of the catalog that have a vector.
     pub(super) matched_items: u64,
 }
 
-impl TreeSum for ImportSummary {
+impl TreeSum for VectorImportSums {
     fn add(&mut self, right: Self) {
         self.moments.add(right.moments);
         self.catalog_items += right.catalog_items;
@@ -64,9 +64,9 @@ impl TreeSum for ImportSummary {
     }
 }
 
-impl ImportSummary {
+impl VectorImportSums {
     /// Sums the [`ImportBlob::Summary`] of every owner.
-    pub(super) fn combine(blobs: Vec<(u64, Bytes)>) -> Result<ImportSummary, TrainError> {
+    pub(super) fn combine(blobs: Vec<(u64, Bytes)>) -> Result<VectorImportSums, TrainError> {
         let mut sums = Vec::new();
         for (node, blob) in blobs {
             sums.append(&mut decode_list(node, &blob)?);
@@ -146,7 +146,7 @@ impl ImportWorker {
         if self.session.stop.load(Ordering::Relaxed) { Err(TrainError::Cancelled) } else { Ok(()) }
     }
 
-    async fn summarize(&self, rows: Arc<OwnedRows>, virtual_worker: u16) -> Result<ImportSummary, TrainError> {
+    async fn summarize(&self, rows: Arc<OwnedRows>, virtual_worker: u16) -> Result<VectorImportSums, TrainError> {
         let input = self.session.item_input()?;
         let kernel = self.session.kernel();
         let dim = usize::from(self.dim);
@@ -154,7 +154,7 @@ impl ImportWorker {
             let (items, vectors) = rows.load_sorted(virtual_worker)?;
             let catalog = input.items(virtual_worker)?;
             let matched = catalog.iter().filter(|item| position(&items, item.slot, &item.id).is_some());
-            Ok(ImportSummary {
+            Ok(VectorImportSums {
                 moments: RowMoments::new(kernel, dim, &vectors),
                 catalog_items: catalog.len() as u64,
                 matched_items: matched.count() as u64,
@@ -234,7 +234,7 @@ impl WorkerTrainer for ImportWorker {
             if rows.len() != item_count {
                 return Err(TrainError::Internal("the owners sent a wrong number of vectors".into()));
             }
-            let discriminant = LinearDiscriminant::new(kernel, &ImportSummary::combine(summaries)?.moments)?;
+            let discriminant = LinearDiscriminant::new(kernel, &VectorImportSums::combine(summaries)?.moments)?;
             ImportedVectorRanker::new(UserEncoder::discriminant(discriminant), rows)
         };
         Ok(Arc::new(session.compute(work).await??))

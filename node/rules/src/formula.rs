@@ -119,9 +119,14 @@ impl<'a> BatchValue<'a> {
         BatchValue { index, numeric_value: NumericValue::parse(&text), text }
     }
 
+    /// Like [`Self::from_text`], for a text that has already been parsed as `number`.
+    pub fn from_number(index: usize, text: &'a str, number: f64) -> BatchValue<'a> {
+        BatchValue { index, text: text.into(), numeric_value: NumericValue::Number(number) }
+    }
+
     /// Creates the value of [`ItemField::Popularity`] for the item at `index`.
     pub fn from_popularity(index: usize, popularity: f32) -> BatchValue<'a> {
-        BatchValue { index, text: "".into(), numeric_value: NumericValue::Number(popularity.into()) }
+        BatchValue::from_number(index, "", popularity.into())
     }
 }
 

@@ -47,10 +47,34 @@ struct IndexedItem {
 }
 
 /// One value of one of an item's fields. The field and the text are shared with the field's index (its column).
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct FacetValue {
     field: Arc<ItemField>,
     text: Arc<str>,
+    /// The text as a number or a time, which saves a formula a cache miss and the parsing. It is NaN for other texts,
+    /// because an `Option` would take twice the memory.
+    number: f64,
+}
+
+impl FacetValue {
+    fn new(field: Arc<ItemField>, term: &FacetTerm) -> FacetValue {
+        let number = if let NumericValue::Number(number) = term.numeric_value { number } else { f64::NAN };
+        FacetValue { field, text: term.text.clone(), number }
+    }
+
+    fn to_batch_value(&self, index: usize) -> BatchValue<'_> {
+        if self.number.is_nan() {
+            BatchValue::from_text(index, &*self.text)
+        } else {
+            BatchValue::from_number(index, &self.text, self.number)
+        }
+    }
+}
+
+impl PartialEq for FacetValue {
+    fn eq(&self, other: &FacetValue) -> bool {
+        self.field == other.field && self.text == other.text
+    }
 }
 
 #[derive(Debug, Default)]
@@ -124,8 +148,8 @@ impl FacetColumn {
         matches
     }
 
-    /// Records that an item has this value. Returns the column's shared copy of the text.
-    fn add(&mut self, text: &str, item_number: u32) -> Arc<str> {
+    /// Records that an item has this value. Returns the value's term.
+    fn add(&mut self, text: &str, item_number: u32) -> &FacetTerm {
         let term_index = match self.term_indexes.get(text) {
             Some(&term_index) => term_index,
             None => self.add_term(text, item_number),
@@ -134,7 +158,7 @@ impl FacetColumn {
         if let Err(offset) = term.postings.binary_search(&item_number) {
             term.postings.insert(offset, item_number);
         }
-        term.text.clone()
+        term
     }
 
     /// Creates the term for a value that no other item has. Returns its index in `terms`.
@@ -201,8 +225,8 @@ impl FacetIndex {
                     None => Arc::new(field.clone()),
                 };
                 let column = self.columns.entry(shared_field.clone()).or_default();
-                let shared_text = column.add(&text, item_number);
-                values.push(FacetValue { field: shared_field, text: shared_text });
+                let term = column.add(&text, item_number);
+                values.push(FacetValue::new(shared_field, term));
             }
         }
         self.replace_values(item_number, values.into());
@@ -232,7 +256,7 @@ impl FacetIndex {
             return;
         }
 
-        for FacetValue { field, text } in old_values.iter().chain(&new_values) {
+        for FacetValue { field, text, .. } in old_values.iter().chain(&new_values) {
             let is_tag_list = matches!(**field, ItemField::Attribute(_)) && is_list(text);
             if !is_tag_list {
                 continue;
@@ -254,7 +278,7 @@ impl FacetIndex {
                 column.revision = self.revision;
             }
         }
-        for FacetValue { field, text } in old_values.iter().filter(|value| !new_values.contains(value)) {
+        for FacetValue { field, text, .. } in old_values.iter().filter(|value| !new_values.contains(value)) {
             let Some(column) = self.columns.get_mut(field) else { continue };
             column.revision = self.revision;
             column.remove(text, item_number);
@@ -316,6 +340,9 @@ impl FacetIndex {
 
     /// Returns the numbers of a batch of items, and prefetches their values. Reading those is mostly waiting for memory.
     pub(crate) fn look_up_batch(&self, ids: &[&ItemId]) -> Vec<Option<u32>> {
+        for id in ids {
+            docent_index::prefetch(id.as_str());
+        }
         let item_numbers: Vec<Option<u32>> = ids.iter().map(|id| self.item_number(id.as_str())).collect();
         for item_number in item_numbers.iter().flatten() {
             docent_index::prefetch(&*self.items[*item_number as usize].values);
@@ -332,21 +359,18 @@ impl FacetIndex {
     ) -> Vec<BatchValue<'_>> {
         let store_code = store_code.filter(|code| self.stores.may_have_field(code, field));
         let shared_field = self.columns.get_key_value(field).map(|(shared_field, _)| shared_field);
-        let mut texts = Vec::with_capacity(item_numbers.len());
+        let mut values = Vec::with_capacity(item_numbers.len());
         for (index, item_number) in item_numbers.iter().enumerate() {
             let Some(item_number) = *item_number else { continue };
             if let Some(text) = store_code.and_then(|code| self.stores.value(code, item_number, field)) {
-                texts.push((index, text));
+                values.push(BatchValue::from_text(index, text));
             } else if let Some(shared_field) = shared_field {
                 let item_values = self.items[item_number as usize].values.iter();
                 let of_field = item_values.filter(|value| Arc::ptr_eq(&value.field, shared_field));
-                for value in of_field {
-                    docent_index::prefetch(&*value.text);
-                    texts.push((index, &*value.text));
-                }
+                values.extend(of_field.map(|value| value.to_batch_value(index)));
             }
         }
-        texts.into_iter().map(|(index, text)| BatchValue::from_text(index, text)).collect()
+        values
     }
 
     /// Returns the items, among the first `item_count` numbers, whose metadata satisfies a clause.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The filterable metadata of one shard. Items are numbered as they arrive and keep their number, deleted or not.
 #[derive(Debug, Default)]
 pub(crate) struct FacetIndex {
-    item_numbers: HashMap<Arc<str>, u32>,
+    item_numbers: HashMap<Arc<str>, u32, foldhash::fast::RandomState>,
     /// The items, by item number.
     items: Vec<IndexedItem>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
@@ -344,8 +344,12 @@ impl FacetIndex {
             docent_index::prefetch(id.as_str());
         }
         let item_numbers: Vec<Option<u32>> = ids.iter().map(|id| self.item_number(id.as_str())).collect();
-        for item_number in item_numbers.iter().flatten() {
-            docent_index::prefetch(&*self.items[*item_number as usize].values);
+        let items = item_numbers.iter().flatten().map(|item_number| &self.items[*item_number as usize]);
+        for item in items.clone() {
+            docent_index::prefetch(&*item.values);
+        }
+        for value in items.flat_map(|item| &item.values).filter(|value| value.number.is_nan()) {
+            docent_index::prefetch(&*value.text);
         }
         item_numbers
     }

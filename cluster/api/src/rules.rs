@@ -5,8 +5,10 @@ use crate::request_options::struct_with_rule_fields;
 use docent_types::ItemId;
 use docent_types::rules::{self, BusinessRules};
 use docent_types::with_request_options;
-use serde::{Deserialize, Serialize};
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 use utoipa::ToSchema;
 
 with_request_options! {
@@ -37,7 +39,35 @@ pub struct Boost {
     pub filter: String,
     /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. To compute a factor for each item,
     /// use `boost_formula`.
+    #[serde(deserialize_with = "read_factor")]
     pub factor: f64,
+}
+
+/// Reads a number, and tells whoever sends a formula in its place where that belongs.
+fn read_factor<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    deserializer.deserialize_f64(FactorVisitor)
+}
+
+struct FactorVisitor;
+
+impl Visitor<'_> for FactorVisitor {
+    type Value = f64;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a number (a formula belongs in `boost_formula`)")
+    }
+
+    fn visit_f64<E>(self, factor: f64) -> Result<f64, E> {
+        Ok(factor)
+    }
+
+    fn visit_i64<E>(self, factor: i64) -> Result<f64, E> {
+        Ok(factor as f64)
+    }
+
+    fn visit_u64<E>(self, factor: u64) -> Result<f64, E> {
+        Ok(factor as f64)
+    }
 }
 
 /// Places an item in a fixed position. An item that may not be recommended is omitted with a warning.
@@ -146,5 +176,16 @@ impl From<Cap> for rules::Cap {
 impl From<rules::Cap> for Cap {
     fn from(rules::Cap { by, max, within }: rules::Cap) -> Cap {
         Cap { by, max, within }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_formula_in_place_of_a_factor_is_refused_with_the_name_of_its_option() {
+        let error = serde_json::from_str::<Boost>(r#"{"filter": "on_sale", "factor": "price"}"#).unwrap_err();
+        assert!(error.to_string().contains("boost_formula"), "{error}");
     }
 }

@@ -108,3 +108,19 @@ fn an_evaluation_warns_unless_the_import_was_trained_before_its_holdout() {
         assert_eq!(cluster.client(0).post("/v1/jobs", &settings).unwrap().0, 409, "{settings}");
     }
 }
+
+#[test]
+fn an_export_is_imported_without_the_schedule_that_needs_an_imported_model() {
+    let cluster = start_shop(1);
+    import_negated(&cluster, "--force");
+    for (name, settings) in [("own", json!({ "vectors_from": 1 })), ("plain", json!({}))] {
+        let schedule = json!({ "after_events": 1_000_000, "settings": settings });
+        must(cluster.client(0).put(&format!("/v1/schedules/{name}"), &schedule));
+    }
+    let export = cluster.dir().join("export");
+    run(&cluster, &format!("export all --out {}", export.display()));
+
+    let other = TestCluster::start(&options(1)).unwrap();
+    let report = run(&other, &format!("import all {} --output json", export.display()));
+    assert!(report.contains("schedule own was not restored") && report.contains("restored schedule plain"), "{report}");
+}

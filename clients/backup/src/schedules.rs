@@ -6,7 +6,9 @@ use crate::error::{BackupError, Result};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::convert::metadata;
 use docent_proto::v1;
+use docent_types::model_import::ModelImportKind;
 use docent_types::training::RawSettings;
+use docent_types::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -80,11 +82,24 @@ pub async fn restore(cluster: &ClusterClient, saved: Vec<SavedSchedule>) -> Resu
             continue;
         }
         let request = v1::SetScheduleRequest { schedule: Some(schedule.into()) };
-        cluster.call_idempotent(GrpcClient::set_schedule, request).await.map_err(|error| {
-            BackupError::from(error)
-                .with_hint(format!("the data is restored, but schedule {name} is not; run the same command again"))
-        })?;
-        notes.push(format!("restored schedule {name}; its interval starts now"));
+        match cluster.call_idempotent(GrpcClient::set_schedule, request).await {
+            Ok(_) => notes.push(format!("restored schedule {name}; its interval starts now")),
+            Err(error) if is_missing_import(&error) => notes.push(format!(
+                "schedule {name} was not restored: {}. Import the model, and set the schedule with its new version",
+                error.message
+            )),
+            Err(error) => {
+                let hint = format!("the data is restored, but schedule {name} is not; run the same command again");
+                return Err(BackupError::from(error).with_hint(hint));
+            }
+        }
     }
     Ok(notes)
+}
+
+/// Returns true if a schedule names an imported model that the cluster lacks. An export has no models, so no retry
+/// would succeed.
+fn is_missing_import(error: &Error) -> bool {
+    let field = error.field.as_deref().unwrap_or_default();
+    error.kind == ErrorKind::Conflict && ModelImportKind::ALL.iter().any(|kind| field.ends_with(kind.setting_key()))
 }

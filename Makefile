@@ -202,12 +202,13 @@ bench-frames: programs ## A frame of a million events from Python, beside `docen
 	python_path=$$(.ci/python-client slow target/python-client)
 	PYTHONPATH="$$python_path" DOCENT_BINARY=target/release/docent python3 clients/python/scripts/benchmark_frames.py $(ARGS)
 
-bench-own-models: $(if $(DOCENT_BINARY),,programs) ## Imported vectors and rankers beside implicit, LightGBM and XGBoost. DATA=DIR that contains gowalla
-	data="$(or $(DATA),$(DOCENT_DATASETS),$(error set DATA to the folder that contains gowalla))"
+bench-own-models: $(if $(DOCENT_BINARY),,programs) ## Imported vectors and rankers beside implicit, LightGBM and XGBoost. DATA=DIR of the data sets
+	data="$(or $(DATA),$(DOCENT_DATASETS),$(error set DATA to the folder that contains gowalla and ml-latest-small))"
 	python_path=$$(.ci/python-client slow target/python-client)
 	export PYTHONPATH="$$python_path:clients/python/scripts" OPENBLAS_NUM_THREADS=1
 	compare=(python3 -B bench/own_models.py "$${DOCENT_BINARY:-target/release/docent}")
 	"$${compare[@]}" rankers
+	"$${compare[@]}" features "$$data"
 	for nodes in 1 3; do "$${compare[@]}" --nodes "$$nodes" vectors "$$data"; done
 
 OPENAPI_SECONDS ?= 600

@@ -3,6 +3,7 @@
 
 `vectors` fits ALS and BPR of implicit on gowalla, and compares the top 20 of exact and approximate search with its own.
 `rankers` fits LightGBM and XGBoost on the examples of a generated shop, and compares the scores of exported rows.
+`features` compares the served features with the exported ones, on the likes and dislikes of ml-latest-small.
 
     make bench-own-models DATA=DATA_FOLDER
 """
@@ -37,6 +38,7 @@ IMPORT_TOLERANCE = 1e-5
 ROWS_PER_IMPORT = 2_500
 MISSING_SHARE = 0.1
 MAX_ROUNDS = 300
+LIVE_COUNT_DELAY_S = 15
 
 
 def report(has_passed: bool, description: str) -> bool:
@@ -209,6 +211,47 @@ def check_rankers(cluster: local_cluster.LocalCluster, docent: Client, arguments
     return results
 
 
+def check_features(cluster: local_cluster.LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
+    """Moves each user's last like to the present, exports its example, deletes it, and makes that request."""
+    folder = arguments.data / "ml-latest-small"
+    movies = pandas.read_csv(folder / "movies.csv").rename(columns={"movieId": "item_id"})
+    movies["categories"] = movies.pop("genres").str.split("|")
+    print(docent.put_items(movies))
+    events = pandas.read_csv(folder / "ratings.csv").rename(columns={"userId": "user_id", "movieId": "item_id"})
+    events = events[(events["rating"] >= 4) | (events["rating"] <= 2)].sort_values("timestamp")
+    events["type"] = numpy.where(events.pop("rating") >= 4, "like", "dislike")
+    events["event_id"] = events["item_id"]
+
+    # Live counts merge their buckets on the hour, which must not pass between the like and the request.
+    seconds_left = 3_600 - time.time() % 3_600
+    if seconds_left < 300:
+        time.sleep(seconds_left + 1)
+    now_ms = int(time.time()) * 1_000
+    events["timestamp"] = (events["timestamp"] - events["timestamp"].max() - 600) * 1_000 + now_ms
+    last_likes = events[events["type"] == "like"].groupby("user_id").tail(1)
+    events.loc[last_likes.index, "timestamp"] = now_ms
+    print(docent.send_events(events))
+    cluster.run_cli("train", "--wait", "--force", "--no-refit", "--keep-examples=true", "--replay-points=2048")
+    examples = docent.export_examples(job_id=1)
+    rows = examples.to_pandas()
+    rows = rows[(rows["timestamp"] == rows["timestamp"].max()) & (rows["kind"] == "replayed")]
+
+    for like in last_likes.itertuples():
+        docent.request("DELETE", f"/v1/users/{like.user_id}/events/{like.event_id}")
+    time.sleep(LIVE_COUNT_DELAY_S)
+    differences = []
+    for user, group in rows.groupby("user_id", observed=True):
+        exported = group.sample(LIST_SIZE, random_state=1).set_index("item_id")[examples.features]
+        options = {"n": LIST_SIZE, "at": now_ms, "features": True, "deadline_ms": 10_000}
+        served = docent.recommend(user, candidates=list(exported.index), **options)
+        differences.append(abs(exported.loc[served.ids] - served.to_pandas()[examples.features].to_numpy()))
+    errors = pandas.concat(differences)
+    largest = errors.max()
+    figures = f"{len(errors):,} rows of {len(largest)} features within {largest.max():.1e}"
+    differing = largest[largest > MAX_SCORE_ERROR].to_dict()
+    return [report(not differing, f"{figures}; differing: {differing or 'none'}")]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path)
@@ -222,6 +265,9 @@ def main() -> int:
     rankers.add_argument("--events", type=int, default=45_000, help="the size of the shop")
     rankers.add_argument("--rows", type=int, default=10_000, help="the number of exported rows to compare")
     rankers.set_defaults(check=check_rankers)
+    features = commands.add_parser("features")
+    features.add_argument("data", type=Path, help="the folder that contains ml-latest-small")
+    features.set_defaults(check=check_features)
     arguments = parser.parse_args()
 
     local_cluster.BINARY = arguments.binary

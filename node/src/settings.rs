@@ -2,6 +2,7 @@
 
 use docent_runtime::net::parse_host;
 use docent_runtime::threads::NICENESS_IDLE;
+use docent_serving::algorithm::UserFeedback;
 use docent_storage::Location;
 use docent_types::admission::check_node_name;
 use docent_types::{Error, Result};
@@ -109,7 +110,7 @@ pub struct ServingSettings {
 impl Default for ServingSettings {
     fn default() -> Self {
         ServingSettings {
-            history_max: 2_000,
+            history_max: UserFeedback::DEFAULT_HISTORY_MAX,
             user_cache_bytes: 256 << 20,
             item_cache_bytes: 64 << 20,
             refuse_after_ms: 6_000,

@@ -20,8 +20,15 @@ fn liked_item(user: u32, round: u32) -> u32 {
     seeded_random("like", [user, round]) % (ITEMS / 2) * 2 + user % 2
 }
 
-/// Stores the items and events, and returns the time of the last round. Rounds begin on the hour, because live counts
-/// round older times down to one. In the last round, `u0` chooses the second item of a shown list.
+/// Returns how long before the last round another one is. The ages reach every size of the live counts' buckets, and
+/// are far from those at which buckets are merged, so that it does not matter when the test runs.
+fn round_age_ms(round: u32) -> i64 {
+    const AGES_IN_HOURS: [i64; ROUNDS as usize] = [2_500, 900, 500, 350, 200, 90, 45, 40, 35, 30, 5, 0];
+    AGES_IN_HOURS[round as usize] * (HOUR_MS + 7_000)
+}
+
+/// Stores the items and events, and returns the time of the last round. Every user dislikes one item before that
+/// round and one in it, when `u0` also chooses the second item of a shown list.
 fn fill_shop(client: &NodeClient) -> i64 {
     let mut schema = must(client.get("/v1/schema"));
     schema["features"] = json!({ "same shelf": { "scope": "user x category", "measure": "count", "days": 1 } });
@@ -30,7 +37,7 @@ fn fill_shop(client: &NodeClient) -> i64 {
         must(client.put(&format!("/v1/items/i{item}"), &json!({ "categories": [format!("c{}", item % 4)] })));
     }
 
-    let last_ms = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 / HOUR_MS - 1) * HOUR_MS;
+    let last_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 - HOUR_MS;
     let mut events = Vec::new();
     for user in 0..USERS {
         for round in 0..ROUNDS {
@@ -39,7 +46,14 @@ fn fill_shop(client: &NodeClient) -> i64 {
                 "user_id": format!("u{user}"),
                 "item_id": format!("i{}", liked_item(user, round)),
                 "type": "like",
-                "timestamp": last_ms - i64::from(ROUNDS - 1 - round) * 5 * HOUR_MS,
+                "timestamp": last_ms - round_age_ms(round),
+            }));
+        }
+        // The user likes no item of the other parity.
+        for (event_id, item, time_ms) in [("earlier", user + 3, last_ms - 2 * HOUR_MS), ("last", user + 5, last_ms)] {
+            events.push(json!({
+                "event_id": event_id, "user_id": format!("u{user}"), "item_id": format!("i{}", item % ITEMS),
+                "type": "dislike", "timestamp": time_ms,
             }));
         }
     }
@@ -117,6 +131,7 @@ fn check_last_round_is_served_as_exported(cluster: &TestCluster, rows: &[Value],
     assert!(first_difference(&cluster.client(0), groups[0], last_ms).is_some(), "examples have seen their labels");
     for user in 0..USERS {
         must(cluster.client(0).delete(&format!("/v1/users/u{user}/events/e{}", ROUNDS - 1)));
+        must(cluster.client(0).delete(&format!("/v1/users/u{user}/events/last")));
     }
     for (group, node) in groups.into_iter().zip((0..3).cycle()) {
         let user = text(&group[0]["user_id"])[1..].parse().unwrap();

@@ -35,7 +35,7 @@ const SURGE_STANDARD_DEVIATIONS: f64 = 6.0;
 const MIN_SURGE_LIKES: f64 = 10.0;
 
 /// Returns how much a like of this age counts on each horizon, from 0 to 1. A negative age counts as 0.
-pub fn decay_factors(age_ms: i64) -> [f64; HORIZON_COUNT] {
+fn decay_factors(age_ms: i64) -> [f64; HORIZON_COUNT] {
     LIFETIMES_MS.map(|lifetime_ms| {
         let lifetimes = age_ms.max(0) as f64 / lifetime_ms;
         if lifetimes < MAX_LIFETIMES { exp(-lifetimes) } else { 0.0 }
@@ -60,12 +60,11 @@ impl DecayedLikes {
         self.total += likes;
     }
 
-    /// Moves one like from `previous_ms` to `time_ms`, because its user has liked the item again.
-    pub fn renew(&mut self, previous_ms: i64, time_ms: i64) {
-        self.add(time_ms, 1.0);
-        self.total -= 1.0;
-        for (decayed, factor) in self.decayed.iter_mut().zip(decay_factors(time_ms.saturating_sub(previous_ms))) {
-            *decayed = (*decayed - factor).max(0.0);
+    /// Adds likes that are not newer than the newest one, or removes them if `likes` is negative.
+    pub fn add_earlier(&mut self, time_ms: i64, likes: f64) {
+        self.total += likes;
+        for (decayed, factor) in self.decayed.iter_mut().zip(decay_factors(self.time_ms.saturating_sub(time_ms))) {
+            *decayed += likes * factor;
         }
     }
 
@@ -162,7 +161,8 @@ mod tests {
     #[test]
     fn a_renewed_like_counts_once_at_its_new_time() {
         let mut renewed = daily(1.0, 1);
-        renewed.renew(0, 3 * DAY_MS);
+        renewed.add(3 * DAY_MS, 1.0);
+        renewed.add_earlier(0, -1.0);
         let mut single = DecayedLikes::default();
         single.add(3 * DAY_MS, 1.0);
         assert_eq!(renewed.total, 1.0);

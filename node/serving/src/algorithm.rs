@@ -44,6 +44,32 @@ pub struct UserFeedback {
     pub user_vector: Option<UserVector>,
 }
 
+impl UserFeedback {
+    /// The default of the setting `serving.history_max`.
+    pub const DEFAULT_HISTORY_MAX: usize = 2_000;
+    /// Only this many of the newest dislikes are used, because each costs as much in fold-in as a like.
+    const MAX_DISLIKES: usize = 100;
+
+    /// Keeps the newest `history_max` likes and the newest dislikes. Both lists must be sorted by item id.
+    pub fn from_newest(liked: Vec<Interaction>, disliked: Vec<Interaction>, history_max: usize) -> UserFeedback {
+        UserFeedback {
+            liked: keep_newest(liked, history_max),
+            disliked: keep_newest(disliked, Self::MAX_DISLIKES),
+            ..UserFeedback::default()
+        }
+    }
+}
+
+/// Keeps the `limit` newest interactions. They stay sorted by item id, so that every node computes the same query.
+fn keep_newest(mut interactions: Vec<Interaction>, limit: usize) -> Vec<Interaction> {
+    if interactions.len() > limit {
+        interactions.sort_by(|a, b| b.last_ms.cmp(&a.last_ms).then_with(|| a.item_id.cmp(&b.item_id)));
+        interactions.truncate(limit);
+        interactions.sort_by(|a, b| a.item_id.cmp(&b.item_id));
+    }
+    interactions
+}
+
 /// Model rows by item. An item without a row in the version has no entry.
 pub type RowsByItem = BTreeMap<ItemId, Vec<f32>>;
 

@@ -69,7 +69,7 @@ impl BucketLayout {
     }
 
     /// Returns the first period of the bucket that contains `period`.
-    fn bucket_start(self, period: i32) -> i32 {
+    pub fn bucket_start(self, period: i32) -> i32 {
         for tier in &BUCKET_TIERS {
             let tier_end = round_down(self.hour_start.saturating_sub(tier.min_age), tier.size);
             if period < tier_end {
@@ -78,6 +78,14 @@ impl BucketLayout {
         }
         period
     }
+}
+
+/// Returns the times, in ascending Unix milliseconds, from which `period` lies in a coarser bucket than before.
+pub fn coarsening_times_ms(period: i32) -> impl Iterator<Item = i64> {
+    BUCKET_TIERS.iter().rev().map(move |tier| {
+        let bucket_end = i64::from(round_down(period, tier.size)) + i64::from(tier.size);
+        (bucket_end + i64::from(tier.min_age)) * PERIOD_MS
+    })
 }
 
 fn round_down(period: i32, size: i32) -> i32 {

@@ -28,8 +28,6 @@ use std::time::Duration;
 
 /// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
 pub(crate) const MAX_INLINE_EVENTS: usize = 1_000;
-/// Only this many of the newest dislikes are used, because each costs as much in fold-in as a like.
-const MAX_DISLIKES: usize = 100;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.
 const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 
@@ -315,25 +313,11 @@ impl HistoryReader {
 
     /// Keeps the newest likes and dislikes, up to their limits.
     pub fn build_feedback(&self, positives: Vec<Interaction>, negatives: Vec<Interaction>) -> UserFeedback {
-        UserFeedback {
-            liked: keep_newest(positives, self.history_max),
-            disliked: keep_newest(negatives, MAX_DISLIKES),
-            ..UserFeedback::default()
-        }
+        UserFeedback::from_newest(positives, negatives, self.history_max)
     }
 
     /// Returns the context for interpreting events under `schema` at the current time.
     pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
         EventInterpretation { schema, now_ms: self.clock.now_ms() }
     }
-}
-
-/// Keeps the `limit` newest interactions. They stay sorted by item id, so that every node computes the same query.
-fn keep_newest(mut interactions: Vec<Interaction>, limit: usize) -> Vec<Interaction> {
-    if interactions.len() > limit {
-        interactions.sort_by(|a, b| b.last_ms.cmp(&a.last_ms).then_with(|| a.item_id.cmp(&b.item_id)));
-        interactions.truncate(limit);
-        interactions.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-    }
-    interactions
 }

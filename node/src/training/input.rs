@@ -8,16 +8,16 @@ use crate::models::part_store::PartStore;
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;
-use docent_shard::UserShard;
 use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::scan_item_records;
 use docent_shard::record::ItemRecord;
 use docent_shard::restore::read_lineage;
 use docent_shard::training::{ItemNaming, PositivePair, TrainingUser, scan_training_users};
+use docent_shard::{EventInterpretation, Interaction, UserShard};
 use docent_train::input::TrainingInputs;
 use docent_train::{
-    ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart, TrainError, UserHistory,
-    UserInput,
+    DislikedItem, ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart,
+    TrainError, UserHistory, UserInput,
 };
 use docent_types::clicked_lists::TrainingExposure;
 use docent_types::context::UserSideFeatures;
@@ -29,6 +29,9 @@ use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+/// A user with more events than this is replayed without dislikes, which bounds the memory for a bot.
+const MAX_EVENTS_FOR_DISLIKES: usize = 100_000;
 
 /// Opens the training snapshots that are pinned on this node as a worker's input.
 pub struct NodeInputs {
@@ -177,6 +180,30 @@ impl UserInput for SnapshotInput {
         UserShard::new(self.hasher)
             .training_exposure(&*shard.view, &user_id, &self.schema, &training_id)
             .map_err(input_error)
+    }
+
+    fn dislikes(&self, virtual_worker: u16, id: &str) -> Result<Vec<DislikedItem>, TrainError> {
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        let user_id = UserId::new(id).map_err(input_error)?;
+        // The time has no effect on likes and dislikes. At this one, no impression is recent enough to be aggregated.
+        let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX };
+        let user_shard = UserShard::new(self.hasher);
+        let history = user_shard.bounded_history(&*shard.view, &user_id, interpretation, MAX_EVENTS_FOR_DISLIKES);
+        let history = history.map_err(input_error)?.unwrap_or_default();
+
+        let training_id = |item_id: &ItemId| self.products.product_id(item_id.as_str()).unwrap_or(item_id).clone();
+        let mut dislikes = BTreeMap::new();
+        for Interaction { item_id, confidence, last_ms, .. } in history.negatives {
+            let item_id = training_id(&item_id);
+            let merged = dislikes.entry(item_id.clone()).or_insert(DislikedItem { item_id, confidence, last_ms });
+            merged.confidence = merged.confidence.max(confidence);
+            merged.last_ms = merged.last_ms.max(last_ms);
+        }
+        // Someone who returns one size and keeps another likes the product.
+        for like in &history.positives {
+            dislikes.remove(&training_id(&like.item_id));
+        }
+        Ok(dislikes.into_values().collect())
     }
 
     fn collection(&self) -> CollectionId {

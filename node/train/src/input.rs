@@ -1,7 +1,7 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
 use docent_types::{
-    CollectionId,
+    CollectionId, ItemId,
     clicked_lists::TrainingExposure,
     context::{ContextFeature, EventDetails, UserSideFeatures},
     item::Item,
@@ -24,6 +24,17 @@ pub struct Positive {
     pub first_log_index: u64,
     /// The type, session and context of the newest event. [`UserSideFeatures::repeated_events`] has the older ones.
     pub details: EventDetails,
+}
+
+/// An item that a user dislikes, aggregated over all of the user's events for that item.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DislikedItem {
+    /// The id under which the item is trained.
+    pub item_id: ItemId,
+    /// The weight of the strongest dislike, above 0.
+    pub confidence: f32,
+    /// The time of the newest dislike, in Unix milliseconds.
+    pub last_ms: i64,
 }
 
 /// A user's positives in the training snapshot, already filtered by consent.
@@ -97,6 +108,12 @@ pub trait UserInput: Send + Sync {
     /// # Errors
     /// As [`Self::users`].
     fn exposure(&self, virtual_worker: u16, id: &str) -> Result<TrainingExposure, TrainError>;
+
+    /// Returns the items that one of [`Self::users`] dislikes, sorted by id. None of them is among their positives.
+    ///
+    /// # Errors
+    /// As for [`Self::users`].
+    fn dislikes(&self, virtual_worker: u16, id: &str) -> Result<Vec<DislikedItem>, TrainError>;
 
     /// Returns the collection of the users. Another one may have the same ids, revisions and log indexes.
     fn collection(&self) -> CollectionId;

@@ -72,8 +72,8 @@ pub mod worker;
 pub use driver::TrainingDriver;
 pub use error::TrainError;
 pub use input::{
-    AnonymousHistory, CheckpointStore, ItemInfo, ItemInput, LiveRecommender, NodeMemory, PartSink, PartSource,
-    Positive, UserHistory, UserInput,
+    AnonymousHistory, CheckpointStore, DislikedItem, ItemInfo, ItemInput, LiveRecommender, NodeMemory, PartSink,
+    PartSource, Positive, UserHistory, UserInput,
 };
 pub use item_interner::ItemInterner;
 pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};

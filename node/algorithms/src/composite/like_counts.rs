@@ -72,7 +72,7 @@ impl LikeCounts {
             LikeCounts::Live(live) => (live.catalog, &live.leaders),
             LikeCounts::Replayed(history) => {
                 let checkpoint = history.checkpoints.partition_point(|(time_ms, _)| *time_ms <= request_ms);
-                (before(&history.catalog, request_ms), &history.checkpoints[checkpoint.checked_sub(1)?].1)
+                (likes_at(&history.catalog, request_ms), &history.checkpoints[checkpoint.checked_sub(1)?].1)
             }
         };
         (catalog.total > 0.0).then_some(CountsAtRequest { source: self, request_ms, catalog, leaders })
@@ -93,7 +93,7 @@ impl CountsAtRequest<'_> {
         let likes = match self.source {
             LikeCounts::Live(live) => live.items.get(number as usize).copied(),
             LikeCounts::Replayed(history) => {
-                history.items.get(number as usize).map(|states| before(states, self.request_ms))
+                history.items.get(number as usize).map(|states| likes_at(states, self.request_ms))
             }
         };
         ItemLikeTrend::new(&likes.unwrap_or_default(), &self.catalog)
@@ -164,40 +164,50 @@ impl LiveCounts {
     }
 }
 
-/// The counts of an index's items after each like of the replayed period.
+/// The likes of an item or of the catalog, as requests see them until the next change.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CountState {
+    /// The time of the first request that sees this state, in Unix milliseconds.
+    pub(super) from_ms: i64,
+    pub(super) likes: DecayedLikes,
+}
+
+/// The counts of an index's items after each change in the replayed period.
 #[derive(Debug)]
 pub(crate) struct CountHistory {
     /// By item number, the item's successive states.
-    items: Vec<Vec<DecayedLikes>>,
-    catalog: Arc<[DecayedLikes]>,
-    /// Ascending times, each with the leaders just before it.
+    items: Vec<Vec<CountState>>,
+    catalog: Arc<[CountState]>,
+    /// Ascending times, each with its leaders.
     checkpoints: Vec<(i64, [Leaders; LEADER_HORIZONS.len()])>,
 }
 
-/// Returns the last of the chronological `states` that is earlier than `time_ms`.
-fn before(states: &[DecayedLikes], time_ms: i64) -> DecayedLikes {
-    states[..states.partition_point(|state| state.time_ms < time_ms)].last().copied().unwrap_or_default()
+/// Returns what a request at `time_ms` sees of the chronological `states`.
+pub(super) fn likes_at(states: &[CountState], time_ms: i64) -> DecayedLikes {
+    let past = &states[..states.partition_point(|state| state.from_ms <= time_ms)];
+    past.last().map(|state| state.likes).unwrap_or_default()
 }
 
 impl CountHistory {
-    /// Indexes the chronological states of each item and of the catalog. All begin with a state at the same time.
-    pub(super) fn new(items: Vec<Vec<DecayedLikes>>, catalog: Arc<[DecayedLikes]>) -> CountHistory {
-        // An item without further likes only falls behind, so it cannot become a leader later.
-        let start = catalog.first().copied().unwrap_or_default();
-        let min_levels = LEADER_HORIZONS.map(|horizon| (horizon, leader_level(&start, horizon)));
-        let is_first_leader =
-            |first: &DecayedLikes| min_levels.iter().any(|(horizon, min)| level(first, *horizon) >= *min);
-        let may_lead = |states: &[DecayedLikes]| states.len() > 1 || states.first().is_some_and(is_first_leader);
+    /// Indexes the chronological states of each item and of the catalog.
+    pub(super) fn new(items: Vec<Vec<CountState>>, catalog: Arc<[CountState]>) -> CountHistory {
+        let sampled = catalog.iter().step_by(catalog.len().div_ceil(CHECKPOINT_COUNT).max(1));
+        // Most items of a large catalog never reach the lowest level that makes a leader at any checkpoint.
+        let min_levels = LEADER_HORIZONS.map(|horizon| {
+            let lowest = sampled.clone().map(|state| leader_level(&state.likes, horizon)).min();
+            (horizon, lowest.unwrap_or(i64::MAX))
+        });
+        let may_lead =
+            |state: &CountState| min_levels.iter().any(|(horizon, min)| level(&state.likes, *horizon) >= *min);
         let contenders: Vec<u32> =
-            (0..items.len() as u32).filter(|number| may_lead(&items[*number as usize])).collect();
+            (0..items.len() as u32).filter(|number| items[*number as usize].iter().any(may_lead)).collect();
 
         let mut checkpoints = Vec::new();
-        for state in catalog.iter().step_by(catalog.len().div_ceil(CHECKPOINT_COUNT).max(1)) {
-            let time_ms = state.time_ms.saturating_add(1);
-            let states = contenders.iter().map(|number| (*number, before(&items[*number as usize], time_ms)));
+        for CountState { from_ms, likes } in sampled {
+            let states = contenders.iter().map(|number| (*number, likes_at(&items[*number as usize], *from_ms)));
             let leaders =
-                LEADER_HORIZONS.map(|horizon| select_leaders(states.clone(), horizon, leader_level(state, horizon)));
-            checkpoints.push((time_ms, leaders));
+                LEADER_HORIZONS.map(|horizon| select_leaders(states.clone(), horizon, leader_level(likes, horizon)));
+            checkpoints.push((*from_ms, leaders));
         }
         CountHistory { items, catalog, checkpoints }
     }
@@ -237,9 +247,10 @@ mod tests {
 
     #[test]
     fn a_replay_sees_only_the_likes_before_its_request() {
-        let old = vec![likes(&[(1, 10)])];
-        let rising = vec![likes(&[(1, 1)]), likes(&[(1, 1), (3, 50)])];
-        let catalog = vec![likes(&[(1, 11)]), likes(&[(1, 11), (3, 50)])];
+        let state = |buckets: &[(i64, u64)]| CountState { from_ms: likes(buckets).time_ms + 1, likes: likes(buckets) };
+        let old = vec![state(&[(1, 10)])];
+        let rising = vec![state(&[(1, 1)]), state(&[(1, 1), (3, 50)])];
+        let catalog = vec![state(&[(1, 11)]), state(&[(1, 11), (3, 50)])];
         let counts = LikeCounts::Replayed(CountHistory::new(vec![old, rising], catalog.into()));
         assert_eq!([1, 3, 4].map(|day| leaders(&counts, day)), [None, Some(vec![0, 1]), Some(vec![1, 0])]);
         let surge = |day: i64| counts.at(day * DAY_MS).unwrap().trend(1).surge;

@@ -10,9 +10,9 @@ pub(crate) use docent_algorithms::presets::ALGORITHMS;
 use docent_runtime::BlockingExecutor;
 use docent_shard::context_features;
 use docent_train::{
-    BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory, PartRef, PartSink,
-    PartSource, Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse, TrainingProgress,
-    TrainingWorker, UserHistory, UserInput, WorkerAssignment, WorkerTransport,
+    BlobStream, CheckpointStore, DislikedItem, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory,
+    PartRef, PartSink, PartSource, Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse,
+    TrainingProgress, TrainingWorker, UserHistory, UserInput, WorkerAssignment, WorkerTransport,
     algorithm::TrainableAlgorithms,
     driver::TrainingDriver,
     input::TrainingInputs,
@@ -314,6 +314,10 @@ impl UserInput for DatasetView {
         let clicks = user.lists.iter().flat_map(|list| &list.items).filter(|item| item.is_clicked);
         let likes = clicks.map(|item| ListedLike { item_id: item.item_id.clone(), is_recommended: true }).collect();
         Ok(TrainingExposure { lists: user.lists.clone(), likes })
+    }
+
+    fn dislikes(&self, _: u16, _: &str) -> Result<Vec<DislikedItem>, TrainError> {
+        Ok(Vec::new())
     }
 
     fn collection(&self) -> CollectionId {

@@ -13,6 +13,7 @@ use docent_serving::algorithm::{
     LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback,
 };
 use docent_shard::Interaction;
+use docent_shard::popularity_counts::{BucketLayout, PERIOD_MS, period_number};
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::{
     HoldoutStrategy, JobPlan, JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection,
@@ -120,8 +121,9 @@ fn count_likes_before(shards: &[Box<dyn Retriever>], data: &TestDataset, time_ms
     let mut by_item = BTreeMap::<&str, BTreeMap<i64, u64>>::new();
     let mut catalog = BTreeMap::new();
     for (id, _, liked_ms) in data.users.iter().flat_map(|user| &user.positives).filter(|like| like.2 < time_ms) {
-        *by_item.entry(id).or_default().entry(*liked_ms).or_default() += 1;
-        *catalog.entry(*liked_ms).or_default() += 1;
+        let bucket_ms = i64::from(BucketLayout::at(time_ms).bucket_start(period_number(*liked_ms))) * PERIOD_MS;
+        *by_item.entry(id).or_default().entry(bucket_ms).or_default() += 1;
+        *catalog.entry(bucket_ms).or_default() += 1;
     }
     let to_buckets = |counts: BTreeMap<i64, u64>| {
         Vec::from_iter(counts.into_iter().map(|(time_ms, likes)| LikeBucket { time_ms, likes }))

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::blend::top_n;
 use docent_model::parallel;
+use docent_serving::algorithm::UserFeedback;
 use docent_shard::Interaction;
 use docent_train::TrainError;
 use docent_train::algorithm::EvaluationRanker;
@@ -83,7 +84,8 @@ impl CompositeRanker {
             liked =
                 liked.into_iter().map(|like| Interaction::new(like.item_id, like.confidence, like.last_ms)).collect();
         }
-        let mut query = user.build_query(&self.model, known, liked, events.holdout_start_ms())?;
+        let feedback = UserFeedback { liked, ..UserFeedback::default() };
+        let mut query = user.build_query(&self.model, known, feedback, events.holdout_start_ms())?;
         if self.is_for_live_comparison {
             query.counts_time_ms = None;
         }
@@ -102,7 +104,7 @@ impl EvaluationRanker for CompositeRanker {
     ) -> Result<Vec<Vec<u32>>, TrainError> {
         let owners = RemoteOwners(session);
         let mut lists = Vec::with_capacity(users.len());
-        for batch in into_batches(&evaluation.users.side, users, |row| *row) {
+        for batch in into_batches(users, |row| TimelineView::new(&evaluation.users.side, *row).liked_count()) {
             let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
             let candidates = owners.retrieve(queries.clone(), limit).await?;
             lists.extend(self.top_candidates(session, evaluation.clone(), batch, queries, candidates, limit).await?);
@@ -119,7 +121,7 @@ impl EvaluationRanker for CompositeRanker {
     ) -> Result<Vec<Vec<u32>>, TrainError> {
         let mut lists = Vec::with_capacity(users.len());
         let mut items = items.into_iter();
-        for batch in into_batches(&evaluation.users.side, users, |row| *row) {
+        for batch in into_batches(users, |row| TimelineView::new(&evaluation.users.side, *row).liked_count()) {
             let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
             let to_score = queries.iter().map(|query| query.query.clone()).zip(&mut items).collect();
             let candidates = RemoteOwners(session).compute_features(to_score).await?;

@@ -45,18 +45,19 @@ const DATED_ITEMS_PER_VIRTUAL_WORKER: usize = 16;
 pub(super) struct ReplayQuery {
     pub(super) query: Arc<CompositeQuery>,
     /// The fingerprints of the items to leave out, in ascending order.
-    pub(super) seen: Vec<u64>,
+    pub(super) excluded: Vec<u64>,
 }
 
 impl ReplayQuery {
-    /// Returns a query that allows the user's own items.
+    /// Returns a query that allows the user's liked items. Disliked ones are left out: serving usually hides them, and
+    /// a replay knows only the dislikes that no later like overrides, so they would give away their labels.
     pub(super) fn with_repeats(query: CompositeQuery) -> ReplayQuery {
-        ReplayQuery { query: Arc::new(query), seen: Vec::new() }
+        ReplayQuery { excluded: query.history.sources().disliked.to_vec(), query: Arc::new(query) }
     }
 
     /// Returns a query for items that are new to the user.
     pub(super) fn without_repeats(query: CompositeQuery) -> ReplayQuery {
-        ReplayQuery { seen: query.history.sources().liked.to_vec(), query: Arc::new(query) }
+        ReplayQuery { excluded: query.history.sources().liked.to_vec(), query: Arc::new(query) }
     }
 }
 
@@ -223,7 +224,7 @@ impl OwnerIndex {
             }
             OwnerCall::Propose { queries, limit, is_exhaustive } => {
                 let lists = parallel::map(threads, queries, |query| {
-                    OwnerSearch::new(&segments, &query.query).propose(&query.seen, limit, is_exhaustive)
+                    OwnerSearch::new(&segments, &query.query).propose(&query.excluded, limit, is_exhaustive)
                 });
                 Ok(wire::encode(&lists.into_iter().collect::<Result<Vec<_>, _>>()?))
             }
@@ -242,7 +243,7 @@ impl OwnerIndex {
             OwnerCall::Retrieve { queries, limit } => {
                 let retrieved = parallel::map(threads, queries, |query| {
                     let search = OwnerSearch::new(&segments, &query.query);
-                    let lists = search.propose(&query.seen, limit, false)?;
+                    let lists = search.propose(&query.excluded, limit, false)?;
                     Ok(search.features(&candidate_numbers(&lists)))
                 });
                 Ok(wire::encode(&retrieved.into_iter().collect::<Result<Vec<_>, TrainError>>()?))
@@ -281,8 +282,8 @@ impl<'a> OwnerSearch<'a> {
         OwnerSearch { segments: segments.iter().map(|(segment, index)| (*segment, index.search(query))).collect() }
     }
 
-    fn propose(&self, seen: &[u64], limit: usize, is_exhaustive: bool) -> Result<ChannelLists, TrainError> {
-        let exclusions = Exclusions { fingerprints: seen, ..Exclusions::default() };
+    fn propose(&self, excluded: &[u64], limit: usize, is_exhaustive: bool) -> Result<ChannelLists, TrainError> {
+        let exclusions = Exclusions { fingerprints: excluded, ..Exclusions::default() };
         let mut merged = ChannelLists::new();
         for (segment, search) in &self.segments {
             let mut lists = search.propose(exclusions, limit, is_exhaustive)?;

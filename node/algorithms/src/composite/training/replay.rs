@@ -7,8 +7,8 @@
 //! A like that was chosen from a shown list says nothing against the items outside of that list. The point before such a
 //! like is therefore only reported, and the ranker learns from the list instead (decision 0102).
 //!
-//! The user's own items are always candidates, even those that serving would hide. A candidate's score does not depend
-//! on the others, so one ranker serves lists both with and without them.
+//! The user's liked items are always candidates, even those that serving would hide. A candidate's score does not
+//! depend on the others, so one ranker serves lists both with and without them.
 //!
 //! A blend is fitted on one example per user, whose ground truth is all held-out items that are new to the user.
 
@@ -27,11 +27,14 @@ use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser, SplitKey};
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::parallel;
 use docent_model::ranker::{Hit, PackedFeatures, RankingExample};
+use docent_serving::algorithm::UserFeedback;
+use docent_shard::Interaction;
 use docent_train::timeline::TimelineEvent;
 use docent_train::worker::{EvaluationInput, TrainingSession};
-use docent_train::{TrainError, UserInput, VIRTUAL_WORKERS};
+use docent_train::{DislikedItem, TrainError, UserInput, VIRTUAL_WORKERS};
 use docent_types::clicked_lists::ClickedList;
 use docent_types::ranker_examples::ExampleKind;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -44,6 +47,8 @@ const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
 const VECTOR_RECALL_USERS_PER_BATCH: usize = 2;
 /// The number of points per batch on which freshness is fitted, about 2,048 in total.
 const DATED_POINTS_PER_BATCH: usize = 32;
+/// The number of a user's newest dislikes that are replayed. It bounds the cost of a bot.
+const MAX_LOADED_DISLIKES: usize = 4_096;
 
 /// Replays the users of one worker.
 pub(super) struct Replayer {
@@ -79,6 +84,8 @@ struct SelectedUser {
     clicked: Vec<ClickedList>,
     /// The item and time of each like that was chosen from a shown list, whether or not that list is in `clicked`.
     listed_likes: BTreeSet<(u32, i64)>,
+    /// The newest dislikes, sorted by item id. Empty for a blend.
+    dislikes: Vec<DislikedItem>,
 }
 
 impl SelectedUser {
@@ -164,7 +171,7 @@ impl Replayer {
         let replayer = self.clone();
         let users = session.compute(move || replayer.select_users(virtual_worker, rows)).await??;
         let mut output = ReplayOutput::default();
-        for batch in into_batches(&self.evaluation.users.side, users, |user| user.row) {
+        for batch in into_batches(users, |user| self.user(user.row).liked_count() + user.dislikes.len()) {
             let replayed = self.replay_batch(session, batch).await?;
             output.users.extend(replayed.users);
             output.to_export.extend(replayed.to_export);
@@ -195,6 +202,7 @@ impl Replayer {
             points: Vec::new(),
             clicked: Vec::new(),
             listed_likes: BTreeSet::new(),
+            dislikes: Vec::new(),
         }
     }
 
@@ -221,7 +229,18 @@ impl Replayer {
         for (&row, lists) in sampled_lists {
             users.entry(row).or_insert_with(|| self.without_points(row)).clicked.clone_from(lists);
         }
+        for selected in users.values_mut() {
+            selected.dislikes = self.read_dislikes(virtual_worker, selected.row)?;
+        }
         Ok(users.into_values().collect())
+    }
+
+    fn read_dislikes(&self, virtual_worker: u16, row: usize) -> Result<Vec<DislikedItem>, TrainError> {
+        let mut dislikes = self.input.dislikes(virtual_worker, &self.user(row).timeline.id)?;
+        dislikes.sort_by_key(|dislike| Reverse(dislike.last_ms));
+        dislikes.truncate(MAX_LOADED_DISLIKES);
+        dislikes.sort_by(|a, b| a.item_id.cmp(&b.item_id));
+        Ok(dislikes)
     }
 
     /// Chooses the replay points of a virtual worker from the first of its `rows`, and those of its cold-start users.
@@ -307,12 +326,13 @@ impl Replayer {
         session.compute(work).await
     }
 
-    /// Returns the ids of all items that the users liked or were shown.
+    /// Returns the ids of all items that the users liked, disliked or were shown.
     fn item_ids(&self, users: &[SelectedUser]) -> BTreeSet<Arc<str>> {
         let mut ids = BTreeSet::new();
         for selected in users {
             let user = self.user(selected.row);
             ids.extend(user.timeline.all_positives().map(|like| user.item_id(like.item).clone()));
+            ids.extend(selected.dislikes.iter().map(|dislike| dislike.item_id.as_arc().clone()));
             let shown = selected.clicked.iter().flat_map(|clicked| &clicked.items);
             ids.extend(shown.map(|shown| shown.item_id.clone()));
         }
@@ -346,14 +366,29 @@ impl Replayer {
         Ok(planned.into_iter().flatten().collect())
     }
 
+    /// Returns the likes in `past` and the dislikes within `dislike_span_ms`, under serving's default limits.
+    fn feedback_at(
+        &self,
+        selected: &SelectedUser,
+        past: &[TimelineEvent],
+        dislike_span_ms: Range<i64>,
+    ) -> Result<UserFeedback, TrainError> {
+        let liked = self.user(selected.row).interactions(past, &self.event_types)?;
+        let mut disliked = Vec::new();
+        for dislike in selected.dislikes.iter().filter(|dislike| dislike_span_ms.contains(&dislike.last_ms)) {
+            disliked.push(Interaction::new(dislike.item_id.clone(), dislike.confidence, dislike.last_ms));
+        }
+        Ok(UserFeedback::from_newest(liked, disliked, UserFeedback::DEFAULT_HISTORY_MAX))
+    }
+
     fn build_query(
         &self,
         user: TimelineView<'_>,
         known: &KnownItems,
-        past: &[TimelineEvent],
+        feedback: UserFeedback,
         now_ms: i64,
     ) -> Result<CompositeQuery, TrainError> {
-        let mut query = user.build_query(&self.model, known, user.interactions(past, &self.event_types)?, now_ms)?;
+        let mut query = user.build_query(&self.model, known, feedback, now_ms)?;
         if !self.uses_imported_vectors {
             query.imported = None;
         }
@@ -368,7 +403,9 @@ impl Replayer {
         selected: &SelectedUser,
     ) -> Result<ReplayPoint, TrainError> {
         let user = self.user(selected.row);
-        let query = self.build_query(user, known, selected.events.trained(), selected.events.holdout_start_ms())?;
+        let liked = user.interactions(selected.events.trained(), &self.event_types)?;
+        let feedback = UserFeedback { liked, ..UserFeedback::default() };
+        let query = self.build_query(user, known, feedback, selected.events.holdout_start_ms())?;
         let point =
             ReplayPoint::new(index, ReplayQuery::without_repeats(query), GroundTruth::whole_holdout(user, known));
         Ok(ReplayPoint { whole_holdout: Some(GroundTruth::whole_holdout(user, known)), ..point })
@@ -393,7 +430,13 @@ impl Replayer {
         }
         let mut next = next_likes(future, chosen.kind, horizon);
         next.retain(|like| is_report_only || !selected.is_listed(&like.event));
-        let query = self.build_query(user, known, past, future[0].timestamp_ms)?;
+        let now_ms = future[0].timestamp_ms;
+        let history_start_ms = match chosen.history_start {
+            0 => i64::MIN,
+            start => selected.events.all[start].timestamp_ms,
+        };
+        let feedback = self.feedback_at(selected, past, history_start_ms..now_ms)?;
+        let query = self.build_query(user, known, feedback, now_ms)?;
         let with_context = if is_report_only { None } else { self.with_context(user, &query, &next) };
 
         let mut point = ReplayPoint::new(index, ReplayQuery::with_repeats(query), GroundTruth::new(user, known, &next));
@@ -499,7 +542,8 @@ impl Replayer {
         }
         // A list may be dated after its click, which the live counts must not include.
         let now_ms = clicks.iter().map(|click| click.timestamp_ms).fold(clicked.time_ms, i64::min);
-        let mut query = self.build_query(user, known, &past, now_ms)?;
+        let feedback = self.feedback_at(selected, &past, i64::MIN..now_ms)?;
+        let mut query = self.build_query(user, known, feedback, now_ms)?;
         let clock_ms = self.model.statistics.has_clock.then_some(now_ms);
         query.apply_context(&self.model, &with_time_features(clicked.context.clone(), clock_ms));
         Ok(Some(ReplayPoint {

@@ -16,25 +16,26 @@ use std::sync::Arc;
 
 /// The maximum number of users whose queries are sent to the owners together.
 const MAX_USERS_PER_BATCH: usize = 64;
-/// A batch ends once its users have this many likes, which bounds the size of its calls and responses.
-const MAX_LIKES_PER_BATCH: usize = 16_384;
+/// A batch ends once its histories have this many items, which bounds the size of its calls and responses.
+const MAX_ITEMS_PER_BATCH: usize = 16_384;
 /// The number of a user's training events, and of held-out ones, that are replayed. It bounds the cost of a bot.
 const MAX_EVENTS: usize = 4_096;
 
-/// Divides users into batches, each of which is one round of calls to the owners. `row_of` returns a user's row.
-pub(super) fn into_batches<T>(side: &UserSide, users: Vec<T>, row_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+/// Divides users into batches, each of which is one round of calls to the owners. `count_items` returns the number of
+/// items in a user's history.
+pub(super) fn into_batches<T>(users: Vec<T>, count_items: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut batches: Vec<Vec<T>> = Vec::new();
-    let mut like_count = 0;
+    let mut item_count = 0;
     for user in users {
-        let UserTimeline { trained, held_out, .. } = &side.timelines.users[row_of(&user)];
+        let user_item_count = count_items(&user);
         match batches.last_mut() {
-            Some(batch) if batch.len() < MAX_USERS_PER_BATCH && like_count < MAX_LIKES_PER_BATCH => batch.push(user),
+            Some(batch) if batch.len() < MAX_USERS_PER_BATCH && item_count < MAX_ITEMS_PER_BATCH => batch.push(user),
             _ => {
                 batches.push(vec![user]);
-                like_count = 0;
+                item_count = 0;
             }
         }
-        like_count += trained.len() + held_out.len();
+        item_count += user_item_count;
     }
     batches
 }
@@ -60,6 +61,11 @@ impl<'a> TimelineView<'a> {
     /// Returns the id of an item of the timeline.
     pub(super) fn item_id(self, item: u32) -> &'a Arc<str> {
         &self.timelines.items[item as usize].1
+    }
+
+    /// Returns the number of items that the user likes, held out or not.
+    pub(super) fn liked_count(self) -> usize {
+        self.timeline.trained.len() + self.timeline.held_out.len()
     }
 
     pub(super) fn attributes(self) -> &'a [ContextFeature] {
@@ -120,22 +126,21 @@ impl<'a> TimelineView<'a> {
         Ok(liked)
     }
 
-    /// Builds the query of a request at `now_ms`, for a history that is sorted by item id.
+    /// Builds the query of a request at `now_ms`, from `feedback` and the user's attributes.
     pub(super) fn build_query(
         self,
         model: &ModelParameters,
         known: &KnownItems,
-        liked: Vec<Interaction>,
+        mut feedback: UserFeedback,
         now_ms: i64,
     ) -> Result<CompositeQuery, TrainError> {
+        feedback.attribute_features = self.attributes().to_vec();
         let mut rows = RowsByItem::new();
-        for like in &liked {
-            if let Some(item) = known.get(like.item_id.as_str()) {
-                rows.insert(like.item_id.clone(), item.payload.clone());
+        for interaction in feedback.liked.iter().chain(&feedback.disliked) {
+            if let Some(item) = known.get(interaction.item_id.as_str()) {
+                rows.insert(interaction.item_id.clone(), item.payload.clone());
             }
         }
-        let feedback =
-            UserFeedback { liked, attribute_features: self.attributes().to_vec(), ..UserFeedback::default() };
 
         let mut query = CompositeQuery::new(model, &feedback, &rows)?;
         // With a random holdout split, the history can contain likes from after `now_ms`.

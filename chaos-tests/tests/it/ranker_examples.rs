@@ -27,13 +27,14 @@ fn round_age_ms(round: u32) -> i64 {
     AGES_IN_HOURS[round as usize] * (HOUR_MS + 7_000)
 }
 
-/// Stores the items and events, and returns the time of the last round. Every user dislikes one item before that
+/// Stores the items and events, and returns the time of the last round. Every user dislikes two items before that
 /// round and one in it, when `u0` also chooses the second item of a shown list.
 fn fill_shop(client: &NodeClient) -> i64 {
     let mut schema = must(client.get("/v1/schema"));
     schema["features"] = json!({ "same shelf": { "scope": "user x category", "measure": "count", "days": 1 } });
     must(client.put("/v1/schema", &schema));
-    for item in 0..ITEMS {
+    // Nobody likes the last item, so the model knows only its category.
+    for item in 0..=ITEMS {
         must(client.put(&format!("/v1/items/i{item}"), &json!({ "categories": [format!("c{}", item % 4)] })));
     }
 
@@ -50,9 +51,14 @@ fn fill_shop(client: &NodeClient) -> i64 {
             }));
         }
         // The user likes no item of the other parity.
-        for (event_id, item, time_ms) in [("earlier", user + 3, last_ms - 2 * HOUR_MS), ("last", user + 5, last_ms)] {
+        let dislikes = [
+            ("untrained", ITEMS, last_ms - 3 * HOUR_MS),
+            ("earlier", (user + 3) % ITEMS, last_ms - 2 * HOUR_MS),
+            ("last", (user + 5) % ITEMS, last_ms),
+        ];
+        for (event_id, item, time_ms) in dislikes {
             events.push(json!({
-                "event_id": event_id, "user_id": format!("u{user}"), "item_id": format!("i{}", item % ITEMS),
+                "event_id": event_id, "user_id": format!("u{user}"), "item_id": format!("i{item}"),
                 "type": "dislike", "timestamp": time_ms,
             }));
         }

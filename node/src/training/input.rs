@@ -9,7 +9,7 @@ use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;
 use docent_shard::deleted_labels::scan_deleted_labels;
-use docent_shard::item::scan_item_records;
+use docent_shard::item::{ItemShard, scan_item_records};
 use docent_shard::record::ItemRecord;
 use docent_shard::restore::read_lineage;
 use docent_shard::training::{ItemNaming, PositivePair, TrainingUser, scan_training_users};
@@ -258,6 +258,21 @@ impl ItemInput for SnapshotInput {
 
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
         self.visit_records(virtual_worker, &mut |_, record| visit(&record.item))
+    }
+
+    fn item(&self, virtual_workers: &[u16], id: &str) -> Result<Option<Item>, TrainError> {
+        let slot = self.hasher.slot(id);
+        let virtual_worker = slot.0 / SLOTS_PER_VIRTUAL_WORKER;
+        if !virtual_workers.contains(&virtual_worker) {
+            return Ok(None);
+        }
+        let item_id = ItemId::new(id).map_err(input_error)?;
+        if let Some(product) = self.products.item(slot, &item_id) {
+            return Ok(Some(product));
+        }
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        let state = ItemShard::new(self.hasher).item(&*shard.view, &item_id).map_err(input_error)?;
+        Ok(state.map(|state| state.item))
     }
 
     fn visit_deleted_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {

@@ -70,6 +70,12 @@ impl TrainingProducts {
         self.product_ids.get(item_id)
     }
 
+    /// Returns a product that this worker owns, as if it were an item.
+    pub(super) fn item(&self, slot: Slot, product_id: &ItemId) -> Option<Item> {
+        let product = self.owned.get(&slot)?.get(product_id)?;
+        Some(Item { item_id: product_id.clone(), ..product.first_variant.clone() })
+    }
+
     /// Returns a record for each product in `slots`, as if it were an item, ordered by slot and id.
     pub(super) fn records(&self, slots: SlotRange) -> Vec<(Slot, ItemRecord)> {
         let mut records = Vec::new();

@@ -150,6 +150,12 @@ pub trait ItemInput: Send + Sync {
     /// As [`Self::items`].
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError>;
 
+    /// Returns the item with this id, if one of `virtual_workers` has it.
+    ///
+    /// # Errors
+    /// As [`Self::items`].
+    fn item(&self, virtual_workers: &[u16], id: &str) -> Result<Option<Item>, TrainError>;
+
     /// Visits the categories and attributes that remain of a virtual worker's deleted items.
     ///
     /// # Errors

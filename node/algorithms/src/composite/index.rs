@@ -13,7 +13,7 @@ use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
 use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
-use crate::channels::vectors::retriever::VectorRetriever;
+use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
@@ -215,6 +215,25 @@ impl CompositeIndex {
         Some(number)
     }
 
+    /// Returns the payload that an untrained item would have in this index, or `None` if it would have none.
+    pub(super) fn untrained_payload(&self, item: &Item) -> Option<Vec<f32>> {
+        let row = self.model.cold_start_vector(item)?;
+        let content = self.model.statistics.extract_content(item);
+        let mut entry = ItemEntry::new(item.item_id.as_arc().clone(), 0, ItemActivity::new());
+        entry.terms = self.model.statistics.tf_idf_vector(&content);
+        entry.location = content.location;
+        entry.groups = content.groups;
+        Some(ContentPayload::pack(&row, &self.imported_row(&entry.id), &[], &entry))
+    }
+
+    /// Returns an item's imported vector. It is zero for an item without one, and empty in a version without any.
+    fn imported_row(&self, id: &str) -> Vec<f32> {
+        match (&self.imported, &self.model.imported) {
+            (Some(retriever), Some(imported)) => retriever.row(id).unwrap_or_else(|| vec![0.0; imported.dim()]),
+            _ => Vec::new(),
+        }
+    }
+
     fn set_entry_visible(&self, id: &str, is_visible: bool) {
         match &self.imported {
             Some(imported) if is_visible => imported.unhide_item(id),
@@ -330,10 +349,7 @@ impl LockedIndex<'_> {
 
     fn payload(&self, number: u32) -> Option<Vec<f32>> {
         let entry = self.state.items.entry(number);
-        let imported_row = match (&self.index.imported, &self.index.model.imported) {
-            (Some(retriever), Some(imported)) => retriever.row(&entry.id).unwrap_or_else(|| vec![0.0; imported.dim()]),
-            _ => Vec::new(),
-        };
+        let imported_row = self.index.imported_row(&entry.id);
         if entry.has_deleted_labels() && !entry.is_trained() {
             let zero_row = vec![0.0; self.index.model.vectors.encoder.dim()];
             return Some(ContentPayload::pack(&zero_row, &imported_row, &[], entry));

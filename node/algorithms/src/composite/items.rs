@@ -44,6 +44,24 @@ pub struct ItemEntry {
 }
 
 impl ItemEntry {
+    /// Returns a hidden entry without content.
+    pub(super) fn new(id: Arc<str>, positives: u32, activity: ItemActivity) -> ItemEntry {
+        ItemEntry {
+            fingerprint: fingerprint(&id),
+            id,
+            positives,
+            repeaters: 0,
+            is_visible: false,
+            terms: SparseVector::new(),
+            location: None,
+            availability: None,
+            groups: Vec::new(),
+            activity,
+            digest: 0,
+            vector_position: None,
+        }
+    }
+
     /// Returns false for a cold-start item, which the model was not trained on.
     pub fn is_trained(&self) -> bool {
         self.positives > 0
@@ -169,25 +187,12 @@ impl IndexedItems {
     /// Adds a hidden item without metadata and returns its number.
     pub(crate) fn push(&mut self, id: Arc<str>, positives: u32, activity: ItemActivity) -> u32 {
         let number = self.entries.len() as u32;
-        let fingerprint = fingerprint(&id);
-        if let Some(displaced) = self.numbers_by_fingerprint.insert(fingerprint, number) {
+        let entry = ItemEntry::new(id, positives, activity);
+        if let Some(displaced) = self.numbers_by_fingerprint.insert(entry.fingerprint, number) {
             self.displaced_numbers.insert(self.entry(displaced).id.clone(), displaced);
         }
         self.subset_numbers.push(AtomicU32::new(UNKNOWN_SUBSET_NUMBER));
-        self.entries.push(ItemEntry {
-            fingerprint,
-            id,
-            positives,
-            repeaters: 0,
-            is_visible: false,
-            terms: SparseVector::new(),
-            location: None,
-            availability: None,
-            groups: Vec::new(),
-            activity,
-            digest: 0,
-            vector_position: None,
-        });
+        self.entries.push(entry);
         number
     }
 }

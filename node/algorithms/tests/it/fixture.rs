@@ -349,6 +349,11 @@ impl ItemInput for DatasetView {
         Ok(self.data().items.iter().filter(|item| item.slot / 64 == virtual_worker).cloned().collect())
     }
 
+    fn item(&self, virtual_workers: &[u16], id: &str) -> Result<Option<Item>, TrainError> {
+        let info = self.data().items.iter().find(|item| *item.id == *id);
+        Ok(info.filter(|item| virtual_workers.contains(&(item.slot / 64))).map(metadata))
+    }
+
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
         self.items(virtual_worker)?.iter().for_each(|info| visit(&metadata(info)));
         Ok(())

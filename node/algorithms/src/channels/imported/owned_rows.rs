@@ -160,6 +160,10 @@ mod tests {
             Ok(vec![ItemInfo { slot: 1, id: "shirt".into(), categories: Vec::new(), is_visible: true }])
         }
 
+        fn item(&self, _: &[u16], _: &str) -> Result<Option<Item>, TrainError> {
+            Ok(None)
+        }
+
         fn visit_items(&self, _: u16, _: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
             Ok(())
         }

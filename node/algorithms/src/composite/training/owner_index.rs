@@ -78,17 +78,20 @@ pub(super) enum OwnerCall {
     Score(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
     /// Asks for items by number. The response has the number and the id of each one that the owner has.
     ListIds(Vec<u32>),
+    /// Like [`Self::LookUp`], for the items that it did not find. They are described by their metadata, as in serving.
+    LookUpUnindexed(Vec<Arc<str>>),
 }
 
 impl AlgorithmMessage for OwnerCall {
     const KIND: &'static str = "composite owner call";
 }
 
-/// An item of the model.
+/// An item of the model or of the catalog.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FoundItem {
     pub(super) id: Arc<str>,
-    pub(super) number: u32,
+    /// `None` for an item outside the owners' indexes, which can be in a history but is never a candidate.
+    pub(super) number: Option<u32>,
     /// What a query needs to know about the item if it is in the history.
     pub(super) payload: Vec<f32>,
 }
@@ -119,6 +122,7 @@ pub(super) fn merge_lists(merged: &mut ChannelLists, other: ChannelLists) {
 /// The serving index of some of the owner's virtual workers.
 struct IndexSegment {
     index: CompositeIndex,
+    virtual_workers: Vec<u16>,
     /// The number in the whole model of each of the index's items.
     model_numbers: Vec<u32>,
     /// For each of the segment's virtual workers, the numbers of its items in the whole model and the number of its
@@ -208,10 +212,16 @@ impl OwnerIndex {
     }
 
     /// Returns the encoded response to a call.
-    pub(super) fn respond(&self, call: OwnerCall, threads: usize) -> Result<Vec<u8>, TrainError> {
+    pub(super) fn respond(
+        &self,
+        call: OwnerCall,
+        metadata: &dyn ItemInput,
+        threads: usize,
+    ) -> Result<Vec<u8>, TrainError> {
         let segments: Vec<_> = self.segments.iter().map(|segment| (segment, segment.index.lock())).collect();
         match call {
             OwnerCall::LookUp(ids) => Ok(wire::encode(&self.look_up(&ids))),
+            OwnerCall::LookUpUnindexed(ids) => Ok(wire::encode(&self.look_up_unindexed(&ids, metadata)?)),
             OwnerCall::ListIds(model_numbers) => {
                 let mut ids = Vec::new();
                 for (segment, index) in &segments {
@@ -251,6 +261,20 @@ impl OwnerIndex {
         }
     }
 
+    fn look_up_unindexed(&self, ids: &[Arc<str>], metadata: &dyn ItemInput) -> Result<Vec<FoundItem>, TrainError> {
+        let mut found = Vec::new();
+        for segment in &self.segments {
+            for id in ids {
+                if let Some(item) = metadata.item(&segment.virtual_workers, id)?
+                    && let Some(payload) = segment.index.untrained_payload(&item)
+                {
+                    found.push(FoundItem { id: id.clone(), number: None, payload });
+                }
+            }
+        }
+        Ok(found)
+    }
+
     fn look_up(&self, ids: &[Arc<str>]) -> Vec<FoundItem> {
         let mut found = Vec::new();
         for segment in &self.segments {
@@ -261,7 +285,7 @@ impl OwnerIndex {
                     if let Some((number, payload)) = item {
                         found.push(FoundItem {
                             id: id.clone(),
-                            number: segment.model_numbers[number as usize],
+                            number: Some(segment.model_numbers[number as usize]),
                             payload,
                         });
                     }
@@ -384,7 +408,8 @@ impl IndexSegment {
         if let Some(likes) = input.likes {
             index.replay_likes(|fingerprint| likes.take_item_states(fingerprint), likes.catalog_states.clone());
         }
-        Ok(IndexSegment { index, model_numbers, number_ranges, untrained_numbers })
+        let virtual_workers = virtual_workers.iter().map(|(virtual_worker, _)| *virtual_worker).collect();
+        Ok(IndexSegment { index, virtual_workers, model_numbers, number_ranges, untrained_numbers })
     }
 
     /// Converts an item's number in the whole model, or returns `None` if the item is in another segment.

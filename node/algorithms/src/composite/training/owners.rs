@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The items of the model that some users refer to, by id.
+/// The items that some users refer to, by id.
 pub(super) type KnownItems = HashMap<Arc<str>, FoundItem>;
 
 /// A query's candidates in ascending order of item number, with their features.
@@ -53,6 +53,17 @@ impl RemoteOwners<'_> {
     pub(super) async fn look_up(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
         let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUp(ids.into_iter().collect())).await?;
         Ok(found.into_iter().flatten().map(|item| (item.id.clone(), item)).collect())
+    }
+
+    /// Like [`Self::look_up`], but also returns the items that serving knows only from their metadata.
+    pub(super) async fn look_up_in_catalog(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
+        let mut known = self.look_up(ids.clone()).await?;
+        let missing: Vec<Arc<str>> = ids.into_iter().filter(|id| !known.contains_key(id)).collect();
+        if !missing.is_empty() {
+            let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUpUnindexed(missing)).await?;
+            known.extend(found.into_iter().flatten().map(|item| (item.id.clone(), item)));
+        }
+        Ok(known)
     }
 
     /// Returns the ids of the items with these numbers.

@@ -106,7 +106,7 @@ struct GroundTruth {
 impl GroundTruth {
     fn new(user: TimelineView<'_>, known: &KnownItems, likes: &[TargetLike]) -> GroundTruth {
         let hits = likes.iter().filter_map(|TargetLike { event, relevance }| {
-            let number = known.get(user.item_id(event.item))?.number;
+            let number = known.get(user.item_id(event.item))?.number?;
             Some(Hit { relevance: *relevance, position: user.position(event.details), ..Hit::new(number) })
         });
         GroundTruth { known: hits.collect(), count: likes.len() as u32 }
@@ -115,7 +115,7 @@ impl GroundTruth {
     /// Returns all held-out items that are new to the user.
     fn whole_holdout(user: TimelineView<'_>, known: &KnownItems) -> GroundTruth {
         let held_out = &user.timeline.held_out;
-        let hits = held_out.iter().filter_map(|like| Some(Hit::new(known.get(user.item_id(like.item))?.number)));
+        let hits = held_out.iter().filter_map(|like| Some(Hit::new(known.get(user.item_id(like.item))?.number?)));
         GroundTruth { known: hits.collect(), count: held_out.len() as u32 }
     }
 
@@ -284,7 +284,7 @@ impl Replayer {
         users: Vec<SelectedUser>,
     ) -> Result<ReplayOutput, TrainError> {
         let owners = RemoteOwners(session);
-        let known = owners.look_up(self.item_ids(&users)).await?;
+        let known = owners.look_up_in_catalog(self.item_ids(&users)).await?;
         let mut replayed: Vec<ReplayedUser> = users.iter().map(|user| self.empty_result(user)).collect();
         let rows: Vec<usize> = users.iter().map(|user| user.row).collect();
         let replayer = self.clone();
@@ -483,7 +483,7 @@ impl Replayer {
             is_visit_start: chosen.kind == PointKind::VisitStart,
             split_key: self.split_key(row, now_ms),
             weight: chosen.request_weight,
-            hidden: hidden.iter().filter_map(|item| Some(known.get(user.item_id(*item))?.number)).collect(),
+            hidden: hidden.iter().filter_map(|item| known.get(user.item_id(*item))?.number).collect(),
             discovery_count: next.len() as u32 - count_among(&own),
             repeat_count: count_among(&own),
             hidden_repeat_count: count_among(&hidden),
@@ -530,10 +530,10 @@ impl Replayer {
         let mut shown = BTreeMap::new();
         let mut ground_truth = GroundTruth::default();
         for item in &clicked.items {
-            let Some(found) = known.get(&item.item_id) else { continue };
-            shown.insert(found.number, item.position);
-            if clicks.iter().any(|click| *user.item_id(click.item) == found.id) {
-                ground_truth.known.push(Hit { position: item.position, ..Hit::new(found.number) });
+            let Some(number) = known.get(&item.item_id).and_then(|found| found.number) else { continue };
+            shown.insert(number, item.position);
+            if clicks.iter().any(|click| *user.item_id(click.item) == item.item_id) {
+                ground_truth.known.push(Hit { position: item.position, ..Hit::new(number) });
                 ground_truth.count += 1;
             }
         }

@@ -584,7 +584,8 @@ impl CompositeWorker {
     async fn respond(&self, call: EncodedMessage) -> Result<BlobContent, TrainError> {
         let index = self.results.lock().index.clone().ok_or_else(too_early)?;
         let threads = self.session.threads();
-        let response = self.session.compute(move || index.respond(call.decode()?, threads)).await??;
+        let metadata = self.session.item_input()?;
+        let response = self.session.compute(move || index.respond(call.decode()?, &*metadata, threads)).await??;
         Ok(Bytes::from(response).into())
     }
 }

@@ -272,7 +272,8 @@ impl ItemInput for SnapshotInput {
         }
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
         let state = ItemShard::new(self.hasher).item(&*shard.view, &item_id).map_err(input_error)?;
-        Ok(state.map(|state| state.item))
+        // The model must not depend on whether an item's stub had reached its shard when the snapshot was taken.
+        Ok(Some(state.map_or_else(|| Item::stub(item_id), |state| state.item)))
     }
 
     fn visit_deleted_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {

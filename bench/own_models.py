@@ -244,8 +244,8 @@ def check_features(cluster: local_cluster.LocalCluster, docent: Client, argument
         exported = group.sample(LIST_SIZE, random_state=1).set_index("item_id")[examples.features]
         options = {"n": LIST_SIZE, "at": now_ms, "features": True, "deadline_ms": 10_000}
         served = docent.recommend(user, candidates=list(exported.index), **options)
-        differences.append(abs(exported.loc[served.ids] - served.to_pandas()[examples.features].to_numpy()))
-    errors = pandas.concat(differences)
+        differences.append(abs(exported - served.to_pandas()[examples.features].set_axis(served.ids)))
+    errors = pandas.concat(differences).fillna(numpy.inf)
     largest = errors.max()
     figures = f"{len(errors):,} rows of {len(largest)} features within {largest.max():.1e}"
     differing = largest[largest > MAX_SCORE_ERROR].to_dict()

@@ -4,7 +4,7 @@
 mod reasons;
 
 use super::items::{IndexedItems, ItemEntry};
-use super::like_counts::{CountHistory, CountState, LikeCounts, decay_buckets};
+use super::like_counts::{CountHistory, LikeCounts, TimedLikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
@@ -252,7 +252,7 @@ impl CompositeIndex {
 
     /// Makes the index count likes as they were at the time of each query. `states` returns the chronological counts of
     /// the item with a fingerprint, and `catalog` holds those of all items together.
-    pub(super) fn replay_likes(&self, states: impl Fn(u64) -> Vec<CountState>, catalog: Arc<[CountState]>) {
+    pub(super) fn replay_likes(&self, states: impl Fn(u64) -> Vec<TimedLikeCounts>, catalog: Arc<[TimedLikeCounts]>) {
         let items = &mut self.state.write().items;
         let item_states = items.iter().map(|(_, entry)| states(entry.fingerprint)).collect();
         items.like_counts = LikeCounts::Replayed(CountHistory::new(item_states, catalog));

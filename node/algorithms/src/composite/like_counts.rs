@@ -166,7 +166,7 @@ impl LiveCounts {
 
 /// The likes of an item or of the catalog, as requests see them until the next change.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CountState {
+pub(crate) struct TimedLikeCounts {
     /// The time of the first request that sees this state, in Unix milliseconds.
     pub(super) from_ms: i64,
     pub(super) likes: DecayedLikes,
@@ -176,21 +176,21 @@ pub(crate) struct CountState {
 #[derive(Debug)]
 pub(crate) struct CountHistory {
     /// By item number, the item's successive states.
-    items: Vec<Vec<CountState>>,
-    catalog: Arc<[CountState]>,
+    items: Vec<Vec<TimedLikeCounts>>,
+    catalog: Arc<[TimedLikeCounts]>,
     /// Ascending times, each with its leaders.
     checkpoints: Vec<(i64, [Leaders; LEADER_HORIZONS.len()])>,
 }
 
-/// Returns what a request at `time_ms` sees of the chronological `states`.
-pub(super) fn likes_at(states: &[CountState], time_ms: i64) -> DecayedLikes {
+/// Returns the likes of the newest state that has begun by `time_ms`, or no likes. `states` must be oldest first.
+pub(super) fn likes_at(states: &[TimedLikeCounts], time_ms: i64) -> DecayedLikes {
     let past = &states[..states.partition_point(|state| state.from_ms <= time_ms)];
     past.last().map(|state| state.likes).unwrap_or_default()
 }
 
 impl CountHistory {
     /// Indexes the chronological states of each item and of the catalog.
-    pub(super) fn new(items: Vec<Vec<CountState>>, catalog: Arc<[CountState]>) -> CountHistory {
+    pub(super) fn new(items: Vec<Vec<TimedLikeCounts>>, catalog: Arc<[TimedLikeCounts]>) -> CountHistory {
         let sampled = catalog.iter().step_by(catalog.len().div_ceil(CHECKPOINT_COUNT).max(1));
         // Most items of a large catalog never reach the lowest level that makes a leader at any checkpoint.
         let min_levels = LEADER_HORIZONS.map(|horizon| {
@@ -198,12 +198,12 @@ impl CountHistory {
             (horizon, lowest.unwrap_or(i64::MAX))
         });
         let may_lead =
-            |state: &CountState| min_levels.iter().any(|(horizon, min)| level(&state.likes, *horizon) >= *min);
+            |state: &TimedLikeCounts| min_levels.iter().any(|(horizon, min)| level(&state.likes, *horizon) >= *min);
         let contenders: Vec<u32> =
             (0..items.len() as u32).filter(|number| items[*number as usize].iter().any(may_lead)).collect();
 
         let mut checkpoints = Vec::new();
-        for CountState { from_ms, likes } in sampled {
+        for TimedLikeCounts { from_ms, likes } in sampled {
             let states = contenders.iter().map(|number| (*number, likes_at(&items[*number as usize], *from_ms)));
             let leaders =
                 LEADER_HORIZONS.map(|horizon| select_leaders(states.clone(), horizon, leader_level(likes, horizon)));
@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn a_replay_sees_only_the_likes_before_its_request() {
-        let state = |buckets: &[(i64, u64)]| CountState { from_ms: likes(buckets).time_ms + 1, likes: likes(buckets) };
+        let state =
+            |buckets: &[(i64, u64)]| TimedLikeCounts { from_ms: likes(buckets).time_ms + 1, likes: likes(buckets) };
         let old = vec![state(&[(1, 10)])];
         let rising = vec![state(&[(1, 1)]), state(&[(1, 1), (3, 50)])];
         let catalog = vec![state(&[(1, 11)]), state(&[(1, 11), (3, 50)])];

@@ -5,7 +5,7 @@
 //! All sums are integers, so they do not depend on how the users are divided among workers.
 
 use crate::channels::EventTypeTable;
-use crate::composite::like_counts::CountState;
+use crate::composite::like_counts::TimedLikeCounts;
 use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketLayout, PERIOD_MS, coarsening_times_ms, period_number};
@@ -20,14 +20,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct LikeLog {
     /// The likes before the replayed period, in the buckets of its start, oldest first.
-    earlier: Vec<EarlierLikes>,
+    earlier: Vec<InitialLikeBucket>,
     /// The time of each later like, with that of the same user's previous like of the item.
     later: Vec<(i64, Option<i64>)>,
 }
 
 /// The likes in one bucket at the start of the replayed period.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct EarlierLikes {
+struct InitialLikeBucket {
     /// The bucket's first period.
     bucket: i32,
     count: u32,
@@ -49,11 +49,11 @@ impl LikeLog {
         }
         if let Some(time_ms) = last_before_start {
             let bucket = BucketLayout::at(start_ms).bucket_start(period_number(time_ms));
-            self.add_to_bucket(EarlierLikes { bucket, count: 1 });
+            self.add_to_bucket(InitialLikeBucket { bucket, count: 1 });
         }
     }
 
-    fn add_to_bucket(&mut self, likes: EarlierLikes) {
+    fn add_to_bucket(&mut self, likes: InitialLikeBucket) {
         match self.earlier.binary_search_by_key(&likes.bucket, |earlier| earlier.bucket) {
             Ok(index) => self.earlier[index].count = self.earlier[index].count.saturating_add(likes.count),
             Err(index) => self.earlier.insert(index, likes),
@@ -69,9 +69,9 @@ impl LikeLog {
     }
 
     /// Returns the counts at `start_ms`, and after each change. Buckets get no coarser after `end_ms`.
-    fn states(&self, start_ms: i64, end_ms: i64) -> Vec<CountState> {
-        let mut changes = BucketChanges { end_ms, changes: Vec::new() };
-        for &EarlierLikes { bucket, count } in &self.earlier {
+    fn states(&self, start_ms: i64, end_ms: i64) -> Vec<TimedLikeCounts> {
+        let mut changes = LikeBucketTimeline { end_ms, changes: Vec::new() };
+        for &InitialLikeBucket { bucket, count } in &self.earlier {
             changes.add_likes(start_ms, bucket, count.into());
         }
         for &(time_ms, previous_ms) in &self.later {
@@ -88,7 +88,7 @@ impl LikeLog {
 
 /// A change of the likes in one bucket, which requests see from `from_ms` on.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct BucketChange {
+struct LikeBucketChange {
     from_ms: i64,
     /// The bucket's first period.
     bucket: i32,
@@ -96,35 +96,35 @@ struct BucketChange {
 }
 
 /// All changes of the buckets of an item or of the catalog, in any order.
-struct BucketChanges {
-    /// The time of the last layout, in Unix milliseconds.
+struct LikeBucketTimeline {
+    /// The end of the replayed period, in Unix milliseconds. No buckets are merged after it.
     end_ms: i64,
-    changes: Vec<BucketChange>,
+    changes: Vec<LikeBucketChange>,
 }
 
-impl BucketChanges {
+impl LikeBucketTimeline {
     /// Counts the `likes` of a period from `from_ms` on, and moves them to coarser buckets as they age.
     fn add_likes(&mut self, from_ms: i64, period: i32, likes: i64) {
         let mut bucket = BucketLayout::at(from_ms.min(self.end_ms)).bucket_start(period);
-        self.changes.push(BucketChange { from_ms, bucket, likes });
+        self.changes.push(LikeBucketChange { from_ms, bucket, likes });
         for time_ms in coarsening_times_ms(period).filter(|time_ms| (from_ms..=self.end_ms).contains(time_ms)) {
             let coarser = BucketLayout::at(time_ms).bucket_start(period);
             if coarser != bucket {
-                self.changes.push(BucketChange { from_ms: time_ms, bucket, likes: -likes });
-                self.changes.push(BucketChange { from_ms: time_ms, bucket: coarser, likes });
+                self.changes.push(LikeBucketChange { from_ms: time_ms, bucket, likes: -likes });
+                self.changes.push(LikeBucketChange { from_ms: time_ms, bucket: coarser, likes });
                 bucket = coarser;
             }
         }
     }
 
-    fn into_states(mut self) -> Vec<CountState> {
+    fn into_states(mut self) -> Vec<TimedLikeCounts> {
         self.changes.sort_unstable();
         let by_time = self.changes.chunk_by(|a, b| a.from_ms == b.from_ms);
         let mut states = Vec::with_capacity(by_time.clone().count());
         let mut counts = BucketedLikes::default();
         for simultaneous in by_time {
             counts.apply(simultaneous);
-            states.push(CountState { from_ms: simultaneous[0].from_ms, likes: counts.sum });
+            states.push(TimedLikeCounts { from_ms: simultaneous[0].from_ms, likes: counts.sum });
         }
         states
     }
@@ -139,7 +139,7 @@ struct BucketedLikes {
 }
 
 impl BucketedLikes {
-    fn apply(&mut self, changes: &[BucketChange]) {
+    fn apply(&mut self, changes: &[LikeBucketChange]) {
         for change in changes {
             let bucket_ms = i64::from(change.bucket) * PERIOD_MS;
             let likes = self.buckets.entry(bucket_ms).or_default();
@@ -170,7 +170,7 @@ pub(super) struct LikeLogs {
     /// A tree, because it shrinks as the logs are taken out.
     items: Mutex<BTreeMap<u64, LikeLog>>,
     /// The catalog's [states](LikeLog::states), which all segments of an index share.
-    pub(super) catalog_states: Arc<[CountState]>,
+    pub(super) catalog_states: Arc<[TimedLikeCounts]>,
     /// The time of the newest like of the replayed period.
     pub(super) last_ms: Option<i64>,
 }
@@ -187,7 +187,7 @@ impl LikeLogs {
     }
 
     /// Removes an item's log and returns its [states](LikeLog::states), or none for an item without likes.
-    pub(super) fn take_item_states(&self, fingerprint: u64) -> Vec<CountState> {
+    pub(super) fn take_item_states(&self, fingerprint: u64) -> Vec<TimedLikeCounts> {
         let log = self.items.lock().remove(&fingerprint);
         log.map(|log| log.states(self.start_ms, self.last_ms.unwrap_or(self.start_ms))).unwrap_or_default()
     }

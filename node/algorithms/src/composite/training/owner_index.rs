@@ -86,7 +86,7 @@ impl AlgorithmMessage for OwnerCall {
     const KIND: &'static str = "composite owner call";
 }
 
-/// An item of the model or of the catalog.
+/// An owner's response to the look-up of one item id.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FoundItem {
     pub(super) id: Arc<str>,

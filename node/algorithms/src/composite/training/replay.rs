@@ -366,7 +366,8 @@ impl Replayer {
         Ok(planned.into_iter().flatten().collect())
     }
 
-    /// Returns the likes in `past` and the dislikes within `dislike_span_ms`, under serving's default limits.
+    /// Returns the history of a replayed request: the likes in `past`, and the user's dislikes whose time is in
+    /// `dislike_span_ms`. Of each, it keeps only as many of the newest as serving does by default.
     fn feedback_at(
         &self,
         selected: &SelectedUser,

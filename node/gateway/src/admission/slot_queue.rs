@@ -6,6 +6,7 @@
 //! the end of its wait, so clients that retry at once cannot keep the node busy with refusals.
 
 use super::flood_throttle::UnfinishedRequest;
+use super::minimum_rate::{MIN_STARTS_PER_SECOND, MinimumRate};
 use super::shares::CollectionShares;
 use docent_types::api_key::ApiKeyId;
 use docent_types::collection::CollectionId;
@@ -22,9 +23,9 @@ use tokio::time::Instant;
 /// A request is *active* for this long after its start. One that takes longer is probably waiting for another node, and
 /// must not keep the processors idle.
 const ACTIVE_PERIOD: Duration = Duration::from_millis(200);
-/// The same for a throttled request. However small its window is, and even if its requests wait for a failed node, a
-/// collection can thus start thirty of them in a second.
-const THROTTLED_ACTIVE_PERIOD: Duration = Duration::from_millis(33);
+/// The same for a throttled request. The next one thus starts at the [`MinimumRate`] even if this one waits for a
+/// failed node and no other arrives.
+const THROTTLED_ACTIVE_PERIOD: Duration = Duration::from_millis(1_000 / MIN_STARTS_PER_SECOND as u64);
 
 tokio::task_local! {
     /// True once the current request has called [`end_active_period`].
@@ -59,12 +60,13 @@ pub(crate) struct SlotQueue {
     state: Mutex<SlotQueueState>,
 }
 
-/// Whenever the lock is released, no waiting request could start.
+/// Waiting requests are started whenever a request arrives, stops being active, ends, or reaches the end of its wait.
 #[derive(Default)]
 struct SlotQueueState {
     running: CollectionShares,
     active: CollectionShares,
     waiting: CollectionShares,
+    minimum_rate: MinimumRate,
     /// Orders all arrivals and starts.
     sequence: u64,
     /// The callers that have a running or a waiting request.
@@ -115,12 +117,18 @@ impl SlotQueue {
     }
 
     /// Returns a slot, or `None` if the request gets none within `max_wait` or is displaced from a full queue. It
-    /// waits while its collection has `window` active requests.
+    /// waits while its collection has `window` active requests and has used up its [`MinimumRate`].
     pub(crate) async fn acquire(&self, key: CallerKey, window: f64, max_wait: Duration) -> Option<RequestSlot<'_>> {
         let mut waited = Duration::ZERO;
         if let Some(mut place) = self.start_or_enqueue(key, window, max_wait) {
             let enqueued_at = Instant::now();
-            tokio::time::timeout(max_wait, &mut place.granted).await.ok()?.ok()?;
+            if let Ok(granted) = tokio::time::timeout(max_wait, &mut place.granted).await {
+                granted.ok()?;
+            } else {
+                // On a stalled node, nothing else may have passed on what the minimum rate has allowed meanwhile.
+                self.state.lock().grant_free_slots(self.limits);
+                place.granted.try_recv().ok()?;
+            }
             waited = enqueued_at.elapsed();
         }
         Some(RequestSlot { queue: self, key, is_active: true, window, load: None, waited })
@@ -135,12 +143,11 @@ impl SlotQueue {
     /// Returns `None` if the request has taken a free slot.
     fn start_or_enqueue(&self, key: CallerKey, window: f64, max_wait: Duration) -> Option<SlotWaitGuard<'_>> {
         let mut state = self.state.lock();
-        if let Some(caller) = state.callers.get_mut(&key)
-            && caller.window != window
-        {
+        if let Some(caller) = state.callers.get_mut(&key) {
             caller.window = window;
-            state.grant_free_slots(self.limits);
         }
+        // What a new window or the minimum rate allows goes to the waiting requests first.
+        state.grant_free_slots(self.limits);
         if state.has_free_slot(key.collection, window, self.limits) {
             state.record_start(key);
             return None;
@@ -168,15 +175,17 @@ impl SlotQueue {
 
 impl SlotQueueState {
     fn has_free_slot(&self, collection: CollectionId, window: f64, limits: SlotLimits) -> bool {
+        let is_within_window = (self.active.held_by(collection) as f64) < window;
         self.running.fits(collection, 1, limits.max_running)
             && self.active.fits(collection, 1, limits.max_active)
-            && (self.active.held_by(collection) as f64) < window
+            && (is_within_window || self.minimum_rate.allows_start(collection))
     }
 
     fn record_start(&mut self, key: CallerKey) {
         self.sequence += 1;
         self.running.add(key.collection, 1);
         self.active.add(key.collection, 1);
+        self.minimum_rate.record_start(key.collection);
         let caller = self.callers.entry(key).or_default();
         caller.running_count += 1;
         caller.last_turn = self.sequence;
@@ -217,7 +226,9 @@ impl SlotQueueState {
     }
 
     fn grant_free_slots(&mut self, limits: SlotLimits) {
-        while let Some((key, waiter)) = self.take_next_waiter(limits) {
+        while self.waiting.total() > 0
+            && let Some((key, waiter)) = self.take_next_waiter(limits)
+        {
             if waiter.grant.send(()).is_ok() {
                 self.record_start(key);
             }
@@ -257,12 +268,16 @@ impl RequestSlot<'_> {
             polled
         });
         let output = HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await;
-        if self.is_active && self.window < 1.0 {
+        if self.is_active && self.window < 1.0 && !self.is_below_minimum_rate() {
             let paced_duration = started_at.elapsed().div_f64(self.window).min(active_period);
             timer.as_mut().reset(started_at + paced_duration);
             timer.await; // The slot stays taken, which leaves its processor to other collections.
         }
         output
+    }
+
+    fn is_below_minimum_rate(&self) -> bool {
+        self.queue.state.lock().minimum_rate.allows_start(self.key.collection)
     }
 
     fn deactivate(&mut self) {
@@ -378,9 +393,16 @@ mod tests {
         assert_eq!(queue.acquire(OTHER_COLLECTION, UNTHROTTLED, WAIT).await.unwrap().waited, Duration::ZERO);
     }
 
+    async fn use_up_minimum_rate(queue: &SlotQueue) {
+        for _ in 0..MIN_STARTS_PER_SECOND {
+            queue.acquire(NO_KEY, UNTHROTTLED, WAIT).await.unwrap();
+        }
+    }
+
     /// Returns the waits in milliseconds of three simultaneous requests with a window of a quarter.
     async fn throttled_waits_ms(duration: Duration) -> Vec<u128> {
         let queue = &queue(9, 9);
+        use_up_minimum_rate(queue).await;
         let requests = (0..3).map(|_| async move {
             let slot = queue.acquire(NO_KEY, 0.25, WAIT).await.unwrap();
             let waited_ms = slot.waited.as_millis();
@@ -398,6 +420,48 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_that_wait_for_a_failed_node_do_not_block_the_window() {
         assert_eq!(throttled_waits_ms(3 * WAIT).await, [0, 33, 66]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_collection_starts_thirty_requests_in_each_second_even_if_no_timer_fires() {
+        let queue = queue(999, 9);
+        // The slots are never run, so they stay active like those of a stalled node.
+        let mut slots = Vec::new();
+        for second in 1..=3 {
+            while let Some(slot) = queue.acquire(NO_KEY, 0.25, WAIT).now_or_never() {
+                slots.push(slot.unwrap());
+            }
+            assert_eq!(slots.len(), 30 * second);
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_within_the_minimum_rate_is_neither_refused_nor_paced() {
+        let queue = queue(9, 9);
+        use_up_minimum_rate(&queue).await;
+        let _stalled = queue.acquire(NO_KEY, 0.25, WAIT).await;
+        let slot = queue.acquire(NO_KEY, 0.25, WAIT).await.unwrap();
+        assert_eq!(slot.waited, WAIT);
+
+        let started_at = Instant::now();
+        slot.run(tokio::time::sleep(Duration::from_millis(2)).boxed()).await; // the request, on a paused clock
+        assert_eq!(started_at.elapsed(), Duration::from_millis(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_minimum_rate_does_not_add_to_what_the_window_allows_a_flood() {
+        let queue = &queue(9, 999);
+        use_up_minimum_rate(queue).await;
+        let start_count = &Cell::new(0);
+        let requests = (0..1_000).map(|arrival_ms| async move {
+            tokio::time::sleep(Duration::from_millis(arrival_ms)).await; // the arrival, on a paused clock
+            let slot = queue.acquire(NO_KEY, 0.25, WAIT).await.unwrap();
+            start_count.set(start_count.get() + 1);
+            slot.run(tokio::time::sleep(Duration::from_millis(5)).boxed()).await; // the request, on a paused clock
+        });
+        tokio::time::timeout(Duration::from_millis(990), join_all(requests)).await.unwrap_err();
+        assert_eq!(start_count.get(), 50);
     }
 
     #[tokio::test(start_paused = true)]

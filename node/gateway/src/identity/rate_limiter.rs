@@ -23,6 +23,23 @@ impl RateLimiter {
         self.refilled_at = refilled_at;
         Ok(())
     }
+
+    /// Returns true if [`RateLimiter::try_acquire`] would admit an event.
+    pub(crate) fn would_admit(mut self, now: Duration, per_second: u32, burst: u32) -> bool {
+        self.try_acquire(now, per_second, burst).is_ok()
+    }
+
+    /// Counts an event that happens in any case. One above the rate empties the bucket, but leaves no debt.
+    pub(crate) fn acquire_saturating(&mut self, now: Duration, per_second: u32, burst: u32) {
+        let interval = Duration::from_secs(1) / per_second.max(1);
+        let refilled_at = self.refilled_at.max(now) + interval;
+        self.refilled_at = refilled_at.min(now + interval * burst);
+    }
+
+    /// Returns true if the whole burst is available at the monotonic time `now`.
+    pub(crate) fn is_refilled(&self, now: Duration) -> bool {
+        self.refilled_at <= now
+    }
 }
 
 #[cfg(test)]

@@ -323,9 +323,11 @@ impl FaultBackend for DrillBackend {
             FaultKind::TransferLeader => {
                 Err("the API cannot transfer leadership directly; use `drain` instead".to_owned())
             }
-            FaultKind::Train | FaultKind::ImportVectors | FaultKind::Activate | FaultKind::RollBack => {
-                Err("a drill does not change which model is live".to_owned())
-            }
+            FaultKind::Train
+            | FaultKind::ImportVectors
+            | FaultKind::ImportRanker
+            | FaultKind::Activate
+            | FaultKind::RollBack => Err("a drill does not change which model is live".to_owned()),
             _ => {
                 Err("a drill can only kill, pause, restart, drain, move and recover; use `--backend local`".to_owned())
             }

@@ -108,6 +108,8 @@ named! {
         Train = "train",
         /// Uploads vectors of items and users, and starts the job that imports them.
         ImportVectors = "import-vectors",
+        /// Uploads trees, and starts the job that makes them the ranker of a version.
+        ImportRanker = "import-ranker",
         /// Activates a staged model version.
         Activate = "activate",
         /// Reactivates the previous model version.
@@ -185,6 +187,7 @@ impl FaultKind {
             | FaultKind::TransferLeader
             | FaultKind::Train
             | FaultKind::ImportVectors
+            | FaultKind::ImportRanker
             | FaultKind::Activate
             | FaultKind::RollBack
             | FaultKind::RestartWith => FaultLayer::Operator,
@@ -335,6 +338,7 @@ pub enum Fault {
     },
     Train,
     ImportVectors,
+    ImportRanker,
     Activate {
         /// Defaults to the newest staged version.
         version: Option<u64>,
@@ -398,6 +402,7 @@ impl Fault {
             Fault::TransferLeader { .. } => FaultKind::TransferLeader,
             Fault::Train => FaultKind::Train,
             Fault::ImportVectors => FaultKind::ImportVectors,
+            Fault::ImportRanker => FaultKind::ImportRanker,
             Fault::Activate { .. } => FaultKind::Activate,
             Fault::RollBack => FaultKind::RollBack,
             Fault::RestartWith { .. } => FaultKind::RestartWith,
@@ -452,6 +457,7 @@ impl Fault {
             Fault::Join { .. }
             | Fault::Train
             | Fault::ImportVectors
+            | Fault::ImportRanker
             | Fault::Activate { .. }
             | Fault::RollBack
             | Fault::SplitShard(_)
@@ -507,6 +513,7 @@ impl Fault {
             Fault::Join { .. }
             | Fault::Train
             | Fault::ImportVectors
+            | Fault::ImportRanker
             | Fault::Activate { .. }
             | Fault::RollBack
             | Fault::SplitShard(_)

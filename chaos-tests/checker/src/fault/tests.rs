@@ -97,6 +97,7 @@ fn fault_of_kind(
         FaultKind::CancelSplit => Fault::CancelSplit(group),
         FaultKind::Train => Fault::Train,
         FaultKind::ImportVectors => Fault::ImportVectors,
+        FaultKind::ImportRanker => Fault::ImportRanker,
         FaultKind::Activate => Fault::Activate { version: (percent > 50).then_some(u64::from(number)) },
         FaultKind::RollBack => Fault::RollBack,
         FaultKind::RestartWith => Fault::RestartWith { on, version: "previous".to_owned() },

@@ -29,6 +29,7 @@ impl fmt::Display for Fault {
             Fault::Join { zone: None }
             | Fault::Train
             | Fault::ImportVectors
+            | Fault::ImportRanker
             | Fault::RollBack
             | Fault::Activate { version: None } => {
                 write!(f, "{verb}")
@@ -81,6 +82,7 @@ impl FromStr for Fault {
             FaultKind::CancelSplit => Fault::CancelSplit(words.group()?),
             FaultKind::Train => Fault::Train,
             FaultKind::ImportVectors => Fault::ImportVectors,
+            FaultKind::ImportRanker => Fault::ImportRanker,
             FaultKind::RollBack => Fault::RollBack,
             FaultKind::Partition
             | FaultKind::OneWay

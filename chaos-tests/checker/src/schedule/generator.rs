@@ -231,6 +231,7 @@ impl FaultSpace {
             FaultKind::CancelSplit => Fault::CancelSplit(self.random_shard(rng)),
             FaultKind::Train => Fault::Train,
             FaultKind::ImportVectors => Fault::ImportVectors,
+            FaultKind::ImportRanker => Fault::ImportRanker,
             FaultKind::Activate => Fault::Activate { version: None },
             FaultKind::RollBack => Fault::RollBack,
             FaultKind::RestartWith => Fault::RestartWith { on, version: "previous".to_owned() },

@@ -26,6 +26,25 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Trains a small model for enough epochs that a later fault can interrupt the job.
 const TRAIN_ARGS: [&str; 7] = ["train", "--algorithm", "ials", "--dim", "32", "--epochs", "120"];
 
+/// Two splits in LightGBM's format, which prefer items that suit the user, and among those the popular ones.
+const RANKER_FILE: &str = "\
+tree
+num_tree_per_iteration=1
+feature_names=embedding.cosine popularity
+Tree=0
+split_feature=0 1
+threshold=0.2 2
+decision_type=2 2
+left_child=-1 -2
+right_child=1 -3
+leaf_value=1 2 4
+leaf_count=6 1 1
+is_linear=0
+end of trees
+";
+/// One row for each leaf of [`RANKER_FILE`].
+const RANKER_SAMPLES: &str = "embedding.cosine,popularity,score\n0,3,1\n0.5,1,2\n0.5,3,4\n";
+
 /// The exit code of the CLI for an invalid command line, which it reports before it sends anything.
 const USAGE_EXIT_CODE: i32 = 2;
 
@@ -84,6 +103,11 @@ impl LocalBackend {
                 let users = self.write_vector_file("u")?;
                 apply(&["models", "import-vectors", &items, "--users", &users, "--holdout", "0"])
             }
+            Fault::ImportRanker => {
+                let ranker = self.write_input_file("ranker.txt", RANKER_FILE)?;
+                let samples = self.write_input_file("samples.csv", RANKER_SAMPLES)?;
+                apply(&["models", "import-ranker", &ranker, "--samples", &samples, "--dim", "8", "--force"])
+            }
             Fault::RollBack => apply(&["models", "rollback"]),
             Fault::Activate { version } => match version.or(self.activatable_version(collection)?) {
                 Some(version) => apply(&["models", "activate", &version.to_string()]),
@@ -100,7 +124,12 @@ impl LocalBackend {
             let (y, x) = f64::from(number).sin_cos();
             text += &format!("{id_prefix}{number},{x},{y}\n");
         }
-        let path = self.cluster.dir().join(format!("vectors-{id_prefix}.csv"));
+        self.write_input_file(&format!("vectors-{id_prefix}.csv"), &text)
+    }
+
+    /// Writes a file for a command to read, and returns its path.
+    fn write_input_file(&self, name: &str, text: &str) -> Result<String> {
+        let path = self.cluster.dir().join(name);
         std::fs::write(&path, text)?;
         Ok(path.display().to_string())
     }

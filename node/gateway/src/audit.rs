@@ -9,7 +9,7 @@ mod writer;
 
 pub use writer::{AuditSettings, AuditWriter};
 
-use crate::identity::rate_limiter::RateLimiter;
+use crate::rate_limiter::RateLimiter;
 use docent_api::operations::{AuditCategory, Operation};
 use docent_runtime::Clock;
 use docent_types::api_key::{ApiKey, ApiKeyId};

@@ -4,4 +4,3 @@ pub mod authenticator;
 pub mod browser;
 pub mod principal;
 pub mod pseudonyms;
-pub(crate) mod rate_limiter;

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `settings` | the `[gateway]` table of a node's settings |
 //! | `id_generator` | event ids, recommendation ids and idempotency keys |
+//! | `rate_limiter` | the token bucket behind the limits on rates |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | `identity`, `audit` | keys, roles and pseudonyms, and the audit log |
 //! | `admission`, `counters` | the slots and the memory budget for clients, and the counts of requests |
@@ -24,6 +25,7 @@ pub mod gateway;
 pub mod id_generator;
 pub mod identity;
 mod query_server;
+mod rate_limiter;
 pub mod routing;
 pub mod settings;
 pub mod state;

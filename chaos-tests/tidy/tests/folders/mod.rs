@@ -40,13 +40,17 @@ const NODE_FOLDERS: &FolderTable = &[
 const GATEWAY_FOLDERS: &FolderTable = &[
     ("settings", &[]),
     ("id_generator", &[]),
+    ("rate_limiter", &[]),
     ("routing", &["settings", "id_generator"]),
-    ("identity", &[]),
-    ("audit", &["identity"]),
-    ("admission", &[]),
+    ("identity", &["rate_limiter"]),
+    ("audit", &["rate_limiter"]),
+    ("admission", &["rate_limiter"]),
     ("counters", &["admission"]),
     ("state", &[]),
-    ("gateway", &["settings", "id_generator", "routing", "identity", "audit", "admission", "counters", "state"]),
+    (
+        "gateway",
+        &["settings", "id_generator", "rate_limiter", "routing", "identity", "audit", "admission", "counters", "state"],
+    ),
     ("data", &["id_generator", "routing", "identity", "admission", "state", "gateway"]),
     ("query_server", &["settings", "gateway"]),
 ];

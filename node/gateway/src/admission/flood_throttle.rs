@@ -4,8 +4,7 @@
 //! queues of the runtime and of the kernel. That wait is measured as the lateness of a timer, which neither an election
 //! nor a slow network raises. It controls the *window*, the number of active requests that each busy collection may
 //! have. A window below one means pauses between requests, as in Kumar et al., "Swift: Delay is Simple and Effective
-//! for Congestion Control in the Datacenter", SIGCOMM 2020. It applies only above a
-//! [minimum rate](super::minimum_rate).
+//! for Congestion Control in the Datacenter", SIGCOMM 2020. The window applies only above the `MinimumRate`.
 
 use crate::admission::CallerClass;
 use docent_types::{CollectionId, Result};

@@ -3,7 +3,7 @@
 //! On a node that is short of processors, even a light load has many unfinished requests and looks like a flood. The
 //! timers that release its slots are then late too, so this rate is counted by the clock.
 
-use crate::identity::rate_limiter::RateLimiter;
+use crate::rate_limiter::RateLimiter;
 use docent_types::CollectionId;
 use std::collections::BTreeMap;
 use tokio::time::Instant;

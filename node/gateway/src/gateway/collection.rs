@@ -5,7 +5,7 @@ use super::{CoordinatorClient, Gateway, GatewayInner};
 use crate::identity::authenticator::CREATION_PROPAGATION_TIMEOUT;
 use crate::identity::browser::permission_denied;
 use crate::identity::pseudonyms::CollectionPseudonymKeys;
-use crate::identity::rate_limiter::RateLimiter;
+use crate::rate_limiter::RateLimiter;
 use crate::routing::router::ShardRouter;
 use crate::state::known_items::KnownItems;
 use crate::state::traffic::TrafficRecorder;

@@ -3,7 +3,7 @@
 //! Nothing here calls a coordinator, and nothing is cached: a key stops working as soon as the copy says so.
 
 use super::principal::Principal;
-use super::rate_limiter::RateLimiter;
+use crate::rate_limiter::RateLimiter;
 use docent_runtime::{Clock, Deadline};
 use docent_security::api_key::{self, KeyRejection};
 use docent_security::data_key::DataKey;

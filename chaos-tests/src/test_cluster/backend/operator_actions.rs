@@ -106,7 +106,7 @@ impl LocalBackend {
             Fault::ImportRanker => {
                 let ranker = self.write_input_file("ranker.txt", RANKER_FILE)?;
                 let samples = self.write_input_file("samples.csv", RANKER_SAMPLES)?;
-                apply(&["models", "import-ranker", &ranker, "--samples", &samples, "--dim", "8", "--force"])
+                apply(&["models", "import-ranker", &ranker, "--samples", &samples, "--dim", "8"])
             }
             Fault::RollBack => apply(&["models", "rollback"]),
             Fault::Activate { version } => match version.or(self.activatable_version(collection)?) {

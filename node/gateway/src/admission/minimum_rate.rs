@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 pub(super) const MIN_STARTS_PER_SECOND: u32 = 30;
-/// After the node has stalled, the requests of up to a second's wait are due together.
-const MAX_START_BURST: u32 = MIN_STARTS_PER_SECOND;
+/// This makes up for timers that are a third of a second late. A new flood gets it too, so it must stay small.
+const MAX_START_BURST: u32 = 10;
 
 /// Tracks how much of the minimum rate each collection has used.
 pub(super) struct MinimumRate {

@@ -423,17 +423,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_throttled_collection_starts_thirty_requests_in_each_second_even_if_no_timer_fires() {
+    async fn a_throttled_collection_starts_thirty_requests_in_a_second_even_if_no_timer_fires() {
         let queue = queue(999, 9);
+        use_up_minimum_rate(&queue).await;
         // The slots are never run, so they stay active like those of a stalled node.
         let mut slots = Vec::new();
-        for second in 1..=3 {
+        for _ in 0..5 {
+            tokio::time::advance(Duration::from_millis(200)).await;
             while let Some(slot) = queue.acquire(NO_KEY, 0.25, WAIT).now_or_never() {
                 slots.push(slot.unwrap());
             }
-            assert_eq!(slots.len(), 30 * second);
-            tokio::time::advance(Duration::from_secs(1)).await;
         }
+        assert_eq!(slots.len(), 30);
     }
 
     #[tokio::test(start_paused = true)]

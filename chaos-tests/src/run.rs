@@ -152,10 +152,12 @@ fn record_history(
     }
 
     let is_finished = AtomicBool::new(false);
+    let has_faults = !scenario.steps.is_empty() || scenario.space.is_some();
     let monitor = ClusterMonitor {
         history_writers: &history_writers,
         gateway_tracker: &gateway_tracker,
         is_stopped: &is_finished,
+        is_latency_test: scenario.expect.slowdown_max.is_some() && !has_faults,
     };
     let mut phase_runner = PhaseRunner::new(backend, scenario, *options, &history_writer, &gateway_tracker, &clients);
     let outcome = std::thread::scope(|scope| {

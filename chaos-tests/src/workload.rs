@@ -70,6 +70,8 @@ pub struct WorkloadRunner<'a> {
     /// The model versions that responses have named.
     seen_versions: Mutex<BTreeSet<u64>>,
     is_adding_items: AtomicBool,
+    /// Whether any flooding client has received a list.
+    was_flood_served: AtomicBool,
 }
 
 impl<'a> WorkloadRunner<'a> {
@@ -95,6 +97,7 @@ impl<'a> WorkloadRunner<'a> {
             last_ack_us: Mutex::default(),
             seen_versions: Mutex::default(),
             is_adding_items: AtomicBool::new(workload.new_items > 0),
+            was_flood_served: AtomicBool::new(false),
         }
     }
 
@@ -181,7 +184,7 @@ impl<'a> WorkloadRunner<'a> {
     /// Sends requests until [`WorkloadRunner::stop`] is called.
     ///
     /// # Errors
-    /// Fails if a client thread panicked or the events of new items were not acknowledged.
+    /// Fails if a client thread panicked, the events of new items were not acknowledged, or a flood got no list.
     pub fn run(&self) -> Result<()> {
         std::thread::scope(|scope| {
             let writers = scope.spawn(|| {
@@ -216,6 +219,7 @@ impl<'a> WorkloadRunner<'a> {
             for flooder in flooders {
                 flooder.join().map_err(|_| anyhow!("a flooding client panicked"))??;
             }
+            self.check_flood_was_served()?;
             read_result.and(write_result).and(crawl_result).and(new_items_result).context("the workload failed")
         })
     }

@@ -17,6 +17,9 @@ use std::time::Duration;
 const GAUGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval at which the cluster metadata is polled.
 const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval of both polls in a latency test. It has no failover to time, and frequent polls would distort its
+/// result: rendering the metrics page costs a node more than a query does.
+const LATENCY_TEST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time-out for one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -28,11 +31,18 @@ pub struct ClusterMonitor<'a> {
     /// The nodes to poll.
     pub gateway_tracker: &'a GatewayTracker,
     pub is_stopped: &'a AtomicBool,
+    /// Whether the scenario limits the latency of queries and injects no fault.
+    pub is_latency_test: bool,
 }
 
 impl<'a> ClusterMonitor<'a> {
     fn is_running(&self) -> bool {
         !self.is_stopped.load(Ordering::SeqCst)
+    }
+
+    fn wait_for_next_poll(&self, usual_interval: Duration) {
+        let interval = if self.is_latency_test { LATENCY_TEST_POLL_INTERVAL } else { usual_interval };
+        std::thread::sleep(interval);
     }
 
     /// Spawns one thread that polls the cluster metadata and one per node, including nodes that join later. They run
@@ -50,7 +60,7 @@ impl<'a> ClusterMonitor<'a> {
                 for (history_writer, recorded) in self.history_writers.iter().zip(&mut recorded) {
                     self.poll_metadata(history_writer, recorded);
                 }
-                std::thread::sleep(METADATA_POLL_INTERVAL);
+                self.wait_for_next_poll(METADATA_POLL_INTERVAL);
             }
         });
     }
@@ -77,7 +87,7 @@ impl<'a> ClusterMonitor<'a> {
                 }
             }
             previous_terms = led_terms;
-            std::thread::sleep(GAUGE_POLL_INTERVAL);
+            self.wait_for_next_poll(GAUGE_POLL_INTERVAL);
         }
     }
 

@@ -4,6 +4,7 @@ use super::{RETRY_PAUSE, RETRY_TIMEOUT, SEED_BATCH_SIZE, WorkloadRunner, is_acke
 use crate::credentials;
 use anyhow::{Result, ensure};
 use docent_checker::history::ClientCall;
+use docent_runtime::BlockingExecutor;
 use socket2::SockRef;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -14,10 +15,15 @@ use std::time::{Duration, Instant};
 const EVENTS_PER_NEW_ITEM: u32 = 5;
 /// The number of requests that a flooding client pipelines. Their responses exceed any socket buffer.
 const PIPELINED_REQUESTS: usize = 500;
+/// Flooding clients stand for other machines. At the normal priority, their own half of a hundred TLS handshakes would
+/// take the processors from the nodes. Their requests are pipelined, so they need little time to keep the nodes busy.
+const FLOODER_NICENESS: u8 = 19;
 /// The number of bytes that a slow client reads per second.
 const SLOW_READ_BYTES: usize = 1 << 10;
 /// The size of a fast client's read buffer.
 const FAST_READ_BYTES: usize = 1 << 16;
+/// The start of a successful response.
+const OK_STATUS_LINE: &[u8] = b"HTTP/1.1 200 ";
 
 impl WorkloadRunner<'_> {
     /// Waits for the chaos phase, then writes the events of all new items.
@@ -56,6 +62,7 @@ impl WorkloadRunner<'_> {
     /// Pipelines hundreds of requests for long lists, from the start of the chaos phase until the load stops. If
     /// `is_slow` is set, the responses are read very slowly.
     pub(super) fn flood_with_requests(&self, number: usize, is_slow: bool) -> Result<()> {
+        BlockingExecutor::Os.lower_priority(FLOODER_NICENESS)?;
         if !self.wait_for_chaos() {
             return Ok(());
         }
@@ -80,7 +87,12 @@ impl WorkloadRunner<'_> {
         stream.write_all(requests)?;
         let mut buffer = vec![0; FAST_READ_BYTES];
         // Read until all responses have arrived and the read times out, or the node closes the connection.
-        while !self.read_pacer.is_stopped() && stream.read(&mut buffer)? > 0 {}
+        while !self.read_pacer.is_stopped() {
+            match stream.read(&mut buffer)? {
+                0 => break,
+                length => self.record_flood_response(&buffer[..length]),
+            }
+        }
         Ok(())
     }
 
@@ -96,10 +108,28 @@ impl WorkloadRunner<'_> {
         while !self.read_pacer.is_stopped() {
             match stream.read(&mut buffer) {
                 Ok(0) => break,
-                Ok(_) => std::thread::sleep(Duration::from_secs(1)),
+                Ok(length) => {
+                    self.record_flood_response(&buffer[..length]);
+                    std::thread::sleep(Duration::from_secs(1));
+                }
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
                 Err(error) => return Err(error),
             }
+        }
+        Ok(())
+    }
+
+    fn record_flood_response(&self, received: &[u8]) {
+        if received.starts_with(OK_STATUS_LINE) {
+            self.was_flood_served.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Fails if a flood has run without getting a single list, because such a run would pass without testing anything.
+    pub(super) fn check_flood_was_served(&self) -> Result<()> {
+        let has_flooders = self.workload.slow_readers > 0 || self.workload.greedy_readers > 0;
+        if has_flooders && self.read_pacer.has_chaos_started() {
+            ensure!(self.was_flood_served.load(Ordering::SeqCst), "no flooding client got a list from /v1/popular");
         }
         Ok(())
     }

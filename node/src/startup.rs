@@ -68,7 +68,7 @@ use docent_runtime::{
     BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, RecentAlerts, StorageEngineKind, Supervisor,
 };
 use docent_security::data_key::DataKey;
-use docent_security::server_tls::{self, CertificateFiles};
+use docent_security::server_tls::{CertificateFiles, ServerTls};
 use docent_serving::cache::{CachePool, QueryCache};
 use docent_serving::shard_popularity::ShardPopularity;
 use docent_store::StateStore;
@@ -296,7 +296,8 @@ impl Node {
         let identity = NodeIdentity::open(&meta_store, process.clone())?;
         let certificates = NodeCertificates::open(&settings, &platform, &meta_store, process.tls().clone())?;
         let certificates = Arc::new(certificates);
-        let background = BackgroundRuntime::start(platform.threads, settings.train.niceness).map_err(internal_error)?;
+        let background = BackgroundRuntime::start("docent-bulk", platform.threads, settings.train.niceness)
+            .map_err(internal_error)?;
         let peers = GrpcPeerClient::new(process, platform.net.clone(), background.clone());
         let (metadata_publisher, local_metadata) = watch::channel(Arc::new(stored_metadata));
         let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone(), local_metadata);
@@ -988,9 +989,9 @@ impl NodeDependencies {
             let reloads =
                 query_tls::reload_on_change(files.clone(), self.platform.clock.clone(), self.platform.threads);
             self.supervisor.spawn_cancellable("certificate files", OnExit::Fatal, reloads);
-            Some(server_tls::acceptor(files.clone())?)
+            Some(ServerTls::start(files.clone(), self.platform.threads)?)
         } else if self.settings.gateway.uses_tls(self.settings.is_query_port_loopback()) {
-            Some(server_tls::acceptor(self.peers.identity().tls().server_certificate())?)
+            Some(ServerTls::start(self.peers.identity().tls().server_certificate(), self.platform.threads)?)
         } else {
             None
         };

@@ -57,10 +57,7 @@ impl CaCertificates {
     pub fn client_config(&self) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.0.iter().cloned());
-        // The provider's own first choice is P-384, which would cost the node far more for each connection.
-        let mut provider = rustls::crypto::ring::default_provider();
-        provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-        ClientConfig::builder_with_provider(Arc::new(provider))
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions of TLS")
             .with_root_certificates(roots)

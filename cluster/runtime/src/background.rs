@@ -1,5 +1,5 @@
-//! A separate tokio runtime for low-priority async work, whose threads run at the same niceness as training. Bulk
-//! transfers run here, because on the main runtime they would delay queries.
+//! A separate tokio runtime with few threads, for async work that would delay queries on the main runtime. A node has
+//! one for bulk transfers, at the same niceness as training, and one for the TLS handshakes of its clients.
 
 use crate::task_output::TaskOutput;
 use crate::threads::BlockingExecutor;
@@ -11,10 +11,11 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The runtime gets one thread for this many processors. One thread transfers about 1 GB/s.
+/// The runtime gets one thread for this many processors. One thread transfers about 1 GB/s, or completes a few hundred
+/// handshakes a second.
 const PROCESSORS_PER_THREAD: usize = 4;
 
-/// A runtime for low-priority async work. Clones share it; it shuts down when the last is dropped.
+/// A runtime for async work that must not delay queries. Clones share it; it shuts down when the last is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct BackgroundRuntime {
     /// `None` if work runs on the caller's runtime: a simulation has only one thread, and a coordinator does not train.
@@ -39,16 +40,16 @@ impl BackgroundRuntime {
     ///
     /// # Errors
     /// Fails if the operating system cannot start the threads.
-    pub fn start(executor: BlockingExecutor, niceness: u8) -> io::Result<BackgroundRuntime> {
+    pub fn start(thread_name: &'static str, executor: BlockingExecutor, niceness: u8) -> io::Result<BackgroundRuntime> {
         if executor == BlockingExecutor::Inline {
             return Ok(BackgroundRuntime::default());
         }
         let runtime = Builder::new_multi_thread()
             .worker_threads(executor.parallelism().div_ceil(PROCESSORS_PER_THREAD))
-            .thread_name("docent-bulk")
+            .thread_name(thread_name)
             .on_thread_start(move || {
                 if let Err(error) = executor.lower_priority(niceness) {
-                    tracing::warn!(%error, niceness, "cannot lower thread priority; bulk transfers may slow queries");
+                    tracing::warn!(%error, thread_name, niceness, "cannot lower thread priority; queries may be slow");
                 }
             })
             .enable_all()
@@ -88,7 +89,7 @@ mod tests {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let initial = niceness();
         for (executor, increase) in [(BlockingExecutor::Os, 5), (BlockingExecutor::Inline, 0)] {
-            let background = BackgroundRuntime::start(executor, 5).unwrap();
+            let background = BackgroundRuntime::start("docent-bulk", executor, 5).unwrap();
             assert_eq!(background.run(async move { niceness() }).await.unwrap(), (initial + increase).min(19));
         }
         assert_eq!(niceness(), initial);
@@ -96,7 +97,7 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_the_future_cancels_the_work() {
-        let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
+        let background = BackgroundRuntime::start("docent-bulk", BlockingExecutor::Os, 0).unwrap();
         let (alive, dropped) = oneshot::channel::<()>();
         let mut work = Box::pin(background.run(async move {
             let _alive = alive;
@@ -109,7 +110,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_clone_can_be_dropped_on_the_background_runtime() {
-        let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
+        let background = BackgroundRuntime::start("docent-bulk", BlockingExecutor::Os, 0).unwrap();
         let last_clone = background.clone();
         let handle = background.handle().unwrap().clone();
         let (start_sender, start_receiver) = oneshot::channel::<()>();

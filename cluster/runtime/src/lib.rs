@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`background`] | a low-priority runtime for async work that must not delay queries |
+//! | [`background`] | a separate runtime for async work that must not delay queries |
 //! | [`clock`] | the clock trait, the system clock and a manual clock for tests |
 //! | [`cpu_share`] | the processor time that a thread gets, and when it can afford to yield |
 //! | [`deadline`] | request deadlines |

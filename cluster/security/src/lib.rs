@@ -46,13 +46,11 @@ pub(crate) fn internal_error(action: &str, error: impl std::fmt::Display) -> doc
 
 /// Returns the cryptography that every TLS connection of Docent uses.
 ///
-/// X25519 is the preferred key exchange. The provider's own first choice is P-384, which is so slow in ring that a
-/// burst of new connections, as every failover brings, delays queries past their deadlines.
+/// A rustls server chooses P-384 whenever both sides support it, in whatever order they list their key exchanges.
+/// Putting the cheaper X25519 first would therefore only add a round trip.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to every build")]
 pub fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    std::sync::Arc::new(provider)
+    std::sync::Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[cfg(test)]
@@ -60,9 +58,9 @@ mod tests {
     use rustls::NamedGroup;
 
     #[test]
-    fn x25519_is_preferred_and_the_nist_curves_are_still_accepted() {
+    fn clients_without_p384_can_use_x25519_or_p256() {
         let groups: Vec<NamedGroup> = super::tls_provider().kx_groups.iter().map(|group| group.name()).collect();
-        assert_eq!(groups[0], NamedGroup::X25519);
-        assert!(groups.contains(&NamedGroup::secp256r1) && groups.contains(&NamedGroup::secp384r1));
+        assert!(groups.contains(&NamedGroup::X25519));
+        assert!(groups.contains(&NamedGroup::secp256r1));
     }
 }

@@ -1,6 +1,7 @@
 //! TLS on a port that serves clients, and certificate files that are reloaded when they change.
 
 use crate::{internal_error, tls_provider};
+use docent_runtime::{BackgroundRuntime, BlockingExecutor};
 use docent_types::{Error, Result};
 use p256::pkcs8::der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use p256::pkcs8::der::{self, Decode, SliceReader, Tag, Tagged};
@@ -13,26 +14,57 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use zeroize::Zeroizing;
 
 const CERTIFICATE_SETTING: &str = "gateway.tls_certificate_file";
 const KEY_SETTING: &str = "gateway.tls_key_file";
 /// The size limit of each file. A chain of large certificates takes a few kilobytes.
 const MAX_FILE_BYTES: u64 = 256 << 10;
+const HANDSHAKE_THREAD_NAME: &str = "docent-tls";
+/// Handshakes keep the normal priority, because health probes must be able to connect to a busy node.
+const HANDSHAKE_NICENESS: u8 = 0;
 
-/// Returns an acceptor for TLS 1.2 and 1.3 that offers HTTP/2 and HTTP/1.1, and asks for no client certificate.
+/// The server's side of TLS 1.2 and 1.3. It offers HTTP/2 and HTTP/1.1, and asks for no client certificate.
 ///
-/// # Errors
-/// `Internal` if the TLS library supports neither version.
-pub fn acceptor(certificate: Arc<dyn ResolvesServerCert>) -> Result<TlsAcceptor> {
-    let mut config = rustls::ServerConfig::builder_with_provider(tls_provider())
-        .with_protocol_versions(rustls::ALL_VERSIONS)
-        .map_err(|error| internal_error("configure TLS", error))?
-        .with_no_client_auth()
-        .with_cert_resolver(certificate);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+/// A handshake costs more than most queries, and clients whose queries are slow open further connections. Handshakes
+/// therefore run on threads of their own, so that a burst of them does not hold up the established connections. Clones
+/// share these threads.
+#[derive(Clone)]
+pub struct ServerTls {
+    acceptor: TlsAcceptor,
+    handshake_runtime: BackgroundRuntime,
+}
+
+impl ServerTls {
+    /// Starts the threads for handshakes.
+    ///
+    /// # Errors
+    /// `Internal` if the TLS library supports neither version, or if the threads cannot be started.
+    pub fn start(certificate: Arc<dyn ResolvesServerCert>, executor: BlockingExecutor) -> Result<ServerTls> {
+        let mut config = rustls::ServerConfig::builder_with_provider(tls_provider())
+            .with_protocol_versions(rustls::ALL_VERSIONS)
+            .map_err(|error| internal_error("configure TLS", error))?
+            .with_no_client_auth()
+            .with_cert_resolver(certificate);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let handshake_runtime = BackgroundRuntime::start(HANDSHAKE_THREAD_NAME, executor, HANDSHAKE_NICENESS)
+            .map_err(|error| internal_error("start the threads for TLS handshakes", error))?;
+        Ok(ServerTls { acceptor: TlsAcceptor::from(Arc::new(config)), handshake_runtime })
+    }
+
+    /// Completes the handshake with a client. Dropping the future closes the socket.
+    ///
+    /// # Errors
+    /// Fails if the socket fails, or if either side rejects the handshake.
+    pub async fn accept<S>(&self, socket: S) -> io::Result<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        self.handshake_runtime.run(self.acceptor.accept(socket)).await?
+    }
 }
 
 /// A certificate chain and its private key from two PEM files, which may be the same file.
@@ -185,6 +217,50 @@ fn file_error(setting: &'static str, path: &Path, problem: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parking_lot::Mutex;
+    use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+    use tokio_rustls::TlsConnector;
+
+    /// Records the name of the thread on which a handshake asks for the certificate.
+    #[derive(Debug)]
+    struct ThreadRecordingResolver {
+        certificate: Arc<CertifiedKey>,
+        thread_name: Mutex<Option<String>>,
+    }
+
+    impl ResolvesServerCert for ThreadRecordingResolver {
+        fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+            *self.thread_name.lock() = std::thread::current().name().map(str::to_owned);
+            Some(self.certificate.clone())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_handshake_runs_on_a_separate_thread_and_agrees_on_p384_without_a_retry() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let chain = vec![certificate_expiring_in(2999, &key).der().clone()];
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(chain.clone());
+        let private_key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        let certificate = Arc::new(CertifiedKey::from_der(chain, private_key, &tls_provider()).unwrap());
+        let resolver = Arc::new(ThreadRecordingResolver { certificate, thread_name: Mutex::default() });
+        let server = ServerTls::start(resolver.clone(), BlockingExecutor::Os).unwrap();
+        let client_config = ClientConfig::builder_with_provider(tls_provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let client = TlsConnector::from(Arc::new(client_config));
+
+        let (client_socket, server_socket) = tokio::io::duplex(64 << 10);
+        let connect = client.connect("localhost".try_into().unwrap(), client_socket);
+        let (_client_stream, server_stream) = tokio::try_join!(connect, server.accept(server_socket)).unwrap();
+
+        assert_eq!(resolver.thread_name.lock().as_deref(), Some(HANDSHAKE_THREAD_NAME));
+        let (_, connection) = server_stream.get_ref();
+        assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), NamedGroup::secp384r1);
+        assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
+    }
 
     fn certificate_expiring_in(year: i32, key: &rcgen::KeyPair) -> rcgen::Certificate {
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();

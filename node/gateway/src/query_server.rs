@@ -4,10 +4,10 @@ use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use docent_runtime::listener::ConnectionLimits;
 use docent_runtime::{LimitedListener, Supervisor};
+use docent_security::server_tls::ServerTls;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
-use tokio_rustls::TlsAcceptor;
 
 /// Renders the process's metrics in the Prometheus text format.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
@@ -20,7 +20,7 @@ pub trait QueryServer: Send + Sync {
         gateway: &Gateway,
         render_metrics: RenderMetrics,
         port: LimitedListener,
-        tls: Option<TlsAcceptor>,
+        tls: Option<ServerTls>,
         supervisor: &Supervisor,
     );
 

@@ -210,7 +210,7 @@ async fn a_stalled_reader_applies_backpressure_to_the_server() {
 
 #[tokio::test]
 async fn only_training_calls_run_on_the_background_runtime() {
-    let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
+    let background = BackgroundRuntime::start("docent-bulk", BlockingExecutor::Os, 0).unwrap();
     let (supervisor, peers, _) = serve_with_background(ClusterId(1), &background).await;
     let test_thread = std::thread::current().name().unwrap().to_owned();
     assert_eq!(thread(&peers, ServiceId::Train).await, "docent-bulk");
@@ -223,7 +223,7 @@ async fn only_training_calls_run_on_the_background_runtime() {
 
 #[tokio::test]
 async fn silent_clients_do_not_block_others_and_unserved_protocols_are_disconnected() {
-    let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
+    let background = BackgroundRuntime::start("docent-bulk", BlockingExecutor::Os, 0).unwrap();
     let (_supervisor, peers, _) = serve_with_background(ClusterId(1), &background).await;
     let addr = peers.identity().address(SERVER).unwrap();
     let mut silent = Vec::new();

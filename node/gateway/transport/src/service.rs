@@ -20,12 +20,12 @@ use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
 use docent_runtime::listener::EvictableSocket;
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
+use docent_security::server_tls::ServerTls;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
-use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 
 /// Maximum size of a request's head: 64 KiB for the path and query string, and as much for the headers.
@@ -71,7 +71,7 @@ impl QueryServer for ApiServer {
         gateway: &Gateway,
         render_metrics: RenderMetrics,
         port: LimitedListener,
-        tls: Option<TlsAcceptor>,
+        tls: Option<ServerTls>,
         supervisor: &Supervisor,
     ) {
         supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, {
@@ -138,7 +138,7 @@ pub fn serve(
     render_metrics: RenderMetrics,
     console_files: &ConsoleFiles,
     mut port: LimitedListener,
-    tls: Option<TlsAcceptor>,
+    tls: Option<ServerTls>,
     supervisor: &Supervisor,
 ) {
     let memory_budgets = gateway.pools().map(|pool| pool.memory_budget.clone());
@@ -208,13 +208,15 @@ fn connection_builder(settings: &GatewaySettings) -> Builder<TokioExecutor> {
 async fn serve_client(
     http: Builder<TokioExecutor>,
     socket: EvictableSocket,
-    acceptor: Option<TlsAcceptor>,
+    server_tls: Option<ServerTls>,
     handler: ConnectionHandler,
     supervisor: Supervisor,
 ) -> docent_types::Result<()> {
-    let Some(acceptor) = acceptor else { return serve_connection(http, Box::new(socket), handler, supervisor).await };
+    let Some(server_tls) = server_tls else {
+        return serve_connection(http, Box::new(socket), handler, supervisor).await;
+    };
     let stream = tokio::select! {
-        stream = tls::accept(&acceptor, socket, &http) => stream,
+        stream = tls::accept(&server_tls, socket, &http) => stream,
         () = supervisor.cancelled() => None,
     };
     match stream {

@@ -1,6 +1,6 @@
 //! The TLS handshake of the query port, and the response to a client that speaks plaintext to it.
 //!
-//! Both run on the connection's own task, so they never delay the listener. Neither counts as a request. The listener
+//! The connection's own task awaits both, so they never delay the listener. Neither counts as a request. The listener
 //! therefore closes such a connection after `gateway.first_request_timeout_ms`, and prefers it when it needs a slot.
 
 use crate::connection::{self, RequestService};
@@ -10,13 +10,13 @@ use axum::http::{HeaderValue, Request, Version, header};
 use axum::response::{IntoResponse, Response};
 use docent_proto::convert::error::to_status;
 use docent_runtime::listener::EvictableSocket;
+use docent_security::server_tls::ServerTls;
 use docent_types::Error;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto::Builder;
 use std::future::{pending, ready};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// The first byte that a TLS client sends: the content type of a handshake record (RFC 8446, section 5.1).
@@ -31,7 +31,7 @@ type PeekedSocket = BufReader<EvictableSocket>;
 ///
 /// TLS is layered over the evictable socket, so evictions and the detection of stalls work as without it.
 pub(crate) async fn accept(
-    acceptor: &TlsAcceptor,
+    server_tls: &ServerTls,
     socket: EvictableSocket,
     http: &Builder<TokioExecutor>,
 ) -> Option<TlsStream<PeekedSocket>> {
@@ -44,7 +44,7 @@ pub(crate) async fn accept(
         return None;
     }
 
-    match acceptor.accept(socket).await {
+    match server_tls.accept(socket).await {
         Ok(mut stream) => {
             stream.get_mut().1.set_buffer_limit(Some(MAX_SEND_BUFFER_BYTES));
             Some(stream)

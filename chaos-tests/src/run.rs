@@ -187,6 +187,7 @@ fn record_history(
     let history = recorder.into_history();
     outcome?;
     ensure!(!options.is_cancelled.load(Ordering::SeqCst), "the run was cancelled");
+    clients.iter().try_for_each(WorkloadRunner::check_flood_was_served)?;
     history
 }
 

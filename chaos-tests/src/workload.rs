@@ -184,7 +184,7 @@ impl<'a> WorkloadRunner<'a> {
     /// Sends requests until [`WorkloadRunner::stop`] is called.
     ///
     /// # Errors
-    /// Fails if a client thread panicked, the events of new items were not acknowledged, or a flood got no list.
+    /// Fails if a client thread panicked or the events of new items were not acknowledged.
     pub fn run(&self) -> Result<()> {
         std::thread::scope(|scope| {
             let writers = scope.spawn(|| {
@@ -219,7 +219,6 @@ impl<'a> WorkloadRunner<'a> {
             for flooder in flooders {
                 flooder.join().map_err(|_| anyhow!("a flooding client panicked"))??;
             }
-            self.check_flood_was_served()?;
             read_result.and(write_result).and(crawl_result).and(new_items_result).context("the workload failed")
         })
     }

@@ -126,9 +126,8 @@ impl WorkloadRunner<'_> {
     }
 
     /// Fails if a flood has run without getting a single list, because such a run would pass without testing anything.
-    pub(super) fn check_flood_was_served(&self) -> Result<()> {
-        let has_flooders = self.workload.slow_readers > 0 || self.workload.greedy_readers > 0;
-        if has_flooders && self.read_pacer.has_chaos_started() {
+    pub(crate) fn check_flood_was_served(&self) -> Result<()> {
+        if self.workload.slow_readers > 0 || self.workload.greedy_readers > 0 {
             ensure!(self.was_flood_served.load(Ordering::SeqCst), "no flooding client got a list from /v1/popular");
         }
         Ok(())

@@ -36,6 +36,8 @@ const HANDSHAKE_NICENESS: u8 = 0;
 pub struct ServerTls {
     acceptor: TlsAcceptor,
     handshake_runtime: BackgroundRuntime,
+    /// The handshakes that have not started wait for this lock, in the order of their arrival.
+    start_queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ServerTls {
@@ -52,7 +54,7 @@ impl ServerTls {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let handshake_runtime = BackgroundRuntime::start(HANDSHAKE_THREAD_NAME, executor, HANDSHAKE_NICENESS)
             .map_err(|error| internal_error("start the threads for TLS handshakes", error))?;
-        Ok(ServerTls { acceptor: TlsAcceptor::from(Arc::new(config)), handshake_runtime })
+        Ok(ServerTls { acceptor: TlsAcceptor::from(Arc::new(config)), handshake_runtime, start_queue: Arc::default() })
     }
 
     /// Completes the handshake with a client. Dropping the future closes the socket.
@@ -63,8 +65,21 @@ impl ServerTls {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        self.handshake_runtime.run(self.acceptor.accept(socket)).await?
+        let acceptor = self.acceptor.clone();
+        let start_queue = self.start_queue.clone();
+        let handshake = async move {
+            yield_to_started_handshakes(&start_queue).await;
+            acceptor.accept(socket).await
+        };
+        self.handshake_runtime.run(handshake).await?
     }
+}
+
+/// Lets new handshakes start one at a time, each after the started ones that can make progress. Otherwise none of a
+/// burst would finish until all had started, and all could time out. The lock is never held while waiting for a client.
+async fn yield_to_started_handshakes(start_queue: &tokio::sync::Mutex<()>) {
+    let _first_in_queue = start_queue.lock().await;
+    tokio::task::yield_now().await;
 }
 
 /// A certificate chain and its private key from two PEM files, which may be the same file.
@@ -217,46 +232,79 @@ fn file_error(setting: &'static str, path: &Path, problem: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use parking_lot::Mutex;
-    use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+    use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, RootCertStore};
+    use tokio::io::AsyncWriteExt;
     use tokio_rustls::TlsConnector;
 
-    /// Records the name of the thread on which a handshake asks for the certificate.
+    /// Records the name of the thread on which each handshake asks for the certificate.
     #[derive(Debug)]
     struct ThreadRecordingResolver {
         certificate: Arc<CertifiedKey>,
-        thread_name: Mutex<Option<String>>,
+        thread_names: Mutex<Vec<String>>,
     }
 
     impl ResolvesServerCert for ThreadRecordingResolver {
         fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-            *self.thread_name.lock() = std::thread::current().name().map(str::to_owned);
+            self.thread_names.lock().extend(std::thread::current().name().map(str::to_owned));
             Some(self.certificate.clone())
         }
     }
 
-    #[tokio::test]
-    async fn a_handshake_runs_on_a_separate_thread_and_agrees_on_p384_without_a_retry() {
+    fn start_server() -> (ServerTls, Arc<ThreadRecordingResolver>, Arc<ClientConfig>) {
         let key = rcgen::KeyPair::generate().unwrap();
         let chain = vec![certificate_expiring_in(2999, &key).der().clone()];
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(chain.clone());
         let private_key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let certificate = Arc::new(CertifiedKey::from_der(chain, private_key, &tls_provider()).unwrap());
-        let resolver = Arc::new(ThreadRecordingResolver { certificate, thread_name: Mutex::default() });
+        let resolver = Arc::new(ThreadRecordingResolver { certificate, thread_names: Mutex::default() });
         let server = ServerTls::start(resolver.clone(), BlockingExecutor::Os).unwrap();
         let client_config = ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let client = TlsConnector::from(Arc::new(client_config));
+        (server, resolver, Arc::new(client_config))
+    }
+
+    #[tokio::test]
+    async fn the_first_handshake_of_a_burst_finishes_before_most_others_start() {
+        const BURST_SIZE: usize = 4_000;
+        let (server, resolver, client_config) = start_server();
+        let mut other_client = ClientConnection::new(client_config.clone(), "localhost".try_into().unwrap()).unwrap();
+        let mut client_hello = Vec::new();
+        other_client.write_tls(&mut client_hello).unwrap();
+
+        let (client_socket, server_socket) = tokio::io::duplex(64 << 10);
+        let mut first_accept = server.accept(server_socket).boxed();
+        assert!((&mut first_accept).now_or_never().is_none());
+        let mut burst = Vec::new();
+        for _ in 0..BURST_SIZE {
+            let (mut client_socket, server_socket) = tokio::io::duplex(64 << 10);
+            client_socket.write_all(&client_hello).await.unwrap();
+            let mut accept = server.accept(server_socket).boxed();
+            assert!((&mut accept).now_or_never().is_none());
+            burst.push((client_socket, accept));
+        }
+        let connect = TlsConnector::from(client_config).connect("localhost".try_into().unwrap(), client_socket);
+        tokio::try_join!(connect, first_accept).unwrap();
+
+        let started_count = resolver.thread_names.lock().len();
+        assert!(started_count < BURST_SIZE / 2, "{started_count} handshakes started before the first one finished");
+    }
+
+    #[tokio::test]
+    async fn a_handshake_runs_on_a_separate_thread_and_agrees_on_p384_without_a_retry() {
+        let (server, resolver, client_config) = start_server();
+        let client = TlsConnector::from(client_config);
 
         let (client_socket, server_socket) = tokio::io::duplex(64 << 10);
         let connect = client.connect("localhost".try_into().unwrap(), client_socket);
         let (_client_stream, server_stream) = tokio::try_join!(connect, server.accept(server_socket)).unwrap();
 
-        assert_eq!(resolver.thread_name.lock().as_deref(), Some(HANDSHAKE_THREAD_NAME));
+        assert_eq!(*resolver.thread_names.lock(), [HANDSHAKE_THREAD_NAME]);
         let (_, connection) = server_stream.get_ref();
         assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), NamedGroup::secp384r1);
         assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));

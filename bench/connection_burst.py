@@ -95,6 +95,8 @@ def measure(port: int, context: ssl.SSLContext, count: int) -> None:
     while burst.is_alive():
         latencies_ms.append(probe_ms(connection))
         time.sleep(PROBE_INTERVAL_S)
+    if burst.exitcode != 0:
+        raise SystemExit("the burst failed")
     print(f"open connection: median {statistics.median(latencies_ms):.1f} ms, at most {max(latencies_ms):.1f} ms")
 
 

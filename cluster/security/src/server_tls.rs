@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use zeroize::Zeroizing;
@@ -36,8 +37,9 @@ const HANDSHAKE_NICENESS: u8 = 0;
 pub struct ServerTls {
     acceptor: TlsAcceptor,
     handshake_runtime: BackgroundRuntime,
-    /// The handshakes that have not started wait for this lock, in the order of their arrival.
-    start_queue: Arc<tokio::sync::Mutex<()>>,
+    /// The handshakes that have not started wait here, in the order of their arrival. There is a permit for each
+    /// thread, because tokio runs the next holder of a permit on the thread that released it.
+    start_queue: Arc<Semaphore>,
 }
 
 impl ServerTls {
@@ -54,7 +56,9 @@ impl ServerTls {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let handshake_runtime = BackgroundRuntime::start(HANDSHAKE_THREAD_NAME, executor, HANDSHAKE_NICENESS)
             .map_err(|error| internal_error("start the threads for TLS handshakes", error))?;
-        Ok(ServerTls { acceptor: TlsAcceptor::from(Arc::new(config)), handshake_runtime, start_queue: Arc::default() })
+        let thread_count = handshake_runtime.handle().map_or(1, |handle| handle.metrics().num_workers());
+        let start_queue = Arc::new(Semaphore::new(thread_count));
+        Ok(ServerTls { acceptor: TlsAcceptor::from(Arc::new(config)), handshake_runtime, start_queue })
     }
 
     /// Completes the handshake with a client. Dropping the future closes the socket.
@@ -75,10 +79,12 @@ impl ServerTls {
     }
 }
 
-/// Lets new handshakes start one at a time, each after the started ones that can make progress. Otherwise none of a
-/// burst would finish until all had started, and all could time out. The lock is never held while waiting for a client.
-async fn yield_to_started_handshakes(start_queue: &tokio::sync::Mutex<()>) {
-    let _first_in_queue = start_queue.lock().await;
+/// Gives started handshakes precedence over a new one. Otherwise none of a burst would finish until all had started,
+/// and all could time out. No permit is held while waiting for a client.
+///
+/// This relies on tokio running other ready tasks before one that yields. It does not promise that, so a test checks.
+async fn yield_to_started_handshakes(start_queue: &Semaphore) {
+    let _permit = start_queue.acquire().await;
     tokio::task::yield_now().await;
 }
 
@@ -271,8 +277,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_handshake_of_a_burst_finishes_before_most_others_start() {
-        const BURST_SIZE: usize = 4_000;
         let (server, resolver, client_config) = start_server();
+        let burst_size = 4_000 * server.start_queue.available_permits();
         let mut other_client = ClientConnection::new(client_config.clone(), "localhost".try_into().unwrap()).unwrap();
         let mut client_hello = Vec::new();
         other_client.write_tls(&mut client_hello).unwrap();
@@ -281,7 +287,7 @@ mod tests {
         let mut first_accept = server.accept(server_socket).boxed();
         assert!((&mut first_accept).now_or_never().is_none());
         let mut burst = Vec::new();
-        for _ in 0..BURST_SIZE {
+        for _ in 0..burst_size {
             let (mut client_socket, server_socket) = tokio::io::duplex(64 << 10);
             client_socket.write_all(&client_hello).await.unwrap();
             let mut accept = server.accept(server_socket).boxed();
@@ -292,7 +298,7 @@ mod tests {
         tokio::try_join!(connect, first_accept).unwrap();
 
         let started_count = resolver.thread_names.lock().len();
-        assert!(started_count < BURST_SIZE / 2, "{started_count} handshakes started before the first one finished");
+        assert!(started_count < burst_size / 2, "{started_count} handshakes started before the first one finished");
     }
 
     #[tokio::test]

@@ -22,7 +22,7 @@ const FLOODER_NICENESS: u8 = 19;
 const SLOW_READ_BYTES: usize = 1 << 10;
 /// The size of a fast client's read buffer.
 const FAST_READ_BYTES: usize = 1 << 16;
-/// The start of a successful response.
+/// The first bytes of an HTTP/1.1 response with status 200.
 const OK_STATUS_LINE: &[u8] = b"HTTP/1.1 200 ";
 
 impl WorkloadRunner<'_> {

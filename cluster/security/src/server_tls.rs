@@ -82,7 +82,7 @@ impl ServerTls {
 /// Gives started handshakes precedence over a new one. Otherwise none of a burst would finish until all had started,
 /// and all could time out. No permit is held while waiting for a client.
 ///
-/// This relies on tokio running other ready tasks before one that yields. It does not promise that, so a test checks.
+/// Tokio runs other ready tasks before one that yields, but does not guarantee that order. A test below checks it.
 async fn yield_to_started_handshakes(start_queue: &Semaphore) {
     let _permit = start_queue.acquire().await;
     tokio::task::yield_now().await;

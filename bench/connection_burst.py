@@ -104,6 +104,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="the docent binary")
     parser.add_argument("--connections", type=int, default=2_000)
+    parser.add_argument("--offer-p384", action="store_true", help="send the P-384 key share in the first ClientHello")
     parser.add_argument("--base-port", type=int, default=18_600, help="as for `docent up`")
     arguments = parser.parse_args()
 
@@ -113,8 +114,8 @@ def main() -> None:
         cluster = LocalCluster(arguments.binary.resolve(), Path(directory), arguments.base_port)
         try:
             context = ssl.create_default_context(cafile=start_with_tls(cluster))
-            # The node would ask for this key exchange anyway, after a further round trip.
-            context.set_ecdh_curve("secp384r1")
+            if arguments.offer_p384:
+                context.set_ecdh_curve("secp384r1")
             measure(arguments.base_port + 1, context, arguments.connections)
         finally:
             cluster.stop()

@@ -34,7 +34,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-train", &["types", "placement", "model", "runtime"]),
     ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "rules"]),
     ("docent-rules", &["types", "placement"]),
-    ("docent-algorithms", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
+    ("docent-scoring", &["types", "model"]),
+    ("docent-algorithms", &["types", "placement", "proto", "shard", "index", "model", "scoring", "serving", "train"]),
     ("docent-pipeline", &["types", "placement", "runtime", "proto", "rules"]),
     ("docent-gateway", &["api", "placement", "proto", "rpc", "rules", "runtime", "security", "types"]),
     (
@@ -170,8 +171,16 @@ const OWNERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that must stay pure: they may not depend on any crate in the next list, even transitively.
-const PURE: &[&str] =
-    &["docent-types", "docent-api", "docent-placement", "docent-shard", "docent-index", "docent-model", "docent-rules"];
+const PURE: &[&str] = &[
+    "docent-types",
+    "docent-api",
+    "docent-placement",
+    "docent-shard",
+    "docent-index",
+    "docent-model",
+    "docent-rules",
+    "docent-scoring",
+];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 fn root() -> PathBuf {

@@ -1,0 +1,50 @@
+//! Adds the model terms of a plan to the ranker's scores.
+
+use crate::{ItemEvidence, RankedCandidate, TermContext};
+use docent_model::ranker::FeatureVector;
+
+/// A part of a score that belongs to a model version.
+#[derive(Clone, Copy, Debug)]
+pub struct ModelTerm {
+    /// The name in explanations, metrics and stored models. It must never change.
+    pub name: &'static str,
+    /// One sentence for the documentation.
+    pub description: &'static str,
+    /// Returns what the term adds to a candidate's log odds. It must be finite, and 0 if no data supports the term.
+    pub log_odds: fn(&TermContext<'_>, &RankedCandidate<'_>) -> f32,
+}
+
+/// The model terms of one request.
+#[derive(Clone, Debug)]
+pub struct ModelScorer<'a> {
+    context: TermContext<'a>,
+    terms: &'a [ModelTerm],
+    unit: f32,
+}
+
+impl<'a> ModelScorer<'a> {
+    /// `unit` is the positive difference between two of the ranker's scores that stands for a factor of e in the odds.
+    pub fn new(terms: &'a [ModelTerm], context: TermContext<'a>, unit: f32) -> ModelScorer<'a> {
+        ModelScorer { context, terms, unit }
+    }
+
+    /// Iterates over the name of each term and what it adds to a candidate's score, on the ranker's scale.
+    pub fn contributions<'c>(
+        &'c self,
+        ranker_score: f32,
+        features: &'c FeatureVector,
+        evidence: &'c ItemEvidence,
+    ) -> impl Iterator<Item = (&'static str, f32)> {
+        let candidate = RankedCandidate { ranker_log_odds: ranker_score / self.unit, features, evidence };
+        self.terms.iter().map(move |term| (term.name, self.unit * (term.log_odds)(&self.context, &candidate)))
+    }
+
+    /// Adds the terms to the ranker's `scores`. All three slices have one entry for each candidate.
+    pub fn add_terms(&self, scores: &mut [f32], features: &[FeatureVector], evidence: &[ItemEvidence]) {
+        for ((score, features), evidence) in scores.iter_mut().zip(features).zip(evidence) {
+            for (_, contribution) in self.contributions(*score, features, evidence) {
+                *score += contribution;
+            }
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The terms of the scoring plans, one file each.
+
+pub mod attributes;
+pub mod cart;
+pub mod cold_start;
+pub mod distance;
+pub mod freshness;
+pub mod same_order;
+pub mod shared_term;

@@ -131,6 +131,12 @@ pub fn with_norm(mut vector: Vec<f32>, norm: f32) -> Vec<f32> {
     vector
 }
 
+/// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.
+#[inline]
+pub fn log_scale(score: f32, unit: f32) -> f32 {
+    if score > 0.0 { ln(1.0 + f64::from(score) / f64::from(unit)) as f32 } else { 0.0 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

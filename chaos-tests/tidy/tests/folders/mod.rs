@@ -79,7 +79,18 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("users", &["listing", "purge_status"]),
 ];
 
+const ALGORITHM_FOLDERS: &FolderTable = &[
+    ("part", &[]),
+    ("windows", &["part"]),
+    ("items", &["part", "windows"]),
+    ("channels", &["part", "windows", "items"]),
+    ("ranker", &["part", "windows", "items", "channels"]),
+    ("composite", &["part", "windows", "items", "channels", "ranker"]),
+    ("presets", &["channels", "ranker", "composite"]),
+];
+
 const CRATES: &[(&str, &FolderTable)] = &[
+    ("node/algorithms/src", ALGORITHM_FOLDERS),
     ("node/src", NODE_FOLDERS),
     ("node/gateway/src", GATEWAY_FOLDERS),
     ("node/gateway/handlers/src", HANDLER_FOLDERS),

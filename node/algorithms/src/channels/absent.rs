@@ -1,7 +1,7 @@
 //! The stand-in for a channel that has no effect.
 
-use super::{CandidateList, CandidateRequest, ChannelIndex, ChannelScores, ChannelSearch};
-use crate::composite::{CompositeQuery, IndexedItems};
+use super::{CandidateList, CandidateRequest, ChannelIndex, ChannelScores, ChannelSearch, CompositeQuery};
+use crate::items::IndexedItems;
 use docent_types::Result;
 
 /// The index of a channel that a version lacks, and the search of a query that has nothing for a channel.

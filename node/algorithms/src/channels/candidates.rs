@@ -1,6 +1,6 @@
 //! The candidates that channels propose, and the order in which they are chosen.
 
-use crate::composite::IndexedItems;
+use crate::items::IndexedItems;
 use docent_index::{ExclusionSet, Exclusions, SparseScores};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;

@@ -31,9 +31,12 @@ pub mod ials;
 pub mod imported;
 pub mod nearby;
 pub mod orders;
+pub(crate) mod own_history;
 pub mod popular;
+mod query;
 pub mod repeats;
 pub mod sequence;
+mod statistics;
 pub mod transitions;
 pub mod trending;
 pub mod vectors;
@@ -42,8 +45,12 @@ pub(crate) use absent::AbsentChannel;
 pub use candidates::{Candidate, CandidateList, CandidateRequest};
 pub use continuation::{Continuation, EarlierParts};
 pub(crate) use event_types::EventTypeTable;
+pub use own_history::PastLikes;
+pub use query::CompositeQuery;
+pub(crate) use query::{LONG_TERM, PreferredTerms, SHORT_TERM};
+pub(crate) use statistics::{CatalogStatistics, SearchLimits};
 
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters, PastLikes};
+use crate::items::{IndexedItems, ItemEntry};
 use crate::part::PartRange;
 use docent_model::trend::ItemLikeTrend;
 use docent_train::TrainError;
@@ -54,6 +61,7 @@ use docent_train::worker::TrainingSession;
 use docent_types::Result;
 use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSettings;
+use sequence::SequenceModel;
 use std::fmt::Debug;
 use std::sync::Arc;
 use vectors::ItemVectors;
@@ -76,8 +84,9 @@ use vectors::retriever::VectorRetriever;
 /// ```
 /// use docent_algorithms::channels::{
 ///     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+///     CompositeQuery,
 /// };
-/// use docent_algorithms::composite::{CompositeQuery, IndexedItems};
+/// use docent_algorithms::items::IndexedItems;
 ///
 /// struct EditorsChoice;
 ///
@@ -151,7 +160,7 @@ pub trait ChannelTrainer: Sync {
     }
 
     /// Returns true if serving needs the global part of the run's model. It is then stored as the channel's
-    /// [section](ModelParameters::channel_section). That of the vector channel is always stored.
+    /// [section](ChannelInput::global_section). That of the vector channel is always stored.
     fn has_global_section(&self) -> bool {
         false
     }
@@ -188,7 +197,11 @@ pub trait ChannelTrainer: Sync {
 
 /// What a channel builds its index from.
 pub struct ChannelInput<'a> {
-    pub model: &'a Arc<ModelParameters>,
+    /// The channel's section of the global part. It is empty if the channel has no global parameters.
+    pub global_section: &'a [u8],
+    pub(crate) statistics: &'a Arc<CatalogStatistics>,
+    pub(crate) search_limits: SearchLimits,
+    pub(crate) sequence: Option<&'a SequenceModel>,
     /// The trained items of the shard.
     pub items: &'a IndexedItems,
     /// The channel's own model parts, in the order of the items. Empty for a channel without a trainer.

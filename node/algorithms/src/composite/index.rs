@@ -3,11 +3,9 @@
 
 mod reasons;
 
-use super::items::{IndexedItems, ItemEntry};
-use super::like_counts::{CountHistory, LikeCounts, TimedLikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
-use super::query::{CompositeQuery, ContentPayload};
+use super::query::ContentPayload;
 use super::query_encoding::{decode_shared_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
@@ -17,7 +15,10 @@ use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    CompositeQuery,
 };
+use crate::items::like_counts::{CountHistory, LikeCounts, TimedLikeCounts, decay_buckets};
+use crate::items::{IndexedItems, ItemEntry};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
 use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
 use crate::ranker::{ModelRanker, RankerKind};
@@ -157,10 +158,10 @@ impl CompositeIndex {
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
         let mut channels: Vec<Box<dyn ChannelIndex>> = Vec::with_capacity(preset.channels.len());
         for channel in preset.channels {
-            if model.channel_section(channel.name()).is_none() {
+            let Some(global_section) = model.channel_section(channel.name()) else {
                 channels.push(Box::new(AbsentChannel));
                 continue;
-            }
+            };
             let mut ranges = Vec::new();
             if channel.trainer().is_some() {
                 for ((part, vector_part), &first_number) in parts.iter().zip(&vector_parts).zip(&first_numbers) {
@@ -170,7 +171,10 @@ impl CompositeIndex {
                 }
             }
             let input = ChannelInput {
-                model: &model,
+                global_section,
+                statistics: &model.statistics,
+                search_limits: model.search_limits,
+                sequence: model.sequence.as_ref(),
                 items: &items,
                 parts: &ranges,
                 vectors: &vectors,

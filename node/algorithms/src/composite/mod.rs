@@ -8,37 +8,28 @@
 //! |---|---|
 //! | `preset` | a list of channels and a kind of ranker, as an algorithm that can be trained and served |
 //! | `parameters` | the global part: statistics of the catalog, the ranker and a section for each channel |
-//! | `query` | the query, built from a user's history and the request's context |
+//! | `query` | building the query from a user's history and the request's context |
 //! | `query_encoding` | the named sections in which a query travels between nodes |
-//! | `own_history` | the visits and repeats of a history |
 //! | `user_priors` | what is added to the ranker's scores for a user's attributes, first likes and places |
-//! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
-//! | `index`, `items` | retrieval and ranking on one item shard |
+//! | `index` | retrieval and ranking on one item shard |
 //! | `similarity` | the score of similar items |
+//! | `first_release` | the frozen layouts of 0.1.0, whose models and queries contain no names |
 //! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
+mod first_release;
 mod index;
-mod items;
-mod like_counts;
 mod memory;
-mod own_history;
 mod parameters;
 mod preset;
 mod query;
-pub(crate) mod query_encoding;
+mod query_encoding;
 mod serving_model;
 mod similarity;
 mod training;
 mod user_priors;
 
-pub use items::{IndexedItems, ItemEntry};
-pub(crate) use like_counts::{CountsAtRequest, LEADER_HORIZONS};
-pub use own_history::PastLikes;
-pub(crate) use parameters::{CatalogStatistics, SearchLimits};
 pub use parameters::{CompositeGlobal, ModelParameters};
 pub use preset::CompositePreset;
-pub use query::CompositeQuery;
-pub(crate) use query::{LONG_TERM, SHORT_TERM};
 pub use training::{CompositeBlob, CompositeRequest};

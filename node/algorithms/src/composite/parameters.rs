@@ -1,27 +1,24 @@
 //! The global part of a composite model, which every node holds.
 
 use super::CompositePreset;
+use super::first_release::{self, PositionalGlobal};
 use super::query_encoding::QueryLayout;
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
-use crate::channels::Channel;
-use crate::channels::content::{ContentChannel, ItemAttributeTypes, TextAnalysis, extract_terms, own_id_term};
+use crate::channels::content::ContentChannel;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
 use crate::channels::graph::GraphChannel;
 use crate::channels::ials::IalsGlobal;
 use crate::channels::imported::channel::{ImportedChannel, ImportedParameters};
-use crate::channels::nearby::{NearbyChannel, TravelRange};
+use crate::channels::nearby::NearbyChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
-use crate::first_release::{self, PositionalGlobal};
-use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code, decode_exact};
-use crate::ranker::features::windows::FeatureWindows;
-use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
+use crate::channels::{CatalogStatistics, Channel, SearchLimits};
+use crate::part::{ChannelSections, GlobalPart, PartFormatError, algorithm_code, decode_exact};
+use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker, TravelRange};
 use bytes::Bytes;
-use docent_model::content::{SparseVector, Vocabulary};
-use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
 use docent_model::term_priors::TermPriors;
 use docent_train::wire;
@@ -29,99 +26,7 @@ use docent_types::context::ContextFeature;
 use docent_types::item::Item;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// What a version has learned about content, context and time. It is empty for a model that uses only ids.
-///
-/// This layout is released. What a new channel learns belongs in that channel's section.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct CatalogStatistics {
-    /// False if the model ignores the items' metadata.
-    pub(crate) has_content: bool,
-    /// The attribute types at training time. A schema change takes effect with the next version.
-    pub(crate) attribute_types: ItemAttributeTypes,
-    /// Reduces item embeddings so that they can be indexed as terms.
-    pub(crate) projection: PcaProjection,
-    pub(crate) vocabulary: Vocabulary,
-    /// Item popularity conditional on each context feature and user attribute.
-    pub(crate) priors: BTreeMap<ContextFeature, ContextPrior>,
-    /// True if the hour and the weekday are context features (the `time_context` setting).
-    pub(crate) has_clock: bool,
-    /// True if the schema had an anonymity threshold, so that pairs of items come from several users.
-    pub(crate) has_anonymity_threshold: bool,
-    pub(crate) windows: FeatureWindows,
-}
-
-impl CatalogStatistics {
-    /// Extracts the features that the model uses from an item's metadata.
-    pub(crate) fn extract_content(&self, item: &Item) -> ItemContent {
-        if !self.has_content {
-            return ItemContent::default();
-        }
-        let analysis = self.text_analysis();
-        let mut content = extract_terms(item, &self.attribute_types, &self.windows.features, analysis);
-        // An id that no tag refers to is not content, and would give every item an unknown term.
-        let own_id = own_id_term(item, analysis);
-        if !self.vocabulary.contains(own_id) {
-            content.terms.retain(|(term, _)| *term != own_id);
-        }
-        content
-    }
-
-    /// Returns the analysis that produced the vocabulary's terms.
-    pub(crate) fn text_analysis(&self) -> TextAnalysis {
-        if self.vocabulary.extension.is_some() { TextAnalysis::Subwords } else { TextAnalysis::FirstRelease }
-    }
-
-    /// Returns the priors of those `features` that have one.
-    pub(crate) fn priors_for(&self, features: &[ContextFeature]) -> Vec<&ContextPrior> {
-        features.iter().filter_map(|feature| self.priors.get(feature)).collect()
-    }
-
-    /// Returns an item's TF-IDF vector.
-    pub(crate) fn tf_idf_vector(&self, content: &ItemContent) -> SparseVector {
-        self.vocabulary.vector(&content.all_terms(&self.projection))
-    }
-}
-
-/// How much of the catalog a query may read.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct SearchLimits {
-    /// The `search_items_max` setting: the number of vectors that a query reads across all shards.
-    max_items: usize,
-    /// True if the model has more items than that, so that retrieval is approximate.
-    pub(crate) is_pruned: bool,
-}
-
-impl SearchLimits {
-    /// A query reads the champions of at least this many terms.
-    const MIN_TERMS_PER_QUERY: usize = 32;
-
-    pub(crate) fn new(max_items: u32, item_count: usize) -> SearchLimits {
-        SearchLimits { max_items: max_items as usize, is_pruned: item_count > max_items as usize }
-    }
-
-    /// Returns the limits for a catalog of `item_count` items, which includes those that are not trained.
-    pub(crate) fn for_catalog(self, item_count: usize) -> SearchLimits {
-        SearchLimits { is_pruned: item_count > self.max_items, ..self }
-    }
-
-    /// Returns the number of content postings that a query reads in a large catalog, across all shards.
-    pub(crate) fn max_postings(self) -> usize {
-        self.max_items / 4
-    }
-
-    /// Returns the number of items that the content channel lists for a common term.
-    pub(crate) fn max_champions(self) -> u32 {
-        if self.is_pruned { self.max_postings().div_ceil(Self::MIN_TERMS_PER_QUERY) as u32 } else { u32::MAX }
-    }
-
-    /// Returns the number of items that the vector channel scans.
-    pub(crate) fn vector_head_size(self) -> usize {
-        if self.is_pruned { self.max_items } else { usize::MAX }
-    }
-}
 
 /// The global part of a composite model.
 #[derive(Serialize, Deserialize)]
@@ -244,7 +149,7 @@ impl CompositeGlobal {
 /// The decoded global part, whose names have been matched with the channels and features of this binary.
 #[derive(Debug)]
 pub struct ModelParameters {
-    pub(crate) statistics: CatalogStatistics,
+    pub(crate) statistics: Arc<CatalogStatistics>,
     pub(crate) search_limits: SearchLimits,
     channels: ChannelSections,
     pub(crate) features: ModelFeatures,
@@ -283,7 +188,7 @@ impl ModelParameters {
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
             travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
             similarity: if is_positional { None } else { global.similarity_scorer()? },
-            statistics: global.statistics,
+            statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,
             channels: global.channels,
             query_layout: if is_positional { QueryLayout::FirstRelease } else { QueryLayout::Sections },

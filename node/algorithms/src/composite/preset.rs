@@ -1,5 +1,6 @@
 //! [`CompositePreset`]: a list of channels and a kind of ranker, as an algorithm that can be trained and served.
 
+use super::first_release;
 use super::memory::estimate_composite_memory;
 use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;
@@ -8,11 +9,10 @@ use crate::channels::graph::GraphAlgorithm;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer, Continuation};
-use crate::first_release;
 use crate::ranker::features::ExtraFeature;
-use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
 use crate::ranker::{ModelFeatures, RankerKind, model_file};
+use crate::windows::FeatureWindows;
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};

@@ -8,8 +8,8 @@
 //! A reader skips the sections and the trailing fields that it does not know, and leaves missing ones at their defaults.
 //! That cannot change a list, because a node loads a model only if it has all of the model's channels and features.
 
-use super::CompositeQuery;
-use crate::first_release;
+use super::first_release;
+use crate::channels::CompositeQuery;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::QueryTime;
 use docent_train::wire::ByteReader;

@@ -3,9 +3,10 @@
 use super::index::CompositeIndex;
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
-use super::query::{self, CompositeQuery, ContentPayload, LONG_TERM, LikedItem};
+use super::query::{self, ContentPayload, LikedItem};
 use super::query_encoding::decode_query;
 use crate::channels::graph::serving::{graph_contributions, weights_payload};
+use crate::channels::{CompositeQuery, LONG_TERM};
 use crate::part::CompositePart;
 use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
 use crate::ranker::{ModelRanker, RankerKind, blend};

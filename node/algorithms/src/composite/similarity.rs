@@ -5,9 +5,8 @@
 //!
 //! The weights were chosen on held-out users of ml-latest-small, and those for orders on online-retail.
 
-use super::items::ItemEntry;
-use super::query::SHORT_TERM;
-use crate::channels::ChannelScores;
+use crate::channels::{ChannelScores, SHORT_TERM};
+use crate::items::ItemEntry;
 use crate::ranker::features::log_scale;
 use docent_model::arithmetic::ln;
 use docent_types::query::FeatureContribution;
@@ -168,7 +167,7 @@ pub(super) fn complement_discount(scores: &ChannelScores) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::composite::IndexedItems;
+    use crate::items::IndexedItems;
     use docent_placement::hash::fingerprint;
 
     fn score(viewed_positives: u32, id: &str, positives: u32, scores: ChannelScores) -> f32 {

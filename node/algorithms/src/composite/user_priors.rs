@@ -4,10 +4,12 @@
 //! therefore learns little about them that carries over to new users and new items. These priors apply to every
 //! candidate alike, whether or not it has likes.
 
-use super::items::ItemEntry;
 use super::parameters::ModelParameters;
-use super::query::{CompositeQuery, LikedItem};
-use crate::channels::nearby::{TravelRange, km_to_nearest};
+use super::query::LikedItem;
+use crate::channels::nearby::km_to_nearest;
+use crate::channels::{CompositeQuery, PreferredTerms};
+use crate::items::ItemEntry;
+use crate::ranker::TravelRange;
 use crate::ranker::features::BuiltInFeature;
 use docent_model::arithmetic::dot;
 use docent_model::content::SparseVector;
@@ -15,7 +17,6 @@ use docent_model::ranker::{FEATURE_COUNT, FeatureVector};
 use docent_model::term_priors::strongest_match;
 use docent_types::context::ContextFeature;
 use docent_types::query::FeatureContribution;
-use serde::{Deserialize, Serialize};
 
 /// From this number of likes on, the history alone describes a user's taste.
 const ESTABLISHED_HISTORY_LEN: usize = 16;
@@ -32,15 +33,6 @@ const CART_ORDERS_WEIGHT: f32 = 0.6;
 const RANKER_OVERLAP: f32 = 0.7;
 /// The features by which the ranker itself rewards a shared term.
 const CONTENT_FEATURES: [BuiltInFeature; 2] = [BuiltInFeature::Content, BuiltInFeature::ContentRecent];
-
-/// The terms that a new user is expected to want, with their log odds.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct PreferredTerms {
-    /// One list for each informative attribute of the user.
-    pub(super) by_attribute: Vec<SparseVector>,
-    /// The terms that the liked items have in common.
-    shared: SparseVector,
-}
 
 impl PreferredTerms {
     /// Finds a user's terms. Their weights fade as the history grows, but not with time.
@@ -60,14 +52,6 @@ impl PreferredTerms {
             *weight *= SHARED_TERM_LOG_ODDS * fade.min(1.0);
         }
         PreferredTerms { by_attribute, shared }
-    }
-
-    /// Returns the content profile that retrieves items for the user's attributes. It is empty if they say nothing.
-    pub(crate) fn attribute_profile(&self) -> SparseVector {
-        let mut terms: SparseVector = self.by_attribute.concat();
-        terms.sort_by_key(|(term, _)| *term);
-        let by_term = terms.chunk_by(|a, b| a.0 == b.0);
-        by_term.map(|same| (same[0].0, same.iter().map(|(_, weight)| weight).sum::<f32>())).collect()
     }
 }
 

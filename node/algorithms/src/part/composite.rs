@@ -3,16 +3,21 @@ use super::{
     ChannelSections, KIND_ITEMS, LAYOUT_COMPOSITE, LAYOUT_POSITIONAL_COMPOSITE, PartFormatError, PartItem,
     decode_exact, header, parse_header, truncated,
 };
-use crate::first_release;
 use bytes::Bytes;
 use docent_model::content::TermFrequencies;
 use docent_model::embedding::{PcaProjection, QuantizedEmbedding};
 use docent_train::wire::{self, ByteReader};
+use docent_types::codec::BASE_FORMAT;
+use docent_types::schema::attribute::AttributeType;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A job numbers its runs with one byte, and has two runs for each trained channel.
 const MAX_TRAINED_CHANNELS: usize = 127;
+
+/// The types of item attributes by name. An undeclared attribute is text.
+pub(crate) type ItemAttributeTypes = BTreeMap<String, AttributeType>;
 
 /// The features that the content channel extracts from an item's metadata.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -57,8 +62,8 @@ impl CompositePart {
     pub fn encode(&self, cluster_format: u8) -> Result<Vec<u8>, PartFormatError> {
         let channel_count = self.channels.names().count();
         let mut fields: Vec<&[u8]> = Vec::new();
-        let layout = if first_release::is_required(cluster_format) {
-            for name in first_release::item_section_names(channel_count)? {
+        let layout = if cluster_format <= BASE_FORMAT {
+            for name in item_section_names(channel_count)? {
                 fields.push(self.channels.require(name)?);
             }
             LAYOUT_POSITIONAL_COMPOSITE
@@ -102,7 +107,7 @@ impl CompositePart {
                 let name = std::str::from_utf8(read_length_prefixed(&mut reader)?);
                 name.map_err(|_| PartFormatError::Corrupt("the name of a channel is not UTF-8"))?
             } else {
-                first_release::item_section_names(channel_count)?[index]
+                item_section_names(channel_count)?[index]
             };
             channels.insert(name, bytes.slice_ref(read_length_prefixed(&mut reader)?));
         }
@@ -147,6 +152,14 @@ impl PartRange<'_> {
 fn read_length_prefixed<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], PartFormatError> {
     let len = reader.u64().and_then(|len| usize::try_from(len).ok()).ok_or_else(truncated)?;
     reader.take(len).ok_or_else(truncated)
+}
+
+/// Returns the channels of an item part of 0.1.0 that has `count` sections, in their stored order.
+fn item_section_names(count: usize) -> Result<&'static [&'static str], PartFormatError> {
+    const HYBRID_ITEM_SECTIONS: &[&str] = &["graph", "transitions", "orders", "sequence", "vectors"];
+    const BLEND_ITEM_SECTIONS: &[&str] = &["graph", "vectors"];
+    let names = [HYBRID_ITEM_SECTIONS, BLEND_ITEM_SECTIONS].into_iter().find(|names| names.len() == count);
+    names.ok_or(PartFormatError::Corrupt("it has the channels of neither a hybrid nor a blend"))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod neighbours;
 mod sections;
 mod vectors;
 
+pub(crate) use composite::ItemAttributeTypes;
 pub use composite::{CompositePart, ItemActivity, ItemContent, PartRange};
 pub use global::GlobalPart;
 pub(crate) use global::{algorithm_code, decode_exact};

@@ -1,7 +1,6 @@
 //! The examples on which rankers are fitted. They contain no user or item ids, so they may leave their worker.
 
-use super::SplitKey;
-use crate::channels::nearby::TravelSample;
+use super::{SplitKey, TravelSample};
 use docent_model::ranker::RankingExample;
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,7 @@
 //! | [`features`] | the features of the learned ranker, one file each |
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
+//! | `travel_range` | how near users stay to the items that they liked before |
 //! | `model_file` | reading and checking the file of an imported ranker |
 //! | `examples`, `example_split` | what rankers are fitted on, and its split for rankers from elsewhere |
 //! | `model_features`, `stored` | matching a stored model's features and weights with this binary's, by name |
@@ -19,6 +20,7 @@ pub(crate) mod learned;
 mod model_features;
 pub(crate) mod model_file;
 mod stored;
+mod travel_range;
 
 pub(crate) use example_split::SplitBoundaries;
 pub use example_split::SplitKey;
@@ -26,8 +28,10 @@ pub use examples::{LoggedExample, ReplayedRequest, ReplayedUser};
 pub use learned::{ImportedScorer, LearnedScorer};
 pub(crate) use model_features::ModelFeatures;
 pub use stored::{StoredRanker, StoredScorer};
+pub(crate) use travel_range::TravelRange;
+pub use travel_range::TravelSample;
 
-use crate::composite::CompositeQuery;
+use crate::channels::CompositeQuery;
 use docent_model::blend::Blend;
 use docent_model::ranker::FeatureVector;
 use docent_serving::algorithm::ScoreScale;

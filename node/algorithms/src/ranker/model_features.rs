@@ -3,10 +3,10 @@
 //! A *column* is a position in a model's stored weights, and an *index* is a position in this binary's
 //! [`FeatureVector`]. Both have the named features first, and then the schema's window features.
 
-use super::features::windows::FeatureWindows;
 use super::features::{self, ExtraFeature, FeatureInput};
 use super::{RankerKind, blend};
 use crate::part::PartFormatError;
+use crate::windows::FeatureWindows;
 use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, FEATURE_COUNT, FeatureVector};
 
 /// The number of columns that a learned ranker stores for window features, whether or not the schema uses them.

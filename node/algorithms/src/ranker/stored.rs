@@ -175,7 +175,7 @@ fn renumber_splits(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ranker::features::windows::FeatureWindows;
+    use crate::windows::FeatureWindows;
     use docent_model::arithmetic::dot;
     use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, QueryFeatures};
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use docent_algorithms::channels::transitions::TransitionsChannel;
 use docent_algorithms::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+    CompositeQuery,
 };
-use docent_algorithms::composite::{CompositeGlobal, CompositePreset, CompositeQuery, IndexedItems};
+use docent_algorithms::composite::{CompositeGlobal, CompositePreset};
+use docent_algorithms::items::IndexedItems;
 use docent_algorithms::part::{CompositePart, VectorPart};
 use docent_algorithms::presets::{BLEND, HYBRID};
 use docent_algorithms::ranker::features::ExtraFeature;

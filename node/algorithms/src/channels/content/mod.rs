@@ -11,11 +11,14 @@ mod text;
 mod unknown_terms;
 
 pub(crate) use profile_lookup::ProfileLookup;
-pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms, own_id_term};
+pub(crate) use term_extraction::{extract_terms, own_id_term};
 pub(crate) use text::TextAnalysis;
 
-use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use super::{
+    CandidateList, CandidateRequest, CatalogStatistics, Channel, ChannelIndex, ChannelInput, ChannelScores,
+    ChannelSearch, CompositeQuery,
+};
+use crate::items::{IndexedItems, ItemEntry};
 use cold_start_list::ColdStartList;
 use docent_index::{SparseScores, prefetch};
 use docent_model::content::{SparseVector, is_unknown_term, popularity_factor};
@@ -43,10 +46,11 @@ impl Channel for ContentChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        let limits = input.model.search_limits;
+        let limits = input.search_limits;
         let max_postings = if limits.is_pruned { limits.max_postings() } else { MAX_POSTINGS_OF_SMALL_CATALOG };
         Ok(Box::new(ContentIndex {
-            model: input.model.clone(),
+            statistics: input.statistics.clone(),
+            is_pruned: limits.is_pruned,
             champions: HashMap::default(),
             cold_start_postings: HashMap::default(),
             trained_unknown_terms: UnknownTermPostings::default(),
@@ -84,7 +88,9 @@ impl ColdStartPosting {
 
 #[derive(Debug)]
 struct ContentIndex {
-    model: Arc<ModelParameters>,
+    statistics: Arc<CatalogStatistics>,
+    /// True if the catalog is so large that retrieval is approximate.
+    is_pruned: bool,
     /// The trained champions of each term, as (number, weight) pairs in any order.
     champions: HashMap<u32, Vec<(u32, f32)>, RandomState>,
     /// The cold-start items of each term.
@@ -117,7 +123,7 @@ impl ContentIndex {
             if catalog_postings >= self.max_postings {
                 break;
             }
-            catalog_postings += self.model.statistics.vocabulary.champion_count(term);
+            catalog_postings += self.statistics.vocabulary.champion_count(term);
             if let Some(postings) = self.champions.get(&term) {
                 prefetch(&postings[..]);
                 lists.push((postings, factor));
@@ -140,13 +146,12 @@ impl ContentIndex {
         request: &CandidateRequest<'_>,
         item_count: usize,
     ) -> SparseScores {
-        let is_pruned = self.model.search_limits.is_pruned;
-        if is_pruned {
+        if self.is_pruned {
             profile = &profile[..profile.len().min(MAX_COLD_START_TERMS)];
         }
         let mut per_term = self.max_cold_start_postings / profile.len().max(1);
         // Without a filter, a term's postings beyond twice the length of the list hardly ever enter it.
-        if is_pruned && request.exclusions.allowed_items.is_none() {
+        if self.is_pruned && request.exclusions.allowed_items.is_none() {
             per_term = per_term.min(2 * self.cold_start_depth(request));
         }
         let per_term = per_term.max(MIN_COLD_START_POSTINGS);
@@ -176,9 +181,9 @@ impl ContentIndex {
     }
 
     /// Iterates over the terms of which a trained item is a champion, with their weights.
-    fn champion_terms<'a>(model: &'a ModelParameters, entry: &'a ItemEntry) -> impl Iterator<Item = (u32, f32)> {
+    fn champion_terms<'a>(statistics: &'a CatalogStatistics, entry: &'a ItemEntry) -> impl Iterator<Item = (u32, f32)> {
         let factor = popularity_factor(entry.positives, entry.fingerprint);
-        let vocabulary = &model.statistics.vocabulary;
+        let vocabulary = &statistics.vocabulary;
         known_terms(entry).filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
     }
 }
@@ -191,7 +196,7 @@ impl ChannelIndex for ContentIndex {
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
         if entry.is_trained() {
             self.trained_unknown_terms.insert(number, entry);
-            for (term, weight) in Self::champion_terms(&self.model, entry) {
+            for (term, weight) in Self::champion_terms(&self.statistics, entry) {
                 self.champions.entry(term).or_default().push((number, weight));
             }
         } else if self.lists_cold_start_items {
@@ -205,7 +210,7 @@ impl ChannelIndex for ContentIndex {
     fn remove(&mut self, number: u32, entry: &ItemEntry) {
         if entry.is_trained() {
             self.trained_unknown_terms.remove(number, entry);
-            for (term, _) in Self::champion_terms(&self.model, entry) {
+            for (term, _) in Self::champion_terms(&self.statistics, entry) {
                 if let Some(postings) = self.champions.get_mut(&term) {
                     postings.retain(|(other, _)| *other != number);
                 }
@@ -234,7 +239,7 @@ impl ContentSearch<'_> {
         let mut terms = self.profiles.strongest_of_sum.clone();
         // Fragments have long lists, and other channels find the trained items that go with a user's trained items.
         if self.query.has_trained_item && self.query.similarity_evidence.is_none() {
-            let whole_term_count = self.index.model.statistics.vocabulary.whole_term_count();
+            let whole_term_count = self.index.statistics.vocabulary.whole_term_count();
             terms.retain(|(term, _)| *term < whole_term_count || is_unknown_term(*term));
         }
         terms

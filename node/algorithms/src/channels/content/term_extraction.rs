@@ -2,8 +2,8 @@
 //! and is independent of the language.
 
 use super::text::{TextAnalysis, fragments};
-use crate::part::ItemContent;
-use crate::ranker::features::windows;
+use crate::part::{ItemAttributeTypes, ItemContent};
+use crate::windows;
 use docent_model::content::FRAGMENT_BIT;
 use docent_model::embedding::quantize_embedding;
 use docent_placement::hash::fingerprint;
@@ -29,9 +29,6 @@ const WORD_WEIGHT: f32 = 0.36;
 const FRAGMENTS_WEIGHT: f32 = 0.25;
 /// What a number in a text counts. Items of the same year or pack size have little in common.
 const NUMBER_WEIGHT: f32 = 0.06;
-
-/// The types of item attributes by name. An undeclared attribute is text.
-pub(crate) type ItemAttributeTypes = BTreeMap<String, AttributeType>;
 
 /// Returns the hash of a word or a label of some `kind`.
 fn whole_term(kind: &str, text: &str, analysis: TextAnalysis) -> u64 {

@@ -22,7 +22,7 @@ pub(crate) enum TextAnalysis {
 impl TextAnalysis {
     /// Returns the analysis of a model that is trained from scratch in a cluster of this format.
     pub(crate) fn for_format(cluster_format: u8) -> TextAnalysis {
-        if crate::first_release::is_required(cluster_format) {
+        if cluster_format <= docent_types::codec::BASE_FORMAT {
             TextAnalysis::FirstRelease
         } else {
             TextAnalysis::Subwords

@@ -1,7 +1,7 @@
 //! The postings of the terms that are not in the vocabulary.
 
 use super::ColdStartPosting;
-use crate::composite::ItemEntry;
+use crate::items::ItemEntry;
 use docent_model::content::is_unknown_term;
 use foldhash::fast::RandomState;
 use std::collections::{BTreeSet, HashSet};

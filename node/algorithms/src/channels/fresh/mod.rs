@@ -4,9 +4,10 @@
 
 use super::content::ProfileLookup;
 use super::{
-    Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    Candidate, CandidateList, CandidateRequest, CatalogStatistics, Channel, ChannelIndex, ChannelInput, ChannelScores,
+    ChannelSearch, CompositeQuery,
 };
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use crate::items::{IndexedItems, ItemEntry};
 use docent_model::arithmetic::{dot, inverse_norm};
 use docent_types::Result;
 use std::collections::BTreeMap;
@@ -34,13 +35,18 @@ impl Channel for FreshChannel {
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let max_compared = (MAX_COMPARED_ITEMS * input.catalog_share).ceil() as usize;
         let max_likes = if input.items.is_in_training { 0 } else { MAX_FEW_LIKES };
-        Ok(Box::new(FreshIndex { model: input.model.clone(), by_date: BTreeMap::new(), max_likes, max_compared }))
+        Ok(Box::new(FreshIndex {
+            statistics: input.statistics.clone(),
+            by_date: BTreeMap::new(),
+            max_likes,
+            max_compared,
+        }))
     }
 }
 
 #[derive(Debug)]
 struct FreshIndex {
-    model: Arc<ModelParameters>,
+    statistics: Arc<CatalogStatistics>,
     /// The numbers of the dated items that have content and few likes, by the start of availability and fingerprint.
     by_date: BTreeMap<(i64, u64), u32>,
     /// The most training likes that an item in `by_date` has.
@@ -126,7 +132,7 @@ impl ChannelSearch for FreshSearch<'_> {
         }
         if entry.is_trained()
             && !self.items.is_in_training
-            && let Some(row) = self.index.model.statistics.vocabulary.cold_start_vector(&entry.terms)
+            && let Some(row) = self.index.statistics.vocabulary.cold_start_vector(&entry.terms)
         {
             let user = &self.query.vector;
             scores.content_vector_cosine = dot(user, &row) * inverse_norm(user) * inverse_norm(&row);

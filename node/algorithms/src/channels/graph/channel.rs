@@ -3,9 +3,9 @@
 use super::{GraphAlgorithm, build_worker};
 use crate::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
-    Continuation, EarlierParts,
+    CompositeQuery, Continuation, EarlierParts, SHORT_TERM,
 };
-use crate::composite::{CompositeQuery, IndexedItems, SHORT_TERM};
+use crate::items::IndexedItems;
 use crate::part::EncodedNeighbours;
 use bytes::Bytes;
 use docent_index::{NeighbourEdge, PostingLists, ReadPostings, SparseScores};

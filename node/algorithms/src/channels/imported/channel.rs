@@ -9,8 +9,9 @@ use crate::channels::vectors::VectorParameters;
 use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    CompositeQuery,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::items::IndexedItems;
 use crate::part::{CompositePart, PartFormatError, VectorPart};
 use docent_index::SearchEngineKind;
 use docent_model::arithmetic::{dot, inverse_norm, with_norm};

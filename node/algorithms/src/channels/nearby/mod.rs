@@ -3,14 +3,13 @@
 //!
 //! Items are sorted by latitude. A search goes north and south from the request until the difference in latitude alone
 //! exceeds the distance of the worst candidate, so it is exact and reads only a band of the map.
+//!
+//! Its section of the global part holds that range, and is empty if users have none.
 
-mod travel_range;
-
-pub(crate) use travel_range::TravelRange;
-pub use travel_range::TravelSample;
-
-use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry};
+use super::{
+    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, CompositeQuery,
+};
+use crate::items::{IndexedItems, ItemEntry};
 use docent_model::content::similarity;
 use docent_types::Result;
 use std::collections::BTreeMap;
@@ -31,7 +30,7 @@ impl Channel for NearbyChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(NearbyIndex { locations: BTreeMap::new(), has_travel_range: input.model.travel_range.is_some() }))
+        Ok(Box::new(NearbyIndex { locations: BTreeMap::new(), has_travel_range: !input.global_section.is_empty() }))
     }
 }
 

@@ -9,9 +9,9 @@ use super::graph::worker::{NeighbourWorker, PairCounting};
 use super::graph::{GraphAlgorithm, GraphGlobal, NeighbourDriver, merge_neighbour_parts, neighbour_count};
 use super::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
-    EventTypeTable,
+    CompositeQuery, EventTypeTable,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::items::IndexedItems;
 use docent_index::{PostingLists, SparseScores};
 use docent_model::AdjacencyMatrix;
 use docent_model::graph::{GraphFilterSettings, HistoryIndex, ItemNorm, PairWeights};

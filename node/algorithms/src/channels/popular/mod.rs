@@ -1,9 +1,10 @@
 //! The popular channel, which proposes the most liked items overall and among similar users or in a similar context.
 
 use super::{
-    Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    Candidate, CandidateList, CandidateRequest, CatalogStatistics, Channel, ChannelIndex, ChannelInput, ChannelScores,
+    ChannelSearch, CompositeQuery,
 };
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use crate::items::{IndexedItems, ItemEntry};
 use docent_model::arithmetic::ln;
 use docent_model::priors::ContextPrior;
 use docent_types::Result;
@@ -31,7 +32,7 @@ impl Channel for PopularChannel {
         }
 
         let mut by_context = BTreeMap::new();
-        for (feature, prior) in &input.model.statistics.priors {
+        for (feature, prior) in &input.statistics.priors {
             let mut candidates = Vec::new();
             for (fingerprint, _) in &prior.likes {
                 if let Some(number) = items.number_by_fingerprint(*fingerprint) {
@@ -45,7 +46,7 @@ impl Channel for PopularChannel {
             }
             by_context.insert(*feature, best_first(candidates));
         }
-        Ok(Box::new(PopularIndex { model: input.model.clone(), overall: best_first(overall), by_context }))
+        Ok(Box::new(PopularIndex { statistics: input.statistics.clone(), overall: best_first(overall), by_context }))
     }
 }
 
@@ -59,7 +60,7 @@ fn best_first(mut candidates: Vec<Candidate>) -> RankedItems {
 
 #[derive(Debug)]
 struct PopularIndex {
-    model: Arc<ModelParameters>,
+    statistics: Arc<CatalogStatistics>,
     /// All trained items, scored by their positives.
     overall: RankedItems,
     /// The items that each context feature's prior lists, scored by their positives times their lift.
@@ -68,7 +69,7 @@ struct PopularIndex {
 
 impl ChannelIndex for PopularIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        let statistics = &self.model.statistics;
+        let statistics = &self.statistics;
         Box::new(PopularSearch {
             index: self,
             query,

@@ -3,8 +3,11 @@
 //! The other channels propose only items that are new to the user. The ranker therefore sees both kinds in every
 //! example, and learns how much these users repeat, from never to nearly always.
 
-use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
-use crate::composite::{CompositeQuery, IndexedItems, PastLikes};
+use super::{
+    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, CompositeQuery,
+    PastLikes,
+};
+use crate::items::IndexedItems;
 use docent_types::Result;
 
 /// Proposes the items that the user has liked most often and most recently.

@@ -6,9 +6,9 @@
 use crate::channels::vectors::tail::{TailIndex, TailInput};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
-    ChannelTrainer,
+    ChannelTrainer, CompositeQuery,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::items::IndexedItems;
 use crate::part::{PartFormatError, VectorPart};
 use docent_index::{Bitmap, IndexSettings, ItemIndex, SearchEngineKind, prefetch};
 use docent_model::arithmetic::dot;
@@ -38,7 +38,7 @@ impl Channel for SequenceChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        let Some(model) = &input.model.sequence else { return Ok(Box::new(AbsentChannel)) };
+        let Some(model) = input.sequence else { return Ok(Box::new(AbsentChannel)) };
         Ok(Box::new(SequenceIndex::build(input, model.row_len(), model.temperature())?))
     }
 }
@@ -61,7 +61,7 @@ struct SequenceIndex {
 
 impl SequenceIndex {
     fn build(input: &ChannelInput<'_>, row_len: usize, temperature: f32) -> Result<SequenceIndex> {
-        let head_per_part = input.model.search_limits.vector_head_size().div_ceil(usize::from(VIRTUAL_WORKERS));
+        let head_per_part = input.search_limits.vector_head_size().div_ceil(usize::from(VIRTUAL_WORKERS));
         let mut rows: Vec<Option<Box<[f32]>>> = vec![None; input.items.len()];
         let mut head_rows = Vec::new();
         for range in input.parts {
@@ -95,7 +95,7 @@ impl SequenceIndex {
             items: input.items,
             rows: (0..).zip(&rows).filter_map(|(number, row)| Some((number, row.as_deref()?))).collect(),
             head_numbers: &head_numbers,
-            has_bias: input.model.sequence.as_ref().is_some_and(|model| model.has_bias()),
+            has_bias: input.sequence.is_some_and(|model| model.has_bias()),
         })?;
         Ok(SequenceIndex { temperature, rows, head, head_numbers, runners_up, tail })
     }

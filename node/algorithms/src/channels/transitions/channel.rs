@@ -4,9 +4,9 @@ use super::{TransitionsAlgorithm, TransitionsOptions, build_worker};
 use crate::channels::graph::merge_neighbour_parts;
 use crate::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
-    Continuation, EarlierParts,
+    CompositeQuery, Continuation, EarlierParts,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::items::IndexedItems;
 use docent_index::{PostingLists, SparseScores};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};

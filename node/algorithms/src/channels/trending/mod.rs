@@ -1,8 +1,11 @@
 //! The trending channel, which reads the live counts of likes. It is how a list follows events that came after the
 //! training, including those of items that the model has never seen.
 
-use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
-use crate::composite::{CompositeQuery, CountsAtRequest, IndexedItems, LEADER_HORIZONS};
+use super::{
+    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, CompositeQuery,
+};
+use crate::items::IndexedItems;
+use crate::items::like_counts::{CountsAtRequest, LEADER_HORIZONS};
 use docent_model::trend::Horizon;
 use docent_types::Result;
 

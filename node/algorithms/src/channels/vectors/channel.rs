@@ -6,9 +6,9 @@ use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::ials::IalsAlgorithm;
 use crate::channels::{
     Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
-    ChannelTrainer, Continuation, EarlierParts,
+    ChannelTrainer, CompositeQuery, Continuation, EarlierParts,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::items::IndexedItems;
 use crate::part::{self, PartFormatError};
 use docent_model::arithmetic::{dot, inverse_norm};
 use docent_train::TrainError;

@@ -14,7 +14,7 @@ use super::tail::{TailIndex, TailInput};
 use super::{VectorChannel, VectorParameters};
 use crate::channels::candidates::SELECTIVE_FILTER_RATIO;
 use crate::channels::{Candidate, Channel};
-use crate::composite::{IndexedItems, ItemEntry};
+use crate::items::{IndexedItems, ItemEntry};
 use crate::part::{PartFormatError, VectorPart};
 use docent_index::ivf::NumberedRow;
 use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind};

@@ -4,7 +4,7 @@
 //! them, because the clusters of an index depend on the sharding and a model's bytes must not.
 
 use crate::channels::{CandidateList, CandidateRequest};
-use crate::composite::IndexedItems;
+use crate::items::IndexedItems;
 use docent_index::ivf::NumberedRow;
 use docent_index::{Bitmap, IvfIndex, SearchHit, TopK};
 use docent_model::arithmetic::dot;

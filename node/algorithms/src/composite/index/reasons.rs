@@ -1,7 +1,7 @@
 //! Scores given items without retrieving candidates, so that the reasons for a list can be measured.
 
 use super::CompositeIndex;
-use crate::composite::query::CompositeQuery;
+use crate::channels::CompositeQuery;
 use crate::ranker::features::BuiltInFeature;
 
 impl CompositeIndex {

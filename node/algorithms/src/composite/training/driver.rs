@@ -9,13 +9,13 @@
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
-use crate::channels::nearby::{NearbyChannel, TravelRange};
+use crate::channels::nearby::NearbyChannel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
-use crate::first_release;
+use crate::composite::first_release;
 use crate::part::{ChannelSections, decode_exact};
-use crate::ranker::{FittedRanker, ModelRanker};
+use crate::ranker::{FittedRanker, ModelRanker, TravelRange};
 use bytes::Bytes;
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::driver::{

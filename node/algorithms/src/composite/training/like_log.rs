@@ -5,7 +5,7 @@
 //! All sums are integers, so they do not depend on how the users are divided among workers.
 
 use crate::channels::EventTypeTable;
-use crate::composite::like_counts::TimedLikeCounts;
+use crate::items::like_counts::TimedLikeCounts;
 use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketLayout, PERIOD_MS, coarsening_times_ms, period_number};
@@ -255,7 +255,7 @@ pub(super) fn count_repeaters(timelines: &UserTimelines) -> ByVirtualWorker<u32>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::composite::like_counts::likes_at;
+    use crate::items::like_counts::likes_at;
     use proptest::collection::{btree_set, vec};
     use proptest::prelude::*;
     use std::collections::BTreeSet;

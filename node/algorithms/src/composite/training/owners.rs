@@ -3,7 +3,7 @@
 use super::owner_index::{
     ChannelLists, FoundItem, OwnedFeatures, OwnerCall, ReplayQuery, candidate_numbers, merge_lists,
 };
-use crate::composite::CompositeQuery;
+use crate::channels::CompositeQuery;
 use crate::part::decode_exact;
 use docent_model::ranker::FeatureVector;
 use docent_train::worker::TrainingSession;

@@ -6,10 +6,10 @@
 use super::timeline::TimelineView;
 use super::untrained_items::UntrainedSummary;
 use crate::channels::content::{TextAnalysis, extract_terms};
-use crate::composite::parameters::{CatalogStatistics, SearchLimits};
+use crate::channels::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
-use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
+use crate::windows::FeatureWindows;
 use docent_model::content::{SampledItem, TermCounts, TermFrequencies, UntrainedItems, Vocabulary, popularity_factor};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::{ContextLikeCounter, ContextLikeCounts};

@@ -1,9 +1,9 @@
 //! Builds the queries that serving would have built at some point of a user's timeline.
 
 use super::owners::KnownItems;
-use crate::channels::EventTypeTable;
+use crate::channels::{CompositeQuery, EventTypeTable};
+use crate::composite::ModelParameters;
 use crate::composite::query::with_time_features;
-use crate::composite::{CompositeQuery, ModelParameters};
 use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::{RowsByItem, UserFeedback};
 use docent_shard::{Interaction, LikeEvent};

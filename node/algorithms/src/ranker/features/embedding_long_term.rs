@@ -1,7 +1,7 @@
 //! The cosine between the item's vector and the mean direction of the user's last dozen likes.
 
 use super::{FeatureInput, RankingFeature};
-use crate::composite::LONG_TERM;
+use crate::channels::LONG_TERM;
 
 pub(super) const FEATURE: RankingFeature =
     RankingFeature { name: "embedding.long_term", default_weight: 0.0, short_history_weight: 0.0, value };

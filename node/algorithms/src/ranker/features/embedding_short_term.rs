@@ -1,7 +1,7 @@
 //! The cosine between the item's vector and the mean direction of the user's last two or three likes.
 
 use super::{FeatureInput, RankingFeature};
-use crate::composite::SHORT_TERM;
+use crate::channels::SHORT_TERM;
 
 pub(super) const FEATURE: RankingFeature =
     RankingFeature { name: "embedding.short_term", default_weight: 0.0, short_history_weight: 0.0, value };

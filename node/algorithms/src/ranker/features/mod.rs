@@ -50,11 +50,11 @@ mod trend_surge;
 mod trend_week;
 mod visit_idle_time;
 mod visit_length;
-pub(crate) mod windows;
 
-use crate::channels::ChannelScores;
-use crate::composite::{CompositeQuery, ItemEntry};
-use docent_model::arithmetic::{exp, ln};
+use crate::channels::{ChannelScores, CompositeQuery};
+use crate::items::ItemEntry;
+use docent_model::arithmetic::exp;
+pub(crate) use docent_model::arithmetic::log_scale;
 pub(crate) use docent_model::ranker::BuiltInFeature;
 use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, FEATURE_COUNT, FeatureVector, LinearRanker, MAX_CUSTOM_FEATURES};
 use docent_model::trend::ItemLikeTrend;
@@ -146,11 +146,6 @@ pub(crate) fn default_weights() -> LinearRanker {
         weights.early[index] = feature.short_history_weight;
     }
     weights
-}
-
-/// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.
-pub(crate) fn log_scale(score: f32, unit: f32) -> f32 {
-    if score > 0.0 { ln(1.0 + f64::from(score) / f64::from(unit)) as f32 } else { 0.0 }
 }
 
 /// Returns the [`log_scale`] of a count with the unit 1. Every candidate needs several, so small ones are looked up.

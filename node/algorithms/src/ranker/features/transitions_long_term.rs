@@ -1,7 +1,7 @@
 //! How often the item follows the user's last dozen likes, on a logarithmic scale.
 
 use super::{FeatureInput, RankingFeature, log_scale};
-use crate::composite::LONG_TERM;
+use crate::channels::LONG_TERM;
 
 /// The unit of the logarithmic scale. About 10 % of a typical transition weight.
 pub(crate) const UNIT: f32 = 0.014;

@@ -1,7 +1,7 @@
 //! How often the item follows the user's last two or three likes, on a logarithmic scale.
 
 use super::{FeatureInput, RankingFeature, log_scale};
-use crate::composite::SHORT_TERM;
+use crate::channels::SHORT_TERM;
 
 /// The unit of the logarithmic scale. About 30 % of a typical transition weight.
 pub(crate) const UNIT: f32 = 0.04;

@@ -6,7 +6,7 @@
 //! same on any number of nodes.
 
 use super::{CompositeWorker, too_early};
-use crate::composite::CompositeQuery;
+use crate::channels::CompositeQuery;
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
 use crate::composite::training::owner_index::ReplayQuery;
 use crate::composite::training::owners::RemoteOwners;

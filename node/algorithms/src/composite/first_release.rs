@@ -3,8 +3,9 @@
 //! This module supplies their names. **Its lists never change.** A cluster writes these layouts until its upgrade is
 //! finalized, and a model that is stored in them is always queried in them, so that 0.1.0 can serve it too.
 
-use crate::composite::query_encoding::{read_field, write_field};
-use crate::composite::{CatalogStatistics, CompositeGlobal, CompositeQuery, SearchLimits};
+use super::CompositeGlobal;
+use super::query_encoding::{read_field, write_field};
+use crate::channels::{CatalogStatistics, CompositeQuery, SearchLimits};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError};
 use crate::ranker::{RankerKind, StoredRanker};
 use bytes::Bytes;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 const HYBRID_CHANNELS: &[&str] =
     &["graph", "transitions", "orders", "sequence", "vectors", "content", "nearby", "popular", "trending", "repeats"];
-const HYBRID_ITEM_SECTIONS: &[&str] = &["graph", "transitions", "orders", "sequence", "vectors"];
 const HYBRID_FEATURES: &[&str] = &[
     "graph",
     "transitions.short_term",
@@ -57,7 +57,6 @@ const HYBRID_FEATURES: &[&str] = &[
 ];
 
 const BLEND_CHANNELS: &[&str] = &["graph", "vectors", "popular"];
-const BLEND_ITEM_SECTIONS: &[&str] = &["graph", "vectors"];
 const BLEND_FEATURES: &[&str] = &["graph", "embeddings", "popularity"];
 
 /// Returns true if a cluster of this format may still go back to 0.1.0.
@@ -79,12 +78,6 @@ pub(crate) fn feature_names(ranker: RankerKind) -> &'static [&'static str] {
         RankerKind::Learned => HYBRID_FEATURES,
         RankerKind::Blend => BLEND_FEATURES,
     }
-}
-
-/// Returns the channels of an item part that has `count` sections, in their stored order.
-pub(crate) fn item_section_names(count: usize) -> Result<&'static [&'static str], PartFormatError> {
-    let names = [HYBRID_ITEM_SECTIONS, BLEND_ITEM_SECTIONS].into_iter().find(|names| names.len() == count);
-    names.ok_or(PartFormatError::Corrupt("it has the channels of neither a hybrid nor a blend"))
 }
 
 /// The global part of a composite model of 0.1.0.

@@ -1,8 +1,8 @@
 //! Learns whether users stay near the items that they liked before, and how near (decision 0105).
 
-use super::km_to_nearest;
-use crate::composite::CompositeQuery;
-use crate::ranker::features::{BuiltInFeature, is_repeat, proximity, proximity_to_km};
+use super::features::{BuiltInFeature, is_repeat, proximity, proximity_to_km};
+use crate::channels::CompositeQuery;
+use crate::channels::nearby::km_to_nearest;
 use docent_model::arithmetic::ln;
 use docent_model::ranker::FeatureVector;
 use serde::{Deserialize, Serialize};

@@ -27,19 +27,19 @@ pub struct PastLikes {
 
 /// What the times and repeats of a history say.
 #[derive(Debug, Default)]
-pub(super) struct OwnHistory {
+pub(crate) struct OwnHistory {
     /// One entry for each liked item, in the same order.
-    pub(super) items: Vec<PastLikes>,
+    pub(crate) items: Vec<PastLikes>,
     /// The time of the newest like, in Unix milliseconds.
-    pub(super) last_ms: Option<i64>,
+    pub(crate) last_ms: Option<i64>,
     /// The number of likes in the last visit.
-    pub(super) last_visit_len: u32,
+    pub(crate) last_visit_len: u32,
     /// The share of the likes that repeated an earlier one, from 0 to 1. It is smoothed towards 0.
-    pub(super) repeat_share: f32,
+    pub(crate) repeat_share: f32,
 }
 
 impl OwnHistory {
-    pub(super) fn new(liked: &[Interaction]) -> OwnHistory {
+    pub(crate) fn new(liked: &[Interaction]) -> OwnHistory {
         let mut events: Vec<(EventMoment, usize)> = Vec::with_capacity(liked.len());
         for (index, interaction) in liked.iter().enumerate() {
             events.extend(interaction.earlier_likes.iter().map(|moment| (*moment, index)));
@@ -111,7 +111,7 @@ fn hours_between(earlier_ms: i64, later_ms: i64) -> f32 {
 
 /// Returns the hours between a user's last like and a request, or 0 if the visit continues. They are rounded down to a
 /// power of the square root of 2, so that a repeated request gets the same list.
-pub(super) fn idle_hours(last_ms: i64, request_ms: i64) -> f32 {
+pub(crate) fn idle_hours(last_ms: i64, request_ms: i64) -> f32 {
     let exact = hours_between(last_ms, request_ms);
     let steps =
         std::iter::successors(Some(VISIT_TIMEOUT_MS as f32 / HOUR_MS), |hours| Some(hours * std::f32::consts::SQRT_2));

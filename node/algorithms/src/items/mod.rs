@@ -1,12 +1,14 @@
 //! The items of one shard by number, with the metadata that all channels share.
 
-use super::like_counts::LikeCounts;
+pub(crate) mod like_counts;
+
 use crate::part::ItemActivity;
-use crate::ranker::features::windows::GroupHash;
+use crate::windows::GroupHash;
 use docent_index::ItemSubset;
 use docent_model::content::SparseVector;
 use docent_placement::hash::fingerprint;
 use foldhash::fast::RandomState;
+use like_counts::LikeCounts;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,7 +47,7 @@ pub struct ItemEntry {
 
 impl ItemEntry {
     /// Returns a hidden entry without content.
-    pub(super) fn new(id: Arc<str>, positives: u32, activity: ItemActivity) -> ItemEntry {
+    pub(crate) fn new(id: Arc<str>, positives: u32, activity: ItemActivity) -> ItemEntry {
         ItemEntry {
             fingerprint: fingerprint(&id),
             id,
@@ -78,7 +80,7 @@ impl ItemEntry {
     }
 
     /// Returns true for a deleted item that has content for the histories that contain it. No channel indexes it.
-    pub(super) fn has_deleted_labels(&self) -> bool {
+    pub(crate) fn has_deleted_labels(&self) -> bool {
         self.digest == 0 && (!self.terms.is_empty() || self.location.is_some())
     }
 }

@@ -4,9 +4,8 @@
 //! previous day and are computed from the daily counts in the model. A replay therefore never sees the like that it
 //! predicts.
 
-use super::log_scale;
-use crate::channels::content::ItemAttributeTypes;
-use crate::part::ItemActivity;
+use crate::part::{ItemActivity, ItemAttributeTypes};
+use docent_model::arithmetic::log_scale;
 use docent_placement::hash::fingerprint;
 use docent_train::SLOTS_PER_VIRTUAL_WORKER;
 use docent_train::timeline::UserTimelines;

@@ -41,7 +41,7 @@ fn select_leaders(items: impl Iterator<Item = (u32, DecayedLikes)>, horizon: Hor
 }
 
 /// Sums the buckets of an item or of the catalog.
-pub(super) fn decay_buckets(buckets: &[LikeBucket]) -> DecayedLikes {
+pub(crate) fn decay_buckets(buckets: &[LikeBucket]) -> DecayedLikes {
     let mut likes = DecayedLikes::default();
     for bucket in buckets.iter().filter(|bucket| bucket.likes > 0) {
         likes.add(bucket.time_ms, bucket.likes as f64);
@@ -131,7 +131,7 @@ pub(crate) struct LiveCounts {
 
 impl LiveCounts {
     /// Replaces the likes of some items, given by number, and those of the catalog.
-    pub(super) fn update(&mut self, items: impl IntoIterator<Item = (u32, DecayedLikes)>, catalog: DecayedLikes) {
+    pub(crate) fn update(&mut self, items: impl IntoIterator<Item = (u32, DecayedLikes)>, catalog: DecayedLikes) {
         self.set_catalog(catalog);
         for (number, likes) in items {
             if self.items.len() <= number as usize {
@@ -168,8 +168,8 @@ impl LiveCounts {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimedLikeCounts {
     /// The time of the first request that sees this state, in Unix milliseconds.
-    pub(super) from_ms: i64,
-    pub(super) likes: DecayedLikes,
+    pub(crate) from_ms: i64,
+    pub(crate) likes: DecayedLikes,
 }
 
 /// The counts of an index's items after each change in the replayed period.
@@ -183,14 +183,14 @@ pub(crate) struct CountHistory {
 }
 
 /// Returns the likes of the newest state that has begun by `time_ms`, or no likes. `states` must be oldest first.
-pub(super) fn likes_at(states: &[TimedLikeCounts], time_ms: i64) -> DecayedLikes {
+pub(crate) fn likes_at(states: &[TimedLikeCounts], time_ms: i64) -> DecayedLikes {
     let past = &states[..states.partition_point(|state| state.from_ms <= time_ms)];
     past.last().map(|state| state.likes).unwrap_or_default()
 }
 
 impl CountHistory {
     /// Indexes the chronological states of each item and of the catalog.
-    pub(super) fn new(items: Vec<Vec<TimedLikeCounts>>, catalog: Arc<[TimedLikeCounts]>) -> CountHistory {
+    pub(crate) fn new(items: Vec<Vec<TimedLikeCounts>>, catalog: Arc<[TimedLikeCounts]>) -> CountHistory {
         let sampled = catalog.iter().step_by(catalog.len().div_ceil(CHECKPOINT_COUNT).max(1));
         // Most items of a large catalog never reach the lowest level that makes a leader at any checkpoint.
         let min_levels = LEADER_HORIZONS.map(|horizon| {

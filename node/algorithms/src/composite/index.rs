@@ -9,7 +9,6 @@ use super::query::ContentPayload;
 use super::query_encoding::{decode_shared_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
-use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
 use crate::channels::vectors::{ItemVectors, VectorChannel};
@@ -21,12 +20,13 @@ use crate::items::like_counts::{CountHistory, LikeCounts, TimedLikeCounts, decay
 use crate::items::{IndexedItems, ItemEntry};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
 use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
-use crate::ranker::{ModelRanker, RankerKind};
+use crate::ranker::{ListKind, ModelRanker, RankerKind, RequestScorer};
 use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
+use docent_scoring::ItemEvidence;
 use docent_serving::algorithm::{
     ItemPayloadKind, LikeBucket, QueryTime, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
     to_index_exclusions,
@@ -44,9 +44,6 @@ use std::sync::Arc;
 
 /// The number of deleted cold-start items below which an index is never rebuilt.
 const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
-/// The extra weight of orders in a bought-together list. The ranker alone predicts the next like of any type, and would
-/// prefer the alternatives that visitors look at.
-const BOUGHT_TOGETHER_WEIGHT: f32 = 1.0;
 
 /// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]
@@ -267,6 +264,11 @@ impl CompositeIndex {
         LockedIndex { index: self, state: self.state.read() }
     }
 
+    fn scorer(&self, query: &CompositeQuery) -> RequestScorer<'_> {
+        let scorer = RequestScorer::new(&self.model.ranker, ListKind::of(query), self.model.query_evidence(query));
+        scorer.with_feature_order(&self.model.features)
+    }
+
     fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
         let query = decode_shared_query(encoded)?;
         let locked = self.lock();
@@ -296,14 +298,14 @@ impl CompositeIndex {
 
     /// Scores candidates as additions to an order. An item that was never in one with the query's items gets `None`.
     fn bought_together_scores(&self, search: &IndexSearch<'_>, numbers: &[u32]) -> Vec<Option<f32>> {
-        let candidates = search.features(numbers);
-        let ranker_scores = self.model.ranker.scores(&self.model.features, search.query, &candidates);
-        let mut scores = Vec::with_capacity(candidates.len());
-        for (features, ranker_score) in candidates.iter().zip(ranker_scores) {
+        let candidates = search.describe(numbers);
+        let plan_scores = self.scorer(search.query).scores(&candidates.features, &candidates.evidence);
+        let mut scores = Vec::with_capacity(numbers.len());
+        for (features, plan_score) in candidates.features.iter().zip(plan_scores) {
             let orders = features[BuiltInFeature::Orders as usize];
             // The ranker also reads vectors and counts, which a single user can change.
             let is_anonymous = self.model.statistics.has_anonymity_threshold;
-            let score = if is_anonymous { orders } else { ranker_score + BOUGHT_TOGETHER_WEIGHT * orders };
+            let score = if is_anonymous { orders } else { plan_score };
             scores.push((orders > 0.0 && !features::is_repeat(features)).then_some(score));
         }
         scores
@@ -362,6 +364,12 @@ impl LockedIndex<'_> {
         let row = self.index.vectors.entry_row(entry)?;
         Some(ContentPayload::pack(&row, &imported_row, sequence_row.unwrap_or_default(), entry))
     }
+}
+
+/// The inputs of a [`RequestScorer`], with one entry for each candidate.
+pub(super) struct DescribedCandidates {
+    pub(super) features: Vec<FeatureVector>,
+    pub(super) evidence: Vec<ItemEvidence>,
 }
 
 /// One query in all channels of an index.
@@ -423,20 +431,13 @@ impl IndexSearch<'_> {
         Ok(numbers)
     }
 
-    /// Scores the items with these numbers by the ranker and the user priors.
+    /// Scores the items with these numbers by their base score and the model terms.
     pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
         if let Some(scores) = self.similarity_scores(numbers) {
             return scores.into_iter().map(SimilarityScore::total).collect();
         }
-        let model = &self.index.model;
-        let candidates = self.features(numbers);
-        let mut scores = model.ranker.scores(&model.features, self.query, &candidates);
-        if let Some(priors) = UserPriors::new(model, self.query) {
-            for ((score, number), features) in scores.iter_mut().zip(numbers).zip(&candidates) {
-                *score += priors.log_odds(self.items.entry(*number), features);
-            }
-        }
-        scores
+        let candidates = self.describe(numbers);
+        self.index.scorer(self.query).scores(&candidates.features, &candidates.evidence)
     }
 
     /// Scores the items with these numbers as similar items. Returns `None` for any other query, under an anonymity
@@ -454,8 +455,8 @@ impl IndexSearch<'_> {
         Some(scores)
     }
 
-    /// Computes the ranker's features of the items with these numbers.
-    pub(super) fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
+    /// Computes what the ranker and the model terms read about the items with these numbers.
+    pub(super) fn describe(&self, numbers: &[u32]) -> DescribedCandidates {
         for number in numbers {
             self.items.prefetch(*number);
         }
@@ -465,14 +466,16 @@ impl IndexSearch<'_> {
             }
         }
 
-        let windows = &self.index.model.statistics.windows;
+        let model = &self.index.model;
         let mut features = Vec::with_capacity(numbers.len());
+        let mut evidence = Vec::with_capacity(numbers.len());
         for &number in numbers {
             let scores = self.channel_scores(number);
             let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
-            features.push(self.index.model.features.compute(&input, windows));
+            features.push(model.features.compute(&input, &model.statistics.windows));
+            evidence.push(model.item_evidence(self.query, input.item, &input.scores));
         }
-        features
+        DescribedCandidates { features, evidence }
     }
 
     fn channel_scores(&self, number: u32) -> ChannelScores {
@@ -537,14 +540,14 @@ impl Retriever for CompositeIndex {
         for number in &numbers {
             prefetch::<str>(&search.items.entry(*number).id);
         }
-        let scale = self.model.ranker.score_scale(&query);
+        let scale = self.scorer(&query).score_scale();
         let scores = search.scores(&numbers);
         let ids = numbers.iter().map(|number| search.items.entry(*number).id.clone());
         Ok(ids.zip(scores).map(|(id, score)| ScoredItem { id, score: scale.log_odds(score) }).collect())
     }
 
     fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
-        Ok(self.model.ranker.score_scale(&*decode_shared_query(encoded)?))
+        Ok(self.scorer(&*decode_shared_query(encoded)?).score_scale())
     }
 
     fn query_time(&self, encoded: &EncodedQuery) -> Option<QueryTime> {
@@ -575,19 +578,8 @@ impl Retriever for CompositeIndex {
         if let Some(scores) = search.similarity_scores(&[number]) {
             return Ok(scores[0].contributions());
         }
-        let values = search.features(&[number])[0];
-        let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
-        let named = self.model.features.named_indexes().map(|(name, index)| FeatureContribution {
-            name: name.to_owned(),
-            value: values[index],
-            contribution: contributions[index],
-        });
-        let mut named: Vec<FeatureContribution> = named.collect();
-        named.extend(self.model.ranker.imported_for(&query).and_then(|imported| imported.baseline(&values)));
-        if let Some(priors) = UserPriors::new(&self.model, &query) {
-            named.extend(priors.contributions(search.items.entry(number), &values));
-        }
-        Ok(named)
+        let candidate = search.describe(&[number]);
+        Ok(self.scorer(&query).contributions(&self.model.features, &candidate.features[0], &candidate.evidence[0]))
     }
 
     fn len(&self) -> usize {

@@ -10,7 +10,7 @@
 //! | `parameters` | the global part: statistics of the catalog, the ranker and a section for each channel |
 //! | `query` | building the query from a user's history and the request's context |
 //! | `query_encoding` | the named sections in which a query travels between nodes |
-//! | `user_priors` | what is added to the ranker's scores for a user's attributes, first likes and places |
+//! | `evidence` | what the terms of a scoring plan know about a query and its candidates |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index` | retrieval and ranking on one item shard |
 //! | `similarity` | the score of similar items |
@@ -18,6 +18,7 @@
 //! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
+mod evidence;
 mod first_release;
 mod index;
 mod memory;
@@ -28,7 +29,6 @@ mod query_encoding;
 mod serving_model;
 mod similarity;
 mod training;
-mod user_priors;
 
 pub use parameters::{CompositeGlobal, ModelParameters};
 pub use preset::CompositePreset;

@@ -17,10 +17,13 @@ use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError, algorithm_code, decode_exact};
-use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker, TravelRange};
+use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
 use docent_model::priors::ContextPrior;
 use docent_model::term_priors::TermPriors;
+use docent_scoring::TermParameters;
+use docent_scoring::terms::distance::TravelRange;
+use docent_scoring::terms::freshness::FreshnessWeights;
 use docent_train::wire;
 use docent_types::context::ContextFeature;
 use docent_types::item::Item;
@@ -74,8 +77,8 @@ impl CompositeGlobal {
             channels.insert(ContentChannel.name(), wire::encode(extension).into());
         }
         channels.update(trained_sections);
-        if channels.get(FreshChannel.name()).is_some() {
-            channels.insert(FreshChannel.name(), ranker.freshness_section().into());
+        if let Some(terms) = ranker.terms() {
+            channels.update(&term_sections(terms));
         }
         let features: Vec<String> = preset.feature_names(cluster_format).into_iter().map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
@@ -126,6 +129,14 @@ impl CompositeGlobal {
         Ok(Some(section))
     }
 
+    /// Reverses [`term_sections`].
+    fn term_parameters(&self) -> Result<TermParameters, PartFormatError> {
+        Ok(TermParameters {
+            freshness: self.optional_section(FreshChannel.name(), FreshnessWeights::is_valid)?,
+            travel_range: self.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
+        })
+    }
+
     fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
         VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
     }
@@ -146,6 +157,18 @@ impl CompositeGlobal {
     }
 }
 
+/// Returns the sections of the channels that store the parameters of the model terms.
+fn term_sections(terms: &TermParameters) -> ChannelSections {
+    let mut sections = ChannelSections::default();
+    if let Some(freshness) = &terms.freshness {
+        sections.insert(FreshChannel.name(), wire::encode(freshness).into());
+    }
+    if let Some(range) = &terms.travel_range {
+        sections.insert(NearbyChannel.name(), wire::encode(range).into());
+    }
+    sections
+}
+
 /// The decoded global part, whose names have been matched with the channels and features of this binary.
 #[derive(Debug)]
 pub struct ModelParameters {
@@ -159,8 +182,6 @@ pub struct ModelParameters {
     pub(crate) imported: Option<ImportedParameters>,
     /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
     pub(super) term_priors: Option<TermPriors>,
-    /// `None` unless users stay near the items that they liked before.
-    pub(crate) travel_range: Option<TravelRange>,
     /// `None` if the ranker scores similar items, as in 0.1.0.
     pub(super) similarity: Option<SimilarityScorer>,
     pub(super) query_layout: QueryLayout,
@@ -179,14 +200,15 @@ impl ModelParameters {
         let windows = &global.statistics.windows;
         let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
         let is_positional = algorithm_code(bytes)? == PositionalGlobal::CODE;
+        let mut ranker = global.ranker.load(&features)?;
+        ranker.set_terms(global.term_parameters()?);
         Ok(Arc::new(ModelParameters {
-            ranker: global.ranker.load(&features)?.with_freshness(global.channels.non_empty(FreshChannel.name()))?,
+            ranker,
             features,
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
-            travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
             similarity: if is_positional { None } else { global.similarity_scorer()? },
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,

@@ -4,7 +4,7 @@ use super::parameters::ModelParameters;
 use crate::channels::graph::GraphQuery;
 use crate::channels::imported::channel::ImportedParameters;
 use crate::channels::own_history::{OwnHistory, idle_hours};
-use crate::channels::{CompositeQuery, LONG_TERM, PreferredTerms, SHORT_TERM};
+use crate::channels::{CompositeQuery, LONG_TERM, SHORT_TERM};
 use crate::items::ItemEntry;
 use crate::ranker::RankerKind;
 use crate::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike};
@@ -219,7 +219,7 @@ impl CompositeQuery {
                 newest_likes(feedback, &liked)
             },
             attributes: model.features_with_priors(&feedback.attribute_features),
-            preferred_terms: PreferredTerms::new(model, &feedback.attribute_features, &liked),
+            preferred_terms: model.preferred_terms(&feedback.attribute_features, &liked),
             ..CompositeQuery::default()
         };
         if let Some(sequence) = &model.sequence {

@@ -6,6 +6,7 @@
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
 //! | `travel_range` | how near users stay to the items that they liked before |
+//! | `request_scorer` | a ranker and the terms of a scoring plan, for one request |
 //! | `model_file` | reading and checking the file of an imported ranker |
 //! | `examples`, `example_split` | what rankers are fitted on, and its split for rankers from elsewhere |
 //! | `model_features`, `stored` | matching a stored model's features and weights with this binary's, by name |
@@ -19,6 +20,7 @@ pub mod features;
 pub(crate) mod learned;
 mod model_features;
 pub(crate) mod model_file;
+mod request_scorer;
 mod stored;
 mod travel_range;
 
@@ -27,19 +29,15 @@ pub use example_split::SplitKey;
 pub use examples::{LoggedExample, ReplayedRequest, ReplayedUser};
 pub use learned::{ImportedScorer, LearnedScorer};
 pub(crate) use model_features::ModelFeatures;
+pub(crate) use request_scorer::{ListKind, RequestScorer};
 pub use stored::{StoredRanker, StoredScorer};
-pub(crate) use travel_range::TravelRange;
 pub use travel_range::TravelSample;
 
-use crate::channels::CompositeQuery;
 use docent_model::blend::Blend;
-use docent_model::ranker::FeatureVector;
-use docent_serving::algorithm::ScoreScale;
+use docent_scoring::TermParameters;
 use docent_train::message::AlgorithmMessage;
 use features::ExtraFeature;
-use learned::FreshnessScorer;
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The kind of ranker that a preset fits.
@@ -78,59 +76,18 @@ impl ModelRanker {
         }
     }
 
-    /// Scores the candidates of a query by their [features](ModelFeatures::compute).
-    pub(crate) fn scores(
-        &self,
-        model: &ModelFeatures,
-        query: &CompositeQuery,
-        candidates: &[FeatureVector],
-    ) -> Vec<f32> {
+    /// Returns the parameters of the model terms, or `None` for a blend, which has no such terms.
+    pub(crate) fn terms(&self) -> Option<&TermParameters> {
         match self {
-            ModelRanker::Imported(built_in, imported) if is_like_examples(query) => {
-                imported.scores(built_in, query.features(), candidates)
-            }
-            ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _) => {
-                let mut scores = scorer_for(fitted, query).scores(model, query.features(), candidates);
-                if let Some(freshness) = freshness_for(fitted, query) {
-                    for (score, features) in scores.iter_mut().zip(candidates) {
-                        *score = freshness.score(features, *score);
-                    }
-                }
-                scores
-            }
-            ModelRanker::Blend(weights) => blend::scores(weights, query.history_len, candidates),
-        }
-    }
-
-    /// Returns each feature's contribution to a candidate's score, or `None` if the ranker has no named features.
-    pub(crate) fn contributions(&self, query: &CompositeQuery, features: &FeatureVector) -> Option<FeatureVector> {
-        match self {
-            ModelRanker::Imported(built_in, imported) if is_like_examples(query) => {
-                Some(imported.contributions(built_in, query.features(), features))
-            }
-            ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _) => {
-                let parts = scorer_for(fitted, query).contributions(query.features(), features);
-                Some(freshness_for(fitted, query).map_or(parts, |freshness| freshness.contributions(features, parts)))
-            }
+            ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) => Some(&scorer.terms),
             ModelRanker::Blend(_) => None,
         }
     }
 
-    /// Returns a feature's weight for a query, without the trees. A blend has none.
-    pub(crate) fn linear_weight(&self, query: &CompositeQuery, feature: features::BuiltInFeature) -> f32 {
-        let (ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _)) = self else { return 0.0 };
-        let scorer = scorer_for(fitted, query);
-        scorer.rankers.get(query.is_visit_start()).linear.weights_for(query.features())[feature as usize]
-    }
-
-    /// Returns how the scores for a query relate to odds.
-    pub(crate) fn score_scale(&self, query: &CompositeQuery) -> ScoreScale {
-        match self {
-            ModelRanker::Imported(_, imported) if is_like_examples(query) => {
-                ScoreScale::LogOdds { unit: imported.unit }
-            }
-            ModelRanker::Learned(_) | ModelRanker::Imported(..) => ScoreScale::LOGITS,
-            ModelRanker::Blend(weights) => blend::score_scale(weights, query.history_len),
+    /// Replaces the parameters of the model terms, if the ranker has any.
+    pub(crate) fn set_terms(&mut self, terms: TermParameters) {
+        if let ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) = self {
+            scorer.terms = terms;
         }
     }
 
@@ -146,14 +103,6 @@ impl ModelRanker {
         }
     }
 
-    /// Returns the imported trees if they score this query.
-    pub(crate) fn imported_for(&self, query: &CompositeQuery) -> Option<&ImportedScorer> {
-        match self {
-            ModelRanker::Imported(_, imported) if is_like_examples(query) => Some(imported),
-            _ => None,
-        }
-    }
-
     /// Returns true if every weight is within its range.
     pub(crate) fn is_valid(&self) -> bool {
         match self {
@@ -162,34 +111,6 @@ impl ModelRanker {
             ModelRanker::Imported(built_in, imported) => built_in.is_valid() && imported.is_valid(),
         }
     }
-}
-
-/// Returns true if a query asks what follows a history with trained items, which is what imported trees have learned.
-fn is_like_examples(query: &CompositeQuery) -> bool {
-    let is_personal = query.similarity_evidence.is_none() && !query.is_bought_together;
-    is_personal && query.history_len > 0 && query.has_trained_item
-}
-
-/// Returns the scorer for a query. The fitted ranker predicts what follows a history, so similar-items queries and
-/// users without a history get fixed weights. So does a history of cold-start items, to which only content applies.
-fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, LearnedScorer> {
-    if query.similarity_evidence.is_some() {
-        Cow::Owned(LearnedScorer::similarity())
-    } else if query.history_len == 0 && query.imported.is_none() {
-        Cow::default()
-    } else if !query.has_trained_item {
-        Cow::Owned(LearnedScorer::by_content())
-    } else {
-        Cow::Borrowed(fitted)
-    }
-}
-
-/// Returns what corrects a query's scores by the items' ages. Age says nothing about how two items are related.
-fn freshness_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Option<FreshnessScorer<'a>> {
-    if query.similarity_evidence.is_some() || query.is_bought_together {
-        return None;
-    }
-    FreshnessScorer::new(fitted, query.features(), query.has_trained_item)
 }
 
 /// The result of fitting a ranker.

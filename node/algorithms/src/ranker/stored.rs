@@ -2,14 +2,13 @@
 //!
 //! It is converted from and to the order of this binary's feature vectors when a model is published and loaded.
 
-use super::learned::{ColdStartLines, FreshnessWeights};
+use super::learned::ColdStartLines;
 use super::{ImportedScorer, LearnedScorer, ModelFeatures, ModelRanker, RankerKind, blend};
-use crate::part::{PartFormatError, decode_exact};
+use crate::part::PartFormatError;
 use docent_model::blend::Blend;
 use docent_model::ranker::{
     FEATURE_COUNT, FeatureVector, LinearRanker, Ranker, RegressionTree, VisitRankers, select_features,
 };
-use docent_train::wire;
 use serde::{Deserialize, Serialize};
 
 const OUT_OF_RANGE: PartFormatError = PartFormatError::Corrupt("a value in the ranker is out of range");
@@ -96,22 +95,6 @@ impl StoredRanker {
     }
 }
 
-impl ModelRanker {
-    /// Returns the fresh channel's section, which is empty unless the ranker has weights of freshness.
-    pub(crate) fn freshness_section(&self) -> Vec<u8> {
-        let (ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _)) = self else { return Vec::new() };
-        scorer.freshness.as_ref().map(wire::encode).unwrap_or_default()
-    }
-
-    /// Adds the validated weights of such a section to a ranker that was just loaded.
-    pub(crate) fn with_freshness(mut self, section: Option<&[u8]>) -> Result<ModelRanker, PartFormatError> {
-        if let ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) = &mut self {
-            scorer.freshness = section.map(decode_exact::<FreshnessWeights>).transpose()?;
-        }
-        if self.is_valid() { Ok(self) } else { Err(OUT_OF_RANGE) }
-    }
-}
-
 impl StoredScorer {
     fn new(scorer: &LearnedScorer, indexes: &[usize]) -> Result<Box<StoredScorer>, PartFormatError> {
         Ok(Box::new(StoredScorer {
@@ -125,7 +108,7 @@ impl StoredScorer {
         let within_visit = self.within_visit.load(indexes)?;
         let visit_start = self.visit_start.load(indexes)?;
         let rankers = VisitRankers { within_visit, visit_start };
-        Ok(Box::new(LearnedScorer { rankers, cold_start_lines: self.cold_start_lines, freshness: None }))
+        Ok(Box::new(LearnedScorer { rankers, cold_start_lines: self.cold_start_lines, terms: Default::default() }))
     }
 }
 

@@ -1,23 +1,19 @@
 //! Learns whether users stay near the items that they liked before, and how near (decision 0105).
 
-use super::features::{BuiltInFeature, is_repeat, proximity, proximity_to_km};
+use super::features::{BuiltInFeature, is_repeat, proximity_to_km};
 use crate::channels::CompositeQuery;
 use crate::channels::nearby::km_to_nearest;
 use docent_model::arithmetic::ln;
 use docent_model::ranker::FeatureVector;
+use docent_scoring::terms::distance::TravelRange;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
-/// The job's metrics that hold the fields of a [`TravelRange`].
-const METRICS: [&str; 2] = ["nearby.radius_km", "nearby.log_odds"];
 const MIN_USERS: usize = 10;
 const MAX_SAMPLED_CANDIDATES: usize = 32;
 /// The radius is twice the distance within which this share of the users stayed.
 const RADIUS_QUANTILE: f32 = 0.8;
 /// Catalogs that give all items of a town the same location would otherwise have a radius of 0.
 const MIN_RADIUS_KM: f32 = 2.0;
-/// The multiple of the radius from which an item counts as entirely out of range.
-const FAR_RADII: f32 = 3.0;
 /// A weaker preference for near items is left to the ranker.
 const MIN_LOG_ODDS: f32 = 1.0;
 const MAX_LOG_ODDS: f32 = 5.0;
@@ -49,62 +45,26 @@ impl TravelSample {
     }
 }
 
-/// The distance within which users stay, and how strongly they prefer it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct TravelRange {
-    radius_km: f32,
-    /// The logarithm of how many times likelier a like is for an item in range than for one out of range.
-    pub(crate) log_odds: f32,
-}
-
-impl TravelRange {
-    /// Fits the range to one sample for each user. Returns `None` unless they clearly prefer near items.
-    pub(crate) fn fit(samples: &[&TravelSample]) -> Option<TravelRange> {
-        if samples.len() < MIN_USERS {
-            return None;
-        }
-        let mut liked_kms: Vec<f32> = samples.iter().map(|sample| sample.liked_km).collect();
-        liked_kms.sort_unstable_by(f32::total_cmp);
-        let usual_km = liked_kms[(RADIUS_QUANTILE * liked_kms.len() as f32) as usize];
-        let mut range = TravelRange { radius_km: (2.0 * usual_km).max(MIN_RADIUS_KM), log_odds: 0.0 };
-
-        let mut far_likes = 0.0;
-        let mut far_by_chance = 0.0;
-        for sample in samples {
-            far_likes += range.remoteness(sample.liked_km);
-            let far_candidates: f32 = sample.candidate_kms.iter().map(|km| range.remoteness(*km)).sum();
-            far_by_chance += far_candidates / sample.candidate_kms.len().max(1) as f32;
-        }
-        let smoothed_odds = |far: f32| f64::from((far + 1.0) / (samples.len() as f32 - far + 1.0));
-        range.log_odds = (ln(smoothed_odds(far_by_chance) / smoothed_odds(far_likes)) as f32).min(MAX_LOG_ODDS);
-        range.is_valid().then_some(range)
+/// Fits the range to one sample for each user. Returns `None` unless they clearly prefer near items.
+pub(super) fn fit_travel_range(samples: &[&TravelSample]) -> Option<TravelRange> {
+    if samples.len() < MIN_USERS {
+        return None;
     }
+    let mut liked_kms: Vec<f32> = samples.iter().map(|sample| sample.liked_km).collect();
+    liked_kms.sort_unstable_by(f32::total_cmp);
+    let usual_km = liked_kms[(RADIUS_QUANTILE * liked_kms.len() as f32) as usize];
+    let mut range = TravelRange { radius_km: (2.0 * usual_km).max(MIN_RADIUS_KM), log_odds: 0.0 };
 
-    /// Returns 0 for a distance within the radius, and rises to 1 for one that is entirely out of range.
-    pub(crate) fn remoteness(&self, km: f32) -> f32 {
-        ((km / self.radius_km - 1.0) / (FAR_RADII - 1.0)).clamp(0.0, 1.0)
+    let mut far_likes = 0.0;
+    let mut far_by_chance = 0.0;
+    for sample in samples {
+        far_likes += range.remoteness(sample.liked_km);
+        let far_candidates: f32 = sample.candidate_kms.iter().map(|km| range.remoteness(*km)).sum();
+        far_by_chance += far_candidates / sample.candidate_kms.len().max(1) as f32;
     }
-
-    /// Returns by how much `proximity.history` differs between typical items in range and out of range.
-    pub(crate) fn proximity_gap(&self) -> f32 {
-        proximity(self.radius_km / 4.0) - proximity(2.0 * FAR_RADII * self.radius_km)
-    }
-
-    pub(crate) fn is_valid(&self) -> bool {
-        (MIN_RADIUS_KM..f32::INFINITY).contains(&self.radius_km)
-            && (MIN_LOG_ODDS..=MAX_LOG_ODDS).contains(&self.log_odds)
-    }
-
-    /// Adds the range to a job's metrics, which report it and carry it through checkpoints to the published version.
-    pub(crate) fn record(&self, metrics: &mut BTreeMap<String, f64>) {
-        metrics.extend(METRICS.map(str::to_owned).into_iter().zip([self.radius_km, self.log_odds].map(f64::from)));
-    }
-
-    /// Reverses [`Self::record`].
-    pub(crate) fn from_metrics(metrics: &BTreeMap<String, f64>) -> Option<TravelRange> {
-        let [radius_km, log_odds] = METRICS.map(|name| metrics.get(name).map(|value| *value as f32));
-        Some(TravelRange { radius_km: radius_km?, log_odds: log_odds? })
-    }
+    let smoothed_odds = |far: f32| f64::from((far + 1.0) / (samples.len() as f32 - far + 1.0));
+    range.log_odds = (ln(smoothed_odds(far_by_chance) / smoothed_odds(far_likes)) as f32).min(MAX_LOG_ODDS);
+    (range.is_valid() && range.log_odds >= MIN_LOG_ODDS).then_some(range)
 }
 
 #[cfg(test)]
@@ -113,7 +73,7 @@ mod tests {
 
     fn fit(liked_kms: [f32; 3], candidate_kms: [f32; 3]) -> Option<TravelRange> {
         let samples = liked_kms.map(|liked_km| TravelSample { liked_km, candidate_kms: candidate_kms.to_vec() });
-        TravelRange::fit(&Vec::from_iter(samples.iter().cycle().take(60)))
+        fit_travel_range(&Vec::from_iter(samples.iter().cycle().take(60)))
     }
 
     #[test]

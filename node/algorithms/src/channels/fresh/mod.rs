@@ -9,12 +9,11 @@ use super::{
 };
 use crate::items::{IndexedItems, ItemEntry};
 use docent_model::arithmetic::{dot, inverse_norm};
+use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_types::Result;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An item with at most this many training likes scores at least as it would without them.
-pub(crate) const MAX_FEW_LIKES: u32 = 2;
 /// Older items are not proposed.
 pub(crate) const MAX_AGE_DAYS: f32 = 90.0;
 /// The number of the newest items that a query compares with the user's profile, across all shards.

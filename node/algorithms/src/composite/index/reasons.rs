@@ -23,7 +23,7 @@ impl CompositeIndex {
         let mut payloads: Vec<Option<Vec<f32>>> = numbers.iter().map(|number| number.map(|_| Vec::new())).collect();
         for source in sources {
             let query = CompositeQuery { last_visit: vec![(*source, 1.0)], ..CompositeQuery::default() };
-            let features = locked.search(&query).features(&known);
+            let features = locked.search(&query).describe(&known).features;
             for (payload, features) in payloads.iter_mut().flatten().zip(features) {
                 payload.push(features[BuiltInFeature::Orders as usize]);
             }

@@ -9,13 +9,12 @@
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
-use crate::channels::nearby::NearbyChannel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
 use crate::composite::first_release;
 use crate::part::{ChannelSections, decode_exact};
-use crate::ranker::{FittedRanker, ModelRanker, TravelRange};
+use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::driver::{
@@ -246,9 +245,6 @@ async fn build_global_part(
 ) -> Result<StatisticsReport, TrainError> {
     let trained = &channels.last;
     let mut sections = channels.sections.clone();
-    if let Some(range) = TravelRange::from_metrics(&job.evaluation_results.metrics) {
-        sections.insert(NearbyChannel.name(), wire::encode(&range).into());
-    }
     sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await

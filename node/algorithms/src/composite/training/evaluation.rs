@@ -5,7 +5,7 @@ use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
 use crate::channels::EventTypeTable;
 use crate::composite::ModelParameters;
-use crate::ranker::ModelRanker;
+use crate::ranker::{ListKind, ModelRanker, RequestScorer};
 use async_trait::async_trait;
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::blend::top_n;
@@ -69,7 +69,9 @@ impl CompositeRanker {
             let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
             parallel::map(evaluation.threads, tasks, |((row, query), ScoredCandidates { numbers, features })| {
                 let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
-                let scores = ranker.rankers[usize::from(half)].scores(&ranker.model.features, &query.query, &features);
+                let evidence = ranker.model.query_evidence(&query.query);
+                let scorer = RequestScorer::new(&ranker.rankers[usize::from(half)], ListKind::Personal, evidence);
+                let scores = scorer.ranker_scores(&features);
                 let top = top_n(numbers.into_iter().zip(scores).collect(), limit);
                 top.into_iter().map(|(number, _)| number).collect::<Vec<u32>>()
             })

@@ -330,7 +330,7 @@ impl<'a> OwnerSearch<'a> {
                     owned_numbers.push(*model_number);
                 }
             }
-            features.extend(search.features(&numbers));
+            features.extend(search.describe(&numbers).features);
         }
         OwnedFeatures { numbers: owned_numbers, features: wire::pack_floats(features.as_flattened()) }
     }

@@ -33,7 +33,7 @@ use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
 use crate::part::{ChannelSections, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
-use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries, TravelRange};
+use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
 use crate::windows::{self, DailyLikes};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -521,9 +521,6 @@ impl CompositeWorker {
         let mut metrics = retrieval_metrics(&users);
         if self.vector_source().is_some() {
             metrics.insert("import.vectors_in_replay".to_owned(), f64::from(self.do_vectors_predate_holdout()));
-        }
-        if let Some(range) = TravelRange::fit(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref()))) {
-            range.record(&mut metrics);
         }
         let options = self.options.clone();
         let imported = self.fetch_imported_trees().await?;

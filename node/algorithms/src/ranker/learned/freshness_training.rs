@@ -1,15 +1,17 @@
 //! Fits the [`FreshnessWeights`] to what the selected ranker leaves unexplained, on examples that also have the items
 //! that appeared after the cut. It minimizes the ranker's own loss by Newton's method, with bounds on the weights.
 
-use super::freshness::{
-    FreshnessTerms, FreshnessWeights, TERM_COUNT, UNTRAINED_MONTH_TERM, age_days, freshness_terms, is_untrained,
-};
 use super::scorer::{LearnedScorer, feature_vector};
 use super::training::{has_mostly_shown_lists, ndcg_gain};
 use crate::ranker::ReplayedUser;
 use crate::ranker::features::BuiltInFeature;
 use docent_model::arithmetic::dot;
-use docent_model::ranker::RankingExample;
+use docent_model::ranker::{QueryFeatures, RankingExample};
+use docent_scoring::terms::cold_start::{self, is_untrained};
+use docent_scoring::terms::freshness::{
+    AGE_FEATURE_COUNT, AgeVector, FreshnessWeights, UNTRAINED_MONTH_FEATURE, age_days, age_features,
+};
+use docent_scoring::{ItemEvidence, ModelScorer, QueryEvidence, TermParameters};
 use std::collections::BTreeMap;
 
 const RIDGE_PENALTY: f64 = 1.0;
@@ -19,7 +21,7 @@ const COORDINATE_PASSES: usize = 500;
 /// Fitting stops after a step that changes the loss by less than this many nats.
 const MIN_LOSS_CHANGE: f64 = 0.1;
 /// The weights must gain one nat each (Akaike's criterion), and their gain must be significant across users.
-const MIN_TOTAL_GAIN: f64 = TERM_COUNT as f64;
+const MIN_TOTAL_GAIN: f64 = AGE_FEATURE_COUNT as f64;
 /// The lower bound of the one weight that can say that new items do worse than their content suggests. All others are
 /// at least 0.
 const MIN_UNTRAINED_WEIGHT: f64 = -2.0;
@@ -31,48 +33,49 @@ struct ScoredExample<'a> {
     example: &'a RankingExample,
     /// The candidates' scores if all weights are 0.
     offsets: Vec<f32>,
-    terms: Vec<FreshnessTerms>,
+    terms: Vec<AgeVector>,
 }
 
 impl<'a> ScoredExample<'a> {
     fn new(scorer: &LearnedScorer, user: usize, example: &'a RankingExample) -> ScoredExample<'a> {
         let candidates = example.candidates.unpack();
         let mut offsets = scorer.rankers.scores(example.query, &candidates);
-        let mut terms = Vec::with_capacity(offsets.len());
-        for (offset, features) in offsets.iter_mut().zip(&candidates) {
-            if let Some(parts) = scorer.cold_start_contributions(example.query, features) {
-                *offset = parts.iter().sum::<f32>() + FreshnessWeights::default().bonus(features);
-            }
-            terms.push(freshness_terms(features, is_untrained(features)));
-        }
+        let QueryFeatures { history_len, is_visit_start } = example.query;
+        let query = QueryEvidence { history_len, is_visit_start, has_trained_item: true, ..QueryEvidence::default() };
+        let parameters = TermParameters { freshness: Some(FreshnessWeights::default()), ..TermParameters::default() };
+        // The floor for items with few likes is left out, because it is not linear in the weights.
+        let evidence = vec![ItemEvidence { positives: u32::MAX, ..ItemEvidence::default() }; candidates.len()];
+        let cold_start = ModelScorer::new(&[cold_start::TERM], scorer.term_context(query, &parameters), 1.0);
+        cold_start.add_terms(&mut offsets, &candidates, &evidence);
+        let terms = candidates.iter().map(|features| age_features(features, is_untrained(features))).collect();
         ScoredExample { user, example, offsets, terms }
     }
 }
 
 /// The loss and its derivatives at one set of weights.
 struct LossAtWeights {
-    weights: FreshnessTerms,
+    weights: AgeVector,
     /// Includes the ridge penalty.
     total: f64,
     by_user: Vec<f64>,
-    gradient: [f64; TERM_COUNT],
-    hessian: [[f64; TERM_COUNT]; TERM_COUNT],
+    gradient: [f64; AGE_FEATURE_COUNT],
+    hessian: [[f64; AGE_FEATURE_COUNT]; AGE_FEATURE_COUNT],
 }
 
-fn add_scaled(sum: &mut [f64; TERM_COUNT], factor: f64, values: [f64; TERM_COUNT]) {
+fn add_scaled(sum: &mut [f64; AGE_FEATURE_COUNT], factor: f64, values: [f64; AGE_FEATURE_COUNT]) {
     for (sum, value) in sum.iter_mut().zip(values) {
         *sum += factor * value;
     }
 }
 
 impl LossAtWeights {
-    fn new(weights: FreshnessTerms, examples: &[ScoredExample<'_>], user_count: usize) -> LossAtWeights {
+    fn new(weights: AgeVector, examples: &[ScoredExample<'_>], user_count: usize) -> LossAtWeights {
         let mut sum = LossAtWeights {
             weights,
             total: RIDGE_PENALTY * f64::from(dot(&weights, &weights)) / 2.0,
             by_user: vec![0.0; user_count],
             gradient: weights.map(|weight| RIDGE_PENALTY * f64::from(weight)),
-            hessian: [[0.0; TERM_COUNT]; TERM_COUNT],
+            hessian: [[0.0; AGE_FEATURE_COUNT]; AGE_FEATURE_COUNT],
         };
         for (index, row) in sum.hessian.iter_mut().enumerate() {
             row[index] = RIDGE_PENALTY;
@@ -91,7 +94,7 @@ impl LossAtWeights {
         self.total += loss;
         self.by_user[scored.user] += loss;
 
-        let mut weighted_sum = [0.0; TERM_COUNT];
+        let mut weighted_sum = [0.0; AGE_FEATURE_COUNT];
         let mut total_mass = 0.0;
         for (terms, (slope, mass)) in scored.terms.iter().zip(derivatives) {
             let terms = terms.map(f64::from);
@@ -105,15 +108,15 @@ impl LossAtWeights {
         }
     }
 
-    fn add_outer_product(&mut self, factor: f64, values: [f64; TERM_COUNT]) {
+    fn add_outer_product(&mut self, factor: f64, values: [f64; AGE_FEATURE_COUNT]) {
         for (row, value) in self.hessian.iter_mut().zip(values) {
             add_scaled(row, factor * value, values);
         }
     }
 
     /// Returns the change of the weights that minimizes the quadratic approximation within the bounds.
-    fn newton_step(&self, lower_bounds: &[f64; TERM_COUNT]) -> [f64; TERM_COUNT] {
-        let mut step = [0.0; TERM_COUNT];
+    fn newton_step(&self, lower_bounds: &[f64; AGE_FEATURE_COUNT]) -> [f64; AGE_FEATURE_COUNT] {
+        let mut step = [0.0; AGE_FEATURE_COUNT];
         let mut gradient = self.gradient;
         for _ in 0..COORDINATE_PASSES {
             for (index, row) in self.hessian.iter().enumerate() {
@@ -140,13 +143,13 @@ pub(super) fn fit_freshness(
     if examples.is_empty() {
         return FreshnessWeights::default();
     }
-    let mut lower_bounds = [0.0; TERM_COUNT];
+    let mut lower_bounds = [0.0; AGE_FEATURE_COUNT];
     // In shown lists, new items on trial meet the proven ones. That must not cost the next new items their trial.
     if !has_mostly_shown_lists(users) {
-        lower_bounds[UNTRAINED_MONTH_TERM] = MIN_UNTRAINED_WEIGHT;
+        lower_bounds[UNTRAINED_MONTH_FEATURE] = MIN_UNTRAINED_WEIGHT;
     }
 
-    let mut best = LossAtWeights::new([0.0; TERM_COUNT], &examples, users.len());
+    let mut best = LossAtWeights::new([0.0; AGE_FEATURE_COUNT], &examples, users.len());
     let initial_losses = best.by_user.clone();
     let mut step = best.newton_step(&lower_bounds);
     for _ in 0..MAX_NEWTON_ROUNDS {
@@ -182,7 +185,7 @@ pub(super) fn fit_freshness(
 fn typical_bonus(weights: &FreshnessWeights, examples: &[ScoredExample<'_>]) -> f32 {
     let candidates = examples.iter().flat_map(|scored| scored.example.candidates.unpack());
     let dated = candidates.filter(|features| !is_untrained(features) && age_days(features) > 0.0);
-    let sum: f64 = dated.clone().map(|features| f64::from(weights.bonus(&features))).sum();
+    let sum: f64 = dated.clone().map(|features| f64::from(weights.bonus(&features, false))).sum();
     (sum / dated.count().max(1) as f64) as f32
 }
 
@@ -203,7 +206,7 @@ mod tests {
             users.push(ReplayedUser { dated: vec![example], ..ReplayedUser::default() });
         }
         let weights = fit_freshness(&LearnedScorer::default(), &users, &mut BTreeMap::new());
-        weights.bonus(&candidates[0]) - weights.bonus(&candidates[1])
+        weights.bonus(&candidates[0], false) - weights.bonus(&candidates[1], false)
     }
 
     #[test]

@@ -1,18 +1,13 @@
 //! Ranks with trees that were trained elsewhere, and compares them with the built-in ranker (decision 0132).
-//!
-//! The exported examples have neither ages nor items without likes, so the trees cannot have learned about those. Both
-//! are handled as under the built-in ranker, on the scale of the trees' scores.
 
-use super::freshness::is_untrained;
 use super::report;
-use super::scorer::{ColdStartLine, ColdStartLines, LearnedScorer, fit_cold_start_lines, regression_sample};
-use crate::ranker::features::{BuiltInFeature, is_repeat};
+use super::scorer::{ColdStartLines, LearnedScorer, fit_cold_start_lines, regression_sample};
+use crate::ranker::features::is_repeat;
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, QueryFeatures, RankingExample};
+use docent_model::ranker::{FEATURE_COUNT, RankingExample};
 use docent_model::tree_ensemble::TreeEnsemble;
 use docent_train::TrainError;
 use docent_types::quality::imported_ranker::{EMPTY_FEATURE_PREFIX, SCORE_UNIT, TREES};
-use docent_types::query::FeatureContribution;
 use serde::{Deserialize, Serialize};
 
 /// Imported trees, with what a job has fitted around them. Models store this layout.
@@ -23,7 +18,7 @@ pub struct ImportedScorer {
     /// The difference between two scores that stands for a factor of e in the odds.
     pub(in crate::ranker) unit: f32,
     /// These predict the trees' scores divided by `unit`.
-    cold_start_lines: ColdStartLines,
+    pub(in crate::ranker) cold_start_lines: ColdStartLines,
 }
 
 impl ImportedScorer {
@@ -47,60 +42,12 @@ impl ImportedScorer {
         ImportedScorer { trees, unit, cold_start_lines }
     }
 
-    /// Scores the candidates of a query.
-    pub(crate) fn scores(
-        &self,
-        built_in: &LearnedScorer,
-        query: QueryFeatures,
-        candidates: &[FeatureVector],
-    ) -> Vec<f32> {
-        let mut scores = self.trees.predict(candidates.as_flattened());
-        for (score, features) in scores.iter_mut().zip(candidates) {
-            if is_untrained(features) {
-                *score = self.contributions(built_in, query, features).iter().sum();
-            } else {
-                *score += self.freshness_bonus(built_in, features);
-            }
-        }
-        scores
-    }
-
-    /// Returns each feature's contribution to a candidate's score, without the [baseline](Self::baseline).
-    pub(crate) fn contributions(
-        &self,
-        built_in: &LearnedScorer,
-        query: QueryFeatures,
-        features: &FeatureVector,
-    ) -> FeatureVector {
-        let mut parts = [0.0; FEATURE_COUNT];
-        match built_in.contributions_on_lines(&self.cold_start_lines, query, features) {
-            Some(log_odds) => parts = log_odds.map(|part| self.unit * part),
-            None => self.trees.add_contributions(features, &mut parts),
-        }
-        parts[BuiltInFeature::Age as usize] += self.freshness_bonus(built_in, features);
-        parts
-    }
-
-    /// Returns the trees' prediction as the value, and the part of it that is due to no feature as the contribution.
-    /// Returns `None` if they do not score the candidate.
-    pub(crate) fn baseline(&self, features: &FeatureVector) -> Option<FeatureContribution> {
-        (!is_untrained(features)).then(|| FeatureContribution {
-            name: "ranker.imported".to_owned(),
-            value: self.trees.predict(features)[0],
-            contribution: self.trees.mean_score(),
-        })
-    }
-
-    fn freshness_bonus(&self, built_in: &LearnedScorer, features: &FeatureVector) -> f32 {
-        built_in.freshness.as_ref().map_or(0.0, |weights| self.unit * weights.bonus(features))
-    }
-
     pub(crate) fn is_valid(&self) -> bool {
         self.trees.is_valid()
             && self.trees.feature_names().len() == FEATURE_COUNT
             && self.unit.is_normal()
             && self.unit > 0.0
-            && self.cold_start_lines.as_flattened().iter().all(ColdStartLine::is_finite)
+            && self.cold_start_lines.are_finite()
     }
 }
 
@@ -158,7 +105,9 @@ fn empty_features<'a>(trees: &'a TreeEnsemble, users: &[ReplayedUser]) -> Vec<&'
 mod tests {
     use super::super::scorer::feature_vector;
     use super::*;
-    use crate::ranker::RankerKind;
+    use crate::ranker::{ListKind, RankerKind, RequestScorer};
+    use docent_model::ranker::{BuiltInFeature, FeatureVector};
+    use docent_scoring::QueryEvidence;
 
     /// Returns the scorer of a tree that splits one feature at 0.5.
     fn scorer(feature: &str, leaves: &str, candidates: &[FeatureVector]) -> ImportedScorer {
@@ -180,7 +129,10 @@ mod tests {
         });
         let large = scorer("content", "500 600", &candidates[..2]);
         assert!((large.unit / scorer("content", "0 1", &candidates[..2]).unit - 100.0).abs() < 0.01);
-        let scores = large.scores(&LearnedScorer::default(), QueryFeatures::default(), &candidates);
+        let ranker = ModelRanker::Imported(Box::default(), Box::new(large));
+        let query = QueryEvidence { history_len: 1, has_trained_item: true, ..QueryEvidence::default() };
+        let scores =
+            RequestScorer::new(&ranker, ListKind::Personal, query).scores(&candidates, &[Default::default(); 3]);
         assert_eq!(scores[..2], [500.0, 600.0]);
         assert!((scores[2] - 550.0).abs() < 0.1, "{scores:?}");
     }

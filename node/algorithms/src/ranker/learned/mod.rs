@@ -2,16 +2,15 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `scorer` | scoring feature vectors, including those of cold-start items |
+//! | `scorer` | the fitted and fixed weights, and the regressions for cold-start items |
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
-//! | `freshness`, `freshness_training` | what an item's age adds to its score, and fitting that |
+//! | `freshness_training` | fitting what an item's age adds to its score |
 //! | `sequence_selection` | deciding whether the sequence model is kept |
 //! | `imported` | trees that were trained elsewhere, in the place of the fitted ones |
 //! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
 mod boosted_trees;
-mod freshness;
 mod freshness_training;
 mod imported;
 mod position_bias;
@@ -20,7 +19,6 @@ mod scorer;
 mod sequence_selection;
 mod training;
 
-pub(super) use freshness::{FreshnessScorer, FreshnessWeights};
 pub use imported::ImportedScorer;
 pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;

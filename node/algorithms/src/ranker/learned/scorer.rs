@@ -1,14 +1,11 @@
-//! Scores feature vectors with a learned ranker, including those of cold-start items.
+//! The weights of a learned ranker, and the regressions by which the term `cold_start` scores items without likes.
 
-use super::freshness::FreshnessWeights;
-use crate::ranker::ModelFeatures;
-use crate::ranker::features::{
-    BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale,
-};
-use docent_model::arithmetic::{dot, exp};
+use crate::ranker::features::{BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat};
 use docent_model::ranker::{
     FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample, VisitRankers,
 };
+use docent_scoring::TermParameters;
+use docent_scoring::terms::cold_start::{COSINE_SHARE, ColdStartLine, affinity, like_independent_log_odds};
 use serde::{Deserialize, Serialize};
 
 /// Builds a feature vector with the given values, and 0 for all other features.
@@ -22,8 +19,6 @@ pub(super) fn feature_vector<const N: usize>(values: [(BuiltInFeature, f32); N])
 
 /// The weight of [`BuiltInFeature::Repeat`] in a fixed ranker for users who take nothing twice.
 const NO_REPEATS_WEIGHT: f32 = -12.0;
-/// The weight of a surge for a cold-start item, in addition to that of its likes.
-const COLD_START_SURGE_WEIGHT: f32 = 0.5;
 
 /// Returns the rankers that a fitted one has to beat: each main channel almost alone, the default base weights, and the
 /// full default weights. Each also comes in a variant that puts the user's own items last.
@@ -62,52 +57,34 @@ fn history_bucket(history_len: u32) -> usize {
     history_len.checked_ilog(4).map_or(0, |log| log as usize).min(HISTORY_BUCKETS - 1)
 }
 
-/// Scores candidates, including cold-start items.
-///
-/// The ranker never saw an item without positives, and would rank all such items last. They are scored by their
-/// *affinity* instead: the content similarity plus 0.3 times the cosine of their cold-start vector. A linear regression
-/// maps the affinity to the score that trained candidates with the same affinity receive. As the item gets likes, its
-/// odds are multiplied by 1 plus its popularity relative to those candidates.
+/// A learned ranker, with what a job has fitted for the terms that are added to its scores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LearnedScorer {
     pub(in crate::ranker) rankers: VisitRankers,
-    /// That regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and
-    /// the two kinds of queries have different weights.
     pub(in crate::ranker) cold_start_lines: ColdStartLines,
-    /// Corrects all of these scores by the items' ages. It is `None` in a model of 0.1.0, and until it has been fitted.
-    pub(in crate::ranker) freshness: Option<FreshnessWeights>,
+    pub(in crate::ranker) terms: TermParameters,
 }
 
-pub(in crate::ranker) type ColdStartLines = [[ColdStartLine; HISTORY_BUCKETS]; 2];
-
-/// What a trained candidate typically has, in the queries of one history bucket.
+/// The regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and the
+/// two kinds of queries have different weights. This layout is released.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(in crate::ranker) struct ColdStartLine {
-    /// The score at an affinity of 0.
-    intercept: f32,
-    /// The rise of the score per unit of affinity.
-    slope: f32,
-    /// The mean of the feature `popularity.week`.
-    typical_log_likes: f32,
-}
+#[serde(transparent)]
+pub(in crate::ranker) struct ColdStartLines([[ColdStartLine; HISTORY_BUCKETS]; 2]);
 
-impl ColdStartLine {
-    pub(super) fn is_finite(&self) -> bool {
-        [self.intercept, self.slope, self.typical_log_likes].iter().all(|value| value.is_finite())
+impl ColdStartLines {
+    pub(in crate::ranker) fn get(&self, query: QueryFeatures) -> ColdStartLine {
+        self.0[usize::from(query.is_visit_start)][history_bucket(query.history_len)]
+    }
+
+    pub(super) fn are_finite(&self) -> bool {
+        self.0.as_flattened().iter().all(ColdStartLine::is_finite)
     }
 }
-
-const DEFAULT_COLD_START_LINE: ColdStartLine = ColdStartLine { intercept: 0.0, slope: 6.0, typical_log_likes: 2.0 };
 
 impl Default for LearnedScorer {
     fn default() -> LearnedScorer {
         LearnedScorer::without_cold_start(default_weights().into())
     }
-}
-
-/// Returns the weights that compute `slope` times the affinity.
-fn affinity(slope: f32) -> FeatureVector {
-    feature_vector([(BuiltInFeature::Content, slope), (BuiltInFeature::EmbeddingCosine, 0.3 * slope)])
 }
 
 impl LearnedScorer {
@@ -123,9 +100,9 @@ impl LearnedScorer {
     /// Popularity orders equally similar items.
     pub(crate) fn by_content() -> LearnedScorer {
         let mut base = default_weights().base;
-        let affinity = affinity(DEFAULT_COLD_START_LINE.slope);
-        let channels = ..BuiltInFeature::Popularity as usize;
-        base[channels].copy_from_slice(&affinity[channels]);
+        base[..BuiltInFeature::Popularity as usize].fill(0.0);
+        base[BuiltInFeature::Content as usize] = ColdStartLine::DEFAULT.slope;
+        base[BuiltInFeature::EmbeddingCosine as usize] = COSINE_SHARE * ColdStartLine::DEFAULT.slope;
         base[BuiltInFeature::Popularity as usize] = 0.1;
         base[BuiltInFeature::ImportedScore as usize] = 2.0;
         LearnedScorer::without_cold_start(LinearRanker { base, ..LinearRanker::default() }.into())
@@ -133,71 +110,15 @@ impl LearnedScorer {
 
     /// Returns a scorer for a catalog without cold-start items.
     pub(crate) fn without_cold_start(rankers: VisitRankers) -> LearnedScorer {
-        LearnedScorer { rankers, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2], freshness: None }
+        let cold_start_lines = ColdStartLines([[ColdStartLine::DEFAULT; HISTORY_BUCKETS]; 2]);
+        LearnedScorer { rankers, cold_start_lines, terms: TermParameters::default() }
     }
 
     /// Fits the cold-start regressions to the ranker's scores of `examples`.
     pub(crate) fn new(rankers: VisitRankers, examples: &[&RankingExample]) -> LearnedScorer {
         let cold_start_lines =
             fit_cold_start_lines(&rankers, examples, &|query, candidates| rankers.scores(query, candidates));
-        LearnedScorer { cold_start_lines, rankers, freshness: None }
-    }
-
-    /// Scores the candidates of a query.
-    pub(crate) fn scores(&self, model: &ModelFeatures, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
-        let ranker = self.rankers.get(query.is_visit_start);
-        let scores = if model.is_in_vector_order() {
-            ranker.scores(query, candidates)
-        } else {
-            ranker.scores_in_order(query, candidates, model.indexes())
-        };
-        scores
-            .into_iter()
-            .zip(candidates)
-            .map(|(score, features)| {
-                self.cold_start_contributions(query, features).map_or(score, |parts| parts.iter().sum())
-            })
-            .collect()
-    }
-
-    /// Returns each feature's contribution to a candidate's score.
-    pub(crate) fn contributions(&self, query: QueryFeatures, features: &FeatureVector) -> FeatureVector {
-        self.cold_start_contributions(query, features)
-            .unwrap_or_else(|| self.rankers.get(query.is_visit_start).contributions(query, features))
-    }
-
-    /// Returns the contributions of a cold-start item, or `None` for an item that has positives or that the user has
-    /// liked.
-    pub(super) fn cold_start_contributions(
-        &self,
-        query: QueryFeatures,
-        features: &FeatureVector,
-    ) -> Option<FeatureVector> {
-        self.contributions_on_lines(&self.cold_start_lines, query, features)
-    }
-
-    /// Returns the [`Self::cold_start_contributions`] under other regressions.
-    pub(super) fn contributions_on_lines(
-        &self,
-        lines: &ColdStartLines,
-        query: QueryFeatures,
-        features: &FeatureVector,
-    ) -> Option<FeatureVector> {
-        if features[BuiltInFeature::Popularity as usize] != 0.0 || is_repeat(features) {
-            return None;
-        }
-        let line = lines[usize::from(query.is_visit_start)][history_bucket(query.history_len)];
-        let likes = exp(f64::from(features[BuiltInFeature::PopularityWeek as usize])) - 1.0;
-        let typical_likes = exp(f64::from(line.typical_log_likes));
-        let constant = feature_vector([
-            // The intercept is reported as the contribution of popularity.
-            (BuiltInFeature::Popularity, line.intercept),
-            (BuiltInFeature::PopularityWeek, log_scale(likes as f32, typical_likes as f32)),
-            (BuiltInFeature::TrendSurge, COLD_START_SURGE_WEIGHT * features[BuiltInFeature::TrendSurge as usize]),
-        ]);
-        let affinity = affinity(line.slope);
-        let shared = shared_weights(&self.rankers, query);
-        Some(std::array::from_fn(|index| constant[index] + (affinity[index] + shared[index]) * features[index]))
+        LearnedScorer { cold_start_lines, rankers, terms: TermParameters::default() }
     }
 
     /// Returns true if the sequence features have a weight. They have none by default, and get none if they are always
@@ -211,8 +132,8 @@ impl LearnedScorer {
     pub(crate) fn is_valid(&self) -> bool {
         self.rankers.within_visit.is_valid()
             && self.rankers.visit_start.is_valid()
-            && self.cold_start_lines.as_flattened().iter().all(ColdStartLine::is_finite)
-            && self.freshness.as_ref().is_none_or(FreshnessWeights::is_valid)
+            && self.cold_start_lines.are_finite()
+            && self.terms.is_valid()
     }
 }
 
@@ -227,7 +148,7 @@ pub(super) fn regression_sample<'a>(examples: &[&'a RankingExample]) -> impl Ite
     examples.iter().copied().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1))
 }
 
-/// Fits the cold-start regressions to some scores of `examples`, less the part of the [`shared_weights`].
+/// Fits the cold-start regressions to some scores of `examples`, less their [`like_independent_log_odds`].
 pub(super) fn fit_cold_start_lines(
     rankers: &VisitRankers,
     examples: &[&RankingExample],
@@ -239,15 +160,15 @@ pub(super) fn fit_cold_start_lines(
         // Each example serves both kinds of queries, because the data may have only one.
         for is_visit_start in [false, true] {
             let query = QueryFeatures { is_visit_start, ..*query };
-            let shared = shared_weights(rankers, query);
+            let weights = rankers.get(is_visit_start).linear.weights_for(query);
             let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
             let scored = candidates.iter().zip(score_candidates(query, &candidates));
             for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
-                bucket_sums.add(features, score - dot(&shared, features));
+                bucket_sums.add(features, score - like_independent_log_odds(&weights, features));
             }
         }
     }
-    sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)))
+    ColdStartLines(sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket))))
 }
 
 /// The sums for a simple linear regression of the score on the affinity.
@@ -263,7 +184,7 @@ struct RegressionSums {
 
 impl RegressionSums {
     fn add(&mut self, features: &FeatureVector, score: f32) {
-        let affinity = f64::from(dot(&affinity(1.0), features));
+        let affinity = f64::from(affinity(features, BuiltInFeature::EmbeddingCosine));
         self.count += 1.0;
         self.affinity += affinity;
         self.score += f64::from(score);
@@ -277,7 +198,7 @@ impl RegressionSums {
 fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) -> ColdStartLine {
     let buckets_with_data = (0..HISTORY_BUCKETS).filter(|other| sums[*other].count > 0.0);
     let Some(nearest) = buckets_with_data.min_by_key(|other| other.abs_diff(bucket)) else {
-        return DEFAULT_COLD_START_LINE;
+        return ColdStartLine::DEFAULT;
     };
     let sums = sums[nearest];
     let mean_affinity = sums.affinity / sums.count;
@@ -291,18 +212,4 @@ fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) 
         slope: slope as f32,
         typical_log_likes: (sums.log_likes / sums.count) as f32,
     }
-}
-
-/// Returns the ranker's weights of distances and imported vectors, which apply to cold-start items as to any other.
-fn shared_weights(rankers: &VisitRankers, query: QueryFeatures) -> FeatureVector {
-    let weights = rankers.get(query.is_visit_start).linear.weights_for(query);
-    feature_vector(
-        [
-            BuiltInFeature::ProximityRequest,
-            BuiltInFeature::ProximityHistory,
-            BuiltInFeature::ImportedScore,
-            BuiltInFeature::ImportedCosine,
-        ]
-        .map(|feature| (feature, weights[feature as usize])),
-    )
 }

@@ -9,6 +9,7 @@ use super::imported::use_imported_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
 use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
+use crate::ranker::travel_range::fit_travel_range;
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
@@ -67,7 +68,13 @@ pub(crate) fn fit_ranker(
     let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
     let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
     if let ModelRanker::Learned(scorer) = &mut fitted.ranker {
-        scorer.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
+        scorer.terms.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
+        scorer.terms.travel_range =
+            fit_travel_range(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref())));
+        if let Some(range) = scorer.terms.travel_range {
+            fitted.metrics.insert("nearby.radius_km".to_owned(), range.radius_km.into());
+            fitted.metrics.insert("nearby.log_odds".to_owned(), range.log_odds.into());
+        }
     }
     if let Some(gain) = sequence_gain {
         let names = sequence::GAIN_METRICS.map(str::to_owned);

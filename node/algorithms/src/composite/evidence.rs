@@ -1,0 +1,54 @@
+//! Collects what the terms of a scoring plan need to know about a query and its candidates.
+
+use super::parameters::ModelParameters;
+use super::query::LikedItem;
+use crate::channels::{ChannelScores, CompositeQuery, PreferredTerms};
+use crate::items::ItemEntry;
+use docent_model::content::SparseVector;
+use docent_model::term_priors::strongest_match;
+use docent_scoring::terms::shared_term::ESTABLISHED_HISTORY_LEN;
+use docent_scoring::{ItemEvidence, QueryEvidence};
+use docent_types::context::ContextFeature;
+
+impl ModelParameters {
+    /// Finds the content terms that a new user is expected to want. An established user has none.
+    pub(super) fn preferred_terms(&self, attributes: &[ContextFeature], liked: &[LikedItem<'_>]) -> PreferredTerms {
+        let is_new_user = liked.len() < ESTABLISHED_HISTORY_LEN as usize;
+        let Some(priors) = self.term_priors.as_ref().filter(|_| is_new_user) else { return PreferredTerms::default() };
+        let liked_terms: Vec<&SparseVector> = liked.iter().map(|like| &like.content.terms).collect();
+        PreferredTerms { by_attribute: priors.attribute_terms(attributes), shared: priors.shared_terms(&liked_terms) }
+    }
+
+    pub(super) fn query_evidence(&self, query: &CompositeQuery) -> QueryEvidence {
+        let has_just_bought = query.past_likes.iter().any(|item| item.likes_since == 0 && item.is_purchased);
+        // A model of 0.1.0 has no facts about its catalog, and its lists must not change.
+        let catalog = self.similarity.as_ref().map(|similarity| &similarity.catalog);
+        QueryEvidence {
+            history_len: query.history_len,
+            is_visit_start: query.is_visit_start(),
+            has_trained_item: query.has_trained_item,
+            has_imported_vector: query.imported.is_some(),
+            ends_with_purchase: query.uses_priors
+                && catalog.is_some_and(|catalog| has_just_bought || catalog.are_likes_purchases),
+        }
+    }
+
+    pub(super) fn item_evidence(
+        &self,
+        query: &CompositeQuery,
+        item: &ItemEntry,
+        scores: &ChannelScores,
+    ) -> ItemEvidence {
+        if !query.uses_priors {
+            return ItemEvidence { positives: item.positives, ..ItemEvidence::default() };
+        }
+        let PreferredTerms { by_attribute, shared } = &query.preferred_terms;
+        let km_to_request = scores.km_to_request.unwrap_or(f32::INFINITY);
+        ItemEvidence {
+            positives: item.positives,
+            attribute_match: by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum(),
+            shared_term_match: strongest_match(shared, &item.terms),
+            distance_km: scores.km_to_history.map(|km| km.min(km_to_request)),
+        }
+    }
+}

@@ -32,11 +32,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-index", &[]),
     ("docent-model", &[]),
     ("docent-train", &["types", "placement", "model", "runtime"]),
-    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "rules"]),
+    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "rules", "scoring"]),
     ("docent-rules", &["types", "placement"]),
     ("docent-scoring", &["types", "model"]),
     ("docent-algorithms", &["types", "placement", "proto", "shard", "index", "model", "scoring", "serving", "train"]),
-    ("docent-pipeline", &["types", "placement", "runtime", "proto", "rules"]),
+    ("docent-pipeline", &["types", "placement", "runtime", "proto", "rules", "scoring"]),
     ("docent-gateway", &["api", "placement", "proto", "rpc", "rules", "runtime", "security", "types"]),
     (
         "docent-handlers",

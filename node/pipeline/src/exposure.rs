@@ -7,26 +7,15 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::{ClickResults, ClickSearch, TrialCandidate};
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::RetrievalSource;
+use docent_scoring::terms::clicks::ClickEvidence;
 use docent_types::ItemId;
-use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector, EXPOSURE_FORMAT};
+use docent_types::click_model::{ClickPrediction, ClickVector, EXPOSURE_FORMAT};
 use docent_types::query::{FeatureContribution, QuerySubject, RecommendedItem};
 
 /// A user's random choices stay the same for this long, so that a reload shows the same items.
 const SEED_SPAN_MS: i64 = 6 * 3_600_000;
 /// The number of a list's first items whose features are stored. Few clicks fall on the others.
 const MAX_PREDICTED_ITEMS: usize = 24;
-
-/// The features that an explanation shows, with their names there.
-const EXPLAINED_FEATURES: [(ClickFeature, &str); 8] = [
-    (ClickFeature::ModelScore, "clicks.model_score"),
-    (ClickFeature::Popularity, "clicks.popularity"),
-    (ClickFeature::FallbackPopularity, "clicks.fallback_popularity"),
-    (ClickFeature::ItemRate, "clicks.item_rate"),
-    (ClickFeature::Uncertainty, "clicks.uncertainty"),
-    (ClickFeature::CategoryRate, "clicks.category_rate"),
-    (ClickFeature::Ignored, "clicks.ignored"),
-    (ClickFeature::Clicked, "clicks.clicked"),
-];
 
 /// Returns the search that takes the place of a personal list's first channel, without trials. Returns `None` for every
 /// other kind of list.
@@ -96,17 +85,9 @@ impl ExposureReport {
         Some(ClickPrediction { weights: self.weights?, features: features.collect() })
     }
 
-    /// Appends the click model's terms to the model's own, if it has scored the item. The model's score contributes only
-    /// the change by its weight, so that all contributions still add up to the item's score.
+    /// Appends the click model's terms to the model's own, if it has scored the item.
     pub(crate) fn explain(&self, item_id: &ItemId, contributions: &mut Vec<FeatureContribution>) {
         let (Some(weights), Some(features)) = (self.weights, self.features_of(item_id)) else { return };
-        let explained: f32 = contributions.iter().map(|feature| feature.contribution).sum();
-        for (feature, name) in EXPLAINED_FEATURES {
-            let mut contribution = weights[feature] * features[feature];
-            if feature == ClickFeature::ModelScore {
-                contribution -= explained;
-            }
-            contributions.push(FeatureContribution { name: name.to_owned(), value: features[feature], contribution });
-        }
+        ClickEvidence { weights: &weights, features: &features }.explain(contributions);
     }
 }

@@ -11,13 +11,11 @@
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
-//! | [`boost`] | the effect of a boost on each kind of score |
 //! | [`formula`] | boosts whose factor is computed for each item |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |
 //! | [`cursor`] | the state that a client carries from page to page |
 
-pub mod boost;
 pub mod cursor;
 pub mod field;
 pub mod filter;

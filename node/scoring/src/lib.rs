@@ -4,9 +4,13 @@
 //! with this crate, which is pure: it reads no clock, does no I/O, and scores each candidate by itself.
 
 mod input;
+mod live_scorer;
 mod model_scorer;
 pub mod plan;
+mod score_scale;
 pub mod terms;
 
 pub use input::{ItemEvidence, QueryEvidence, RankedCandidate, TermContext, TermParameters};
+pub use live_scorer::{LiveEvidence, LiveScorer, LiveTerm};
 pub use model_scorer::{ModelScorer, ModelTerm};
+pub use score_scale::ScoreScale;

@@ -2,8 +2,8 @@
 //!
 //! To add a term, write a file like `terms/cart.rs` and list it here.
 
-use crate::ModelTerm;
-use crate::terms::{attributes, cart, cold_start, distance, freshness, same_order, shared_term};
+use crate::terms::{attributes, boost, cart, clicks, cold_start, distance, freshness, same_order, shared_term};
+use crate::{LiveTerm, ModelTerm};
 
 /// The terms that are added to the base score in one kind of list.
 #[derive(Debug)]
@@ -14,12 +14,35 @@ pub struct ScoringPlan {
     pub base_score: &'static str,
     /// The terms that belong to a model version. Its job replays them, and an item shard may cache their sum.
     pub model_terms: &'static [ModelTerm],
+    /// The terms that an item shard adds afterwards, for each request. A shard knows only whether a list is personal, so
+    /// they are either [`PERSONAL_LIVE_TERMS`] or [`COMMON_LIVE_TERMS`].
+    pub live_terms: &'static [LiveTerm],
 }
+
+/// The live terms of the recommendations for a user or a basket.
+pub const PERSONAL_LIVE_TERMS: &[LiveTerm] = &[clicks::TERM, boost::TERM];
+/// The live terms of all other lists.
+pub const COMMON_LIVE_TERMS: &[LiveTerm] = &[boost::TERM];
+
+/// All plans.
+pub const PLANS: &[ScoringPlan] = &[
+    PERSONAL,
+    IMPORTED_RANKER,
+    OTHER_ALGORITHMS,
+    WITHOUT_MODEL,
+    BOUGHT_TOGETHER,
+    SIMILAR,
+    SIMILAR_BY_RANKER,
+    POPULAR,
+    BUY_AGAIN,
+    PERSONAL_SEARCH,
+];
 
 pub const PERSONAL: ScoringPlan = ScoringPlan {
     lists: "recommendations of a hybrid model",
     base_score: "the learned ranker",
     model_terms: &[cold_start::TERM, freshness::TERM, attributes::TERM, shared_term::TERM, cart::TERM, distance::TERM],
+    live_terms: PERSONAL_LIVE_TERMS,
 };
 
 /// The exported examples have neither ages nor items without likes, so imported trees cannot have learned about those.
@@ -27,13 +50,62 @@ pub const IMPORTED_RANKER: ScoringPlan = ScoringPlan {
     lists: "recommendations with an imported ranker",
     base_score: "the imported trees",
     model_terms: &[cold_start::TERM, freshness::TERM],
+    live_terms: PERSONAL_LIVE_TERMS,
 };
 
-pub const BOUGHT_TOGETHER: ScoringPlan =
-    ScoringPlan { lists: "bought together", base_score: "the learned ranker", model_terms: &[same_order::TERM] };
+pub const OTHER_ALGORITHMS: ScoringPlan = ScoringPlan {
+    lists: "recommendations of any other algorithm",
+    base_score: "the algorithm's score",
+    model_terms: &[],
+    live_terms: PERSONAL_LIVE_TERMS,
+};
+
+pub const WITHOUT_MODEL: ScoringPlan = ScoringPlan {
+    lists: "recommendations for a user whom no model can score",
+    base_score: "popularity, which is a part of `clicks` once that applies",
+    model_terms: &[],
+    live_terms: PERSONAL_LIVE_TERMS,
+};
+
+pub const BOUGHT_TOGETHER: ScoringPlan = ScoringPlan {
+    lists: "bought together",
+    base_score: "the learned ranker",
+    model_terms: &[same_order::TERM],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+pub const SIMILAR: ScoringPlan = ScoringPlan {
+    lists: "similar items",
+    base_score: "the model's similarity",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
+};
 
 pub const SIMILAR_BY_RANKER: ScoringPlan = ScoringPlan {
     lists: "similar items of a model of 0.1.0",
     base_score: "a ranker with fixed weights",
     model_terms: &[cold_start::TERM],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+pub const POPULAR: ScoringPlan = ScoringPlan {
+    lists: "popular and trending items, and backfill",
+    base_score: "decayed likes, or the likes or their growth in a window",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+pub const BUY_AGAIN: ScoringPlan = ScoringPlan {
+    lists: "buy again",
+    base_score: "the model's score with its terms if it ranks repeats, or else the number and recency of purchases",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+/// The gateway computes the base score, because a rank depends on the hits of all shards.
+pub const PERSONAL_SEARCH: ScoringPlan = ScoringPlan {
+    lists: "personal search",
+    base_score: "the search engine's score, fused with the hit's rank among the user's recommendations",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
 };

@@ -1,7 +1,9 @@
 //! The terms of the scoring plans, one file each.
 
 pub mod attributes;
+pub mod boost;
 pub mod cart;
+pub mod clicks;
 pub mod cold_start;
 pub mod distance;
 pub mod freshness;

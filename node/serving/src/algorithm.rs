@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 
-pub use docent_rules::boost::ScoreScale;
+pub use docent_scoring::ScoreScale;
 
 /// By how much the log odds of an item that a search did not return are assumed to lie below those of its last result.
 const UNRETRIEVED_LOG_ODDS_GAP: f32 = 2.0;

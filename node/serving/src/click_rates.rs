@@ -1,7 +1,7 @@
 //! The click model, which corrects personal lists by what users did with the items that they were shown (decision 0100).
 //!
 //! Everything here is a function of the live counts ([`docent_shard::exposure`]) and of a request's seed, so replicas
-//! that have the same counts rank alike. `item_table/click_search.rs` runs a search with these parts.
+//! that have the same counts rank alike. `item_table/search.rs` runs a search with these parts.
 //!
 //! | module | contents |
 //! |---|---|

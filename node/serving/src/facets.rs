@@ -339,7 +339,7 @@ impl FacetIndex {
     }
 
     /// Returns the numbers of a batch of items, and prefetches their values. Reading those is mostly waiting for memory.
-    pub(crate) fn look_up_batch(&self, ids: &[&ItemId]) -> Vec<Option<u32>> {
+    pub(crate) fn look_up_batch(&self, ids: &[ItemId]) -> Vec<Option<u32>> {
         for id in ids {
             docent_index::prefetch(id.as_str());
         }

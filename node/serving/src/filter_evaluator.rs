@@ -7,12 +7,10 @@ use crate::facets::{AttributeSummary, FacetIndex};
 use crate::popularity::PopularityIndex;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset};
 use docent_proto::internal::query::EncodedQuery;
-use docent_rules::boost::ScoreScale;
 use docent_rules::field::{ItemField, NumericValue};
 use docent_rules::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
-use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{Error, ErrorKind, ItemId, Result};
+use docent_types::{Error, ErrorKind, Result};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,30 +78,6 @@ impl EvaluatedFilter {
     /// factor).
     pub fn search_count(&self) -> usize {
         self.boost_tiers.len()
-    }
-
-    /// Returns the product of the boosts that apply to an item, or 1 if the filter rejects it.
-    pub fn boost_factor(&self, item_id: &ItemId) -> f32 {
-        let tier = self.boost_tiers.iter().find(|(subset, _)| subset.contains(item_id.as_str()));
-        tier.map_or(1.0, |(_, factor)| *factor)
-    }
-
-    /// Returns true if a boost applies to any item of the shard.
-    pub(crate) fn has_boosted_items(&self) -> bool {
-        self.boost_tiers.iter().any(|(_, factor)| *factor != 1.0)
-    }
-
-    /// Returns the best `n` items by boosted score, given the best `n` of each tier and the scale of their scores.
-    pub(crate) fn merge_tiers(&self, tier_lists: Vec<Vec<ScoredItem>>, scale: ScoreScale, n: usize) -> Vec<ScoredItem> {
-        let mut merged = Vec::new();
-        for (list, (_, factor)) in tier_lists.into_iter().zip(&self.boost_tiers) {
-            for item in list {
-                merged.push(ScoredItem { score: scale.apply_boost(item.score, *factor), ..item });
-            }
-        }
-        merged.sort_by(compare_by_rank);
-        merged.truncate(n);
-        merged
     }
 }
 

@@ -1,31 +1,27 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 //! The indexes that rank by live counts also follow the popularity counts.
 
-mod click_search;
-mod formula_rescoring;
 mod products;
+mod search;
 
-pub use click_search::ClickRequest;
-pub use formula_rescoring::FormulaRescorer;
+pub use search::{PreparedSearch, ShardSearch};
 
-use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ShardItems};
+use crate::algorithm::{PartBytes, ShardItems};
 use crate::availability::AvailabilityTracker;
-use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
+use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator};
 use crate::index::ModelIndex;
 use crate::models::LoadedModel;
 use crate::popularity::exposure_report::ExposureScan;
-use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
+use crate::popularity::{ItemStatus, PopularityIndex};
 use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
 use crate::search_cache::{CachingSearcher, SearchCache};
 use crate::titles::TitleIndex;
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
-use docent_placement::hash::fingerprint;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
-use docent_runtime::Deadline;
 use docent_shard::ApplyEffects;
 use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::{scan_deleted_items, scan_items};
@@ -33,7 +29,6 @@ use docent_shard::item_import::store_rows::scan_store_rows;
 use docent_shard::view::StateView;
 use docent_types::burst::SuspectedBurst;
 use docent_types::item::ItemState;
-use docent_types::query::ScoredItem;
 use docent_types::scratch::ScratchSpace;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
@@ -86,16 +81,6 @@ const LIVE_COUNTS_BATCH_ITEMS: usize = 2_048;
 const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
 /// Takes the place of the number of rounds once every user shard has responded in one of them.
 const COMPLETE_COUNTS: u32 = u32::MAX;
-
-/// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
-/// items.
-const SEARCHES_PER_PASS: usize = 8;
-
-/// The odds of a popular item are its likes plus a tenth of a like, so that a boost also raises items without likes.
-const POPULARITY_SCALE: ScoreScale = ScoreScale::Odds { smoothing: 0.1 };
-
-/// Scores that come with a search are counts of purchases or similarities of about 1, which boosts multiply.
-const GIVEN_SCORES_SCALE: ScoreScale = ScoreScale::Odds { smoothing: 0.01 };
 
 /// A guard that keeps committed changes from being applied to the table while it is held.
 pub type EffectsPauseGuard<'a> = MutexGuard<'a, AvailabilityTracker>;
@@ -460,167 +445,36 @@ impl ItemTable {
         self.indexes.write().retain(|version, _| should_keep(*version));
     }
 
-    /// Evaluates the filter and boosts of a search.
-    ///
-    /// # Errors
-    /// `Corrupt` if they cannot be decoded; `DeadlineExceeded` if the deadline passes first.
-    pub fn evaluate_filter(&self, scan_filter: &EncodedQuery, deadline: Deadline) -> Result<Arc<EvaluatedFilter>> {
-        self.filter_evaluator.get_or_evaluate(scan_filter, &self.popularity, deadline)
-    }
-
     /// Returns the evaluated filter if it is cached and still valid.
     pub fn cached_filter(&self, scan_filter: &EncodedQuery) -> Option<Arc<EvaluatedFilter>> {
         self.filter_evaluator.get_cached(scan_filter, &self.popularity)
-    }
-
-    /// Returns true if [`ItemTable::scan`] would now serve a search from cached results alone.
-    pub fn is_search_cached(
-        &self,
-        version: u64,
-        search: RetrievalRequest<'_>,
-        scan_filter: Option<&EncodedQuery>,
-        n: usize,
-    ) -> bool {
-        let Ok(index) = self.caching_searcher(version) else { return false };
-        let Some(scan_filter) = scan_filter else { return index.has_result(&search, n) };
-        let Some(evaluated) = self.cached_filter(scan_filter) else { return false };
-        let mut subsets = tier_subsets(Some(&*evaluated));
-        subsets.all(|allowed_items| index.has_result(&RetrievalRequest { allowed_items, ..search }, n))
-    }
-
-    /// Returns the best `n` items under `version` for each search, and the number of searchable items.
-    pub fn scan(
-        &self,
-        version: u64,
-        searches: &[(RetrievalRequest<'_>, Option<&EvaluatedFilter>)],
-        n: usize,
-        deadline: Deadline,
-    ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
-        let index = self.caching_searcher(version)?;
-
-        // A search with boosts becomes one request for each boost tier.
-        let mut tier_requests = Vec::new();
-        for (search, evaluated) in searches {
-            for subset in tier_subsets(*evaluated) {
-                tier_requests.push(RetrievalRequest { allowed_items: subset, ..*search });
-            }
-        }
-
-        let mut tier_results = Vec::new();
-        for pass in tier_requests.chunks(SEARCHES_PER_PASS) {
-            check_deadline(deadline)?;
-            tier_results.extend(index.search(pass, n));
-        }
-
-        let mut remaining_results = tier_results.into_iter().map(|hits| to_scored_items(hits?));
-        let mut results = Vec::with_capacity(searches.len());
-        for (search, evaluated) in searches {
-            // All tiers of a search are consumed even if one has failed, or the next search would receive the rest.
-            let tier_count = tier_subsets(*evaluated).count();
-            let search_results: Vec<_> = remaining_results.by_ref().take(tier_count).collect();
-            let tier_lists: Result<Vec<_>> = search_results.into_iter().collect();
-            // Finding the scale may decode the query, which a search without boosts should not pay for.
-            let scale = if evaluated.is_some_and(EvaluatedFilter::has_boosted_items) {
-                index.retriever().score_scale(search.query)
-            } else {
-                Ok(ScoreScale::LOGITS)
-            };
-            results.push(tier_lists.and_then(|tier_lists| Ok(merge_tier_results(*evaluated, tier_lists, scale?, n))));
-        }
-        Ok((results, index.retriever().len() as u64))
     }
 
     fn popularity(&self) -> RwLockReadGuard<'_, PopularityIndex> {
         self.popularity.read()
     }
 
-    /// Returns the `n` most popular items that pass the filters, and the number of visible items.
-    ///
-    /// # Errors
-    /// `Unavailable` until this replica has received the popularity counts; `DeadlineExceeded` after the deadline, if
-    /// there is a filter, a boost, a window or a category.
-    pub fn popular_items(
-        &self,
-        n: usize,
-        filter: &PopularityFilter<'_>,
-        evaluated: Option<&EvaluatedFilter>,
-        deadline: Deadline,
-    ) -> Result<(Vec<ScoredItem>, u64)> {
-        self.check_popularity_counts()?;
-
-        // The plain ranking costs next to nothing, and is the last resort of a query that has lost its time elsewhere.
-        let is_plain_ranking = evaluated.is_none() && filter.window.is_none() && filter.category.is_none();
-
-        // The lock is taken for each tier separately, so that applying writes is not delayed.
-        let mut tier_lists = Vec::new();
-        for subset in tier_subsets(evaluated) {
-            if !is_plain_ranking {
-                check_deadline(deadline)?;
-            }
-            tier_lists.push(self.popular_in_tier(n, filter, subset));
-        }
-
-        let items = merge_tier_results(evaluated, tier_lists, POPULARITY_SCALE, n);
-        Ok((items, self.popularity().visible_count()))
+    /// Returns true if enough was shown and clicked for the click model to rank lists.
+    pub fn is_exposure_known(&self) -> bool {
+        self.popularity().is_exposure_known()
     }
 
-    /// Returns the `n` most popular items of one boost tier that pass `filter`.
-    fn popular_in_tier(&self, n: usize, filter: &PopularityFilter<'_>, subset: Option<&ItemSubset>) -> Vec<ScoredItem> {
-        let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, n));
-        let tier_filter = match &sparse_ids {
-            Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
-            None => PopularityFilter { allowed_items: subset, ..*filter },
-        };
-        self.popularity().top_items(n, &tier_filter)
+    /// Returns true if the click model could learn from served lists, so that they are worth storing.
+    pub fn wants_served_lists(&self) -> bool {
+        self.popularity().wants_served_lists()
     }
 
-    /// Returns the best `n` of the `scored` items that are in this shard and pass the filters, and the number of visible
-    /// items.
-    pub fn top_scored_items(
-        &self,
-        n: usize,
-        scored: &[ScoredItem],
-        filter: &PopularityFilter<'_>,
-        evaluated: Option<&EvaluatedFilter>,
-    ) -> (Vec<ScoredItem>, u64) {
+    /// Fits the click model to the counts that have been merged so far.
+    pub fn refit_click_model(&self) {
+        let model = self.popularity().fit_click_model();
+        let is_first = model.is_some() && !self.is_exposure_known();
+        docent_runtime::threads::block_in_place_if(is_first, || self.popularity.write().set_click_model(model));
+    }
+
+    /// Returns what [`crate::click_rates::UserExposure::new`] needs to know about each item, or `None` for an unknown one.
+    pub fn click_payloads(&self, ids: &[ItemId]) -> Vec<Option<Vec<f32>>> {
         let popularity = self.popularity();
-        let mut tier_lists = Vec::new();
-        for subset in tier_subsets(evaluated) {
-            let tier_filter = PopularityFilter { allowed_items: subset, ..*filter };
-            let eligible = scored.iter().filter(|item| popularity.is_eligible(&item.item_id, &tier_filter));
-            let mut tier_list: Vec<ScoredItem> = eligible.cloned().collect();
-            tier_list.sort_by(docent_types::query::compare_by_rank);
-            tier_list.truncate(n);
-            tier_lists.push(tier_list);
-        }
-        (merge_tier_results(evaluated, tier_lists, GIVEN_SCORES_SCALE, n), popularity.visible_count())
-    }
-
-    /// Draws up to `n` items whose popularity is 0 and that pass `evaluated`, which must have no boosts. Of `filter`,
-    /// only the exclusions apply. Returns the sample and the number of items that it was drawn from.
-    ///
-    /// # Errors
-    /// `Unavailable` until this replica has received the popularity counts.
-    pub fn sample_unliked_items(
-        &self,
-        n: usize,
-        filter: &PopularityFilter<'_>,
-        evaluated: Option<&EvaluatedFilter>,
-        seed: u64,
-    ) -> Result<(Vec<ScoredItem>, u64)> {
-        self.check_popularity_counts()?;
-        self.update_unliked();
-
-        let allowed = tier_subsets(evaluated).next().flatten().map(ItemSubset::members);
-        let excluded_ids = filter.exclude.iter().map(|id| fingerprint(id.as_str()));
-        let excluded = excluded_ids.chain(filter.seen_fingerprints.iter().copied());
-        let shard_seed = seed.wrapping_add(self.slots.first.into());
-        let sample = self.unliked.read().sample(n, allowed, excluded, shard_seed);
-
-        let facets = self.filter_evaluator.facets();
-        let items = sample.items.into_iter();
-        let items = items.map(|(number, score)| ScoredItem { item_id: facets.item_id(number).clone(), score });
-        Ok((items.collect(), sample.population as u64))
+        ids.iter().map(|id| popularity.click_payload(id)).collect()
     }
 
     /// Starts a pass that sums the items' showings by day.
@@ -789,31 +643,6 @@ fn changes_items(effect: &ApplyEffects) -> bool {
 
 fn loading_counts_error() -> Error {
     Error::new(ErrorKind::Unavailable, "this replica is still loading its popularity counts; try again shortly")
-}
-
-/// Converts the hits of an index, whose ids are plain strings, to scored items.
-fn to_scored_items(hits: Vec<docent_index::ScoredItem>) -> Result<Vec<ScoredItem>> {
-    hits.into_iter().map(|hit| Ok(ScoredItem { item_id: ItemId::from_arc(hit.id)?, score: hit.score })).collect()
-}
-
-/// Returns the item sets to search separately. `None` means all items.
-fn tier_subsets(evaluated: Option<&EvaluatedFilter>) -> impl Iterator<Item = Option<&ItemSubset>> {
-    let tiers = evaluated.into_iter().flat_map(|evaluated| &evaluated.boost_tiers);
-    let all_items = if evaluated.is_none() { Some(None) } else { None };
-    tiers.map(|(subset, _)| Some(subset)).chain(all_items)
-}
-
-/// Merges the results for the [`tier_subsets`] into one list.
-fn merge_tier_results(
-    evaluated: Option<&EvaluatedFilter>,
-    mut tier_lists: Vec<Vec<ScoredItem>>,
-    scale: ScoreScale,
-    n: usize,
-) -> Vec<ScoredItem> {
-    match evaluated {
-        Some(evaluated) => evaluated.merge_tiers(tier_lists, scale, n),
-        None => tier_lists.pop().unwrap_or_default(),
-    }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use docent_runtime::{BlockingExecutor, FairSemaphore};
 use docent_types::{CollectionId, Error, ErrorKind, Result};
 
-/// How a scan gets a thread.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a scan gets a thread. The variants are ordered by the cost of the scans that they suit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScanPriority {
     /// The scan runs on the caller's thread. This suits a scan so short that waking another thread would be much of its
     /// cost.

@@ -35,7 +35,7 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
         collection: CollectionId,
         search: Q,
         pool: &ScanPool,
-        run_batch: impl Fn(&[Q]) -> Vec<A> + Clone + Send + 'static,
+        run_batch: impl Fn(Vec<Q>) -> Vec<A> + Clone + Send + 'static,
     ) -> Result<A> {
         let (sender, mut receiver) = oneshot::channel();
         self.lock_queues().entry(collection).or_default().push_back((search, sender));
@@ -60,15 +60,16 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
     }
 
     /// Runs one batch and returns its size.
-    fn run_next_batch(&self, collection: CollectionId, run_batch: impl Fn(&[Q]) -> Vec<A>) -> usize {
+    fn run_next_batch(&self, collection: CollectionId, run_batch: impl Fn(Vec<Q>) -> Vec<A>) -> usize {
         let (searches, senders) = self.take_batch(collection);
-        if !searches.is_empty() {
-            for (sender, result) in senders.into_iter().zip(run_batch(&searches)) {
+        let batch_size = searches.len();
+        if batch_size > 0 {
+            for (sender, result) in senders.into_iter().zip(run_batch(searches)) {
                 // The caller may have timed out in the meantime.
                 let _ = sender.send(result);
             }
         }
-        searches.len()
+        batch_size
     }
 
     /// Takes the oldest searches whose callers are still waiting.
@@ -106,7 +107,7 @@ mod tests {
         static SIZES: Mutex<Vec<usize>> = Mutex::new(Vec::new());
         let batcher = Arc::new(SearchBatcher::default());
         let pool = &ScanPool::new(BlockingExecutor::Inline);
-        let run_batch = |searches: &[usize]| {
+        let run_batch = |searches: Vec<usize>| {
             SIZES.lock().push(searches.len());
             searches.iter().map(|search| search * 10).collect()
         };
@@ -129,7 +130,7 @@ mod tests {
             batcher.submit(CollectionId::DEFAULT, 1, pool, |_| vec![0]).now_or_never().is_none(),
             "the search should wait for its batch"
         );
-        let run_batch = |searches: &[i32]| {
+        let run_batch = |searches: Vec<i32>| {
             assert_eq!(searches, [2]);
             Vec::<i32>::new()
         };

@@ -2,12 +2,11 @@
 //! `docent_proto::internal::shard`.
 
 mod append_batch;
-mod click_search;
 mod exposure_summary;
-mod formula_search;
 mod history_items;
-mod product_search;
+mod products;
 mod request_span;
+mod search;
 
 use crate::handlers::rejected_events::RejectedEvents;
 use crate::handlers::stubs;
@@ -30,20 +29,17 @@ use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
 use docent_gateway::admission::flood_throttle::FloodThrottle;
-use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::{
-    ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest,
-    ShardExclusions, ShardHits, ShardRequest, ShardResponse,
+    ItemReadRequest, ReadKind, RerankFeatures, ShardHits, ShardRequest, ShardResponse,
 };
 use docent_rpc::RpcHandler;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, Platform};
-use docent_serving::algorithm::{self, ItemPayloadKind};
+use docent_serving::algorithm::ItemPayloadKind;
 use docent_serving::cache::CacheVersion;
-use docent_serving::filter_evaluator::{EvaluatedFilter, is_quick_to_evaluate};
 use docent_serving::index::ModelIndex;
-use docent_serving::popularity;
+use docent_serving::item_table::ShardSearch;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::erasure_list::FilteredChunk;
@@ -55,14 +51,11 @@ use docent_shard::split::SplitPhase;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
-use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// The maximum number of hits that one shard returns for a search.
-const MAX_HITS_PER_SHARD: u32 = docent_types::limits::MAX_RESPONSE_ITEMS;
 /// The approximate stored size of one page of a user's events.
 const EVENTS_PAGE_BYTES: usize = 1 << 20;
 
@@ -74,18 +67,6 @@ const MAX_INLINE_PAYLOAD_VALUES: usize = 1 << 16;
 /// items.
 const LONG_QUERY_BYTES: usize = 6 << 10;
 
-/// The most work that a search may do on the serving thread, measured as passes × items × query bytes. The query's size
-/// stands in for its dimensions. This allows 65,000 items of 64 dimensions, or about 0.3 ms (decision 0044).
-const MAX_INLINE_WORK: usize = 1 << 24;
-/// The work per item that is assumed for even the shortest query, because it may still scan all items.
-const MIN_WORK_PER_ITEM: usize = 128;
-/// A search for more hits than this scores so many candidates that its cost is no longer that of an ordinary one.
-const MAX_SHORT_LIST_HITS: u32 = 64;
-/// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
-const MAX_SCAN_PASSES: usize = 8;
-/// The number of a shard's excluded items up to which the serving thread looks for a cached result, which hashes them.
-const MAX_INLINE_DIGESTED_ITEMS: usize = 256;
-
 /// Serves requests about this node's shards.
 #[derive(Clone)]
 pub struct ShardService {
@@ -96,7 +77,7 @@ pub struct ShardService {
     collections: Arc<LocalCollections>,
     digester: Digester,
     threads: BlockingExecutor,
-    search_batcher: Arc<SearchBatcher<PendingSearch, PerShard<ShardHits>>>,
+    search_batcher: Arc<SearchBatcher<Vec<ShardSearch>, Vec<ShardSearch>>>,
     scan_pool: Arc<ScanPool>,
     flood_throttle: Arc<FloodThrottle>,
     popularity_counter: PopularityCounter,
@@ -300,17 +281,11 @@ impl ShardService {
             }
 
             // Reads of item shards.
-            ShardRequest::Search(mut search) => {
+            ShardRequest::Search(search) => {
                 for exclusions in &search.shards {
                     self.wait_for_activation(exclusions.shard, deadline).await;
                 }
-                match search.products.take() {
-                    // The future is boxed so that those of other requests stay small.
-                    Some(grouping) => {
-                        Box::pin(self.search_products(search, grouping, deadline)).await.map(ShardResponse::Hits)
-                    }
-                    None => self.search(search, deadline).await.map(ShardResponse::Hits),
-                }
+                self.search(search, deadline).await.map(ShardResponse::Hits)
             }
             ShardRequest::SummarizeExposure { shard, with_bursts } => {
                 Box::pin(self.summarize_exposure(shard, with_bursts, deadline))
@@ -564,220 +539,6 @@ impl ShardService {
         Ok(ShardResponse::User(user))
     }
 
-    /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
-    async fn search(&self, mut search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
-        let service = self.clone();
-        let Some(collection) = search.shards.first().map(|first| first.shard.collection) else { return Ok(Vec::new()) };
-        if let Some(formula) = search.formula.take() {
-            return Box::pin(self.search_with_formula(collection, search, *formula, deadline)).await;
-        }
-        self.flood_throttle.record_shard_query(collection);
-        let priority = match self.search_priority(&search) {
-            ScanPriority::Normal if self.is_search_cached(&search) => ScanPriority::Inline,
-            priority => priority,
-        };
-        match search.source.clone() {
-            RetrievalSource::Clicks(clicks) => {
-                let base = SearchRequest { source: clicks.base_source(), ..search };
-                self.search_by_clicks(collection, base, clicks, deadline).await
-            }
-            RetrievalSource::Popular(scope) => {
-                self.scan_pool
-                    .run(collection, priority, move || service.search_popular(&scope, &search, deadline))
-                    .await
-            }
-            RetrievalSource::Scored(scored) => {
-                self.scan_pool
-                    .run(collection, priority, move || service.search_scored(&scored, &search, deadline))
-                    .await
-            }
-            RetrievalSource::Unliked { seed } => {
-                self.scan_pool.run(collection, priority, move || service.sample_unliked(seed, &search, deadline)).await
-            }
-            // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
-            // sooner than a batch would form.
-            RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
-                let search = PendingSearch { search, deadline };
-                self.scan_pool.run(collection, priority, move || service.scan(&[search], priority).swap_remove(0)).await
-            }
-            RetrievalSource::Model { .. } => {
-                let search = PendingSearch { search, deadline };
-                self.search_batcher
-                    .submit(collection, search, &self.scan_pool, move |searches| service.scan(searches, priority))
-                    .await
-            }
-        }
-    }
-
-    /// Returns true for a short model search whose result every shard has cached, so that it needs no other thread.
-    fn is_search_cached(&self, search: &SearchRequest) -> bool {
-        let RetrievalSource::Model { version, query } = &search.source else { return false };
-        if search.n > MAX_SHORT_LIST_HITS {
-            return false;
-        }
-        search.shards.iter().all(|ShardExclusions { shard, exclude, seen }| {
-            let Ok((_, items)) = self.replicas.item_replica(*shard) else { return false };
-            let seen_fingerprints = seen.as_slice();
-            let request = algorithm::RetrievalRequest { query, exclude, seen_fingerprints, allowed_items: None };
-            exclude.len() + seen_fingerprints.len() <= MAX_INLINE_DIGESTED_ITEMS
-                && items.serving.is_search_cached(*version, request, search.scan_filter.as_ref(), search.n as usize)
-        })
-    }
-
-    /// Chooses where a search runs from its estimated cost, so that expensive searches do not delay ordinary ones.
-    fn search_priority(&self, search: &SearchRequest) -> ScanPriority {
-        let Some(pass_count) = self.estimate_passes(search).filter(|count| *count <= MAX_SCAN_PASSES) else {
-            return ScanPriority::Low;
-        };
-        match &search.source {
-            RetrievalSource::Popular(PopularitySearch { window: None, category: None })
-                if search.scan_filter.is_none() =>
-            {
-                ScanPriority::Inline
-            }
-            RetrievalSource::Popular(PopularitySearch { window: None, .. }) => ScanPriority::Normal,
-            // The first search in a window builds its ranking, for which all items are examined.
-            RetrievalSource::Popular(_) => ScanPriority::Low,
-            RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } | RetrievalSource::Clicks(_) => {
-                ScanPriority::Normal
-            }
-            RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
-            RetrievalSource::Model { version, query } => {
-                let indexes =
-                    search.shards.iter().filter_map(|exclusions| self.model_index(*version, exclusions.shard).ok());
-                let is_plain = search.scan_filter.is_none() && search.n <= MAX_SHORT_LIST_HITS;
-                let mut work = 0;
-                for index in indexes {
-                    let retriever = index.retriever();
-                    let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
-                    work += retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan);
-                    work += retriever.ranking_work();
-                }
-                if work <= MAX_INLINE_WORK { ScanPriority::Inline } else { ScanPriority::Normal }
-            }
-        }
-    }
-
-    /// Estimates the number of passes over a shard's items that the search's filter and boosts need.
-    ///
-    /// Returns `None` if there is no bound: a filter with many clauses that has not been evaluated yet may take one
-    /// pass for each clause.
-    fn estimate_passes(&self, search: &SearchRequest) -> Option<usize> {
-        let Some(scan_filter) = &search.scan_filter else { return Some(1) };
-        let passes_if_uncached = is_quick_to_evaluate(scan_filter).then_some(MAX_SCAN_PASSES);
-        let mut max_passes = 1;
-        for exclusions in &search.shards {
-            let (_, items) = self.replicas.item_replica(exclusions.shard).ok()?;
-            let passes = match items.serving.cached_filter(scan_filter) {
-                Some(filter) => filter.search_count(),
-                None => passes_if_uncached?,
-            };
-            max_passes = max_passes.max(passes);
-        }
-        Some(max_passes)
-    }
-
-    fn search_popular(
-        &self,
-        scope: &PopularitySearch,
-        search: &SearchRequest,
-        deadline: Deadline,
-    ) -> PerShard<ShardHits> {
-        search
-            .shards
-            .iter()
-            .map(|exclusions| (exclusions.shard, self.search_popular_in_shard(scope, search, exclusions, deadline)))
-            .collect()
-    }
-
-    fn search_popular_in_shard(
-        &self,
-        scope: &PopularitySearch,
-        search: &SearchRequest,
-        exclusions: &ShardExclusions,
-        deadline: Deadline,
-    ) -> Result<ShardHits> {
-        let popularity_filter = popularity::PopularityFilter {
-            exclude: &exclusions.exclude,
-            seen_fingerprints: exclusions.seen.as_slice(),
-            window: scope.window,
-            category: scope.category.as_deref(),
-            ..Default::default()
-        };
-        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
-        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
-        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
-            items.serving.popular_items(limit, &popularity_filter, filter.as_deref(), deadline)
-        })?;
-        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
-    }
-
-    fn search_scored(&self, scored: &[ScoredItem], search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
-        search
-            .shards
-            .iter()
-            .map(|exclusions| (exclusions.shard, self.search_scored_in_shard(scored, search, exclusions, deadline)))
-            .collect()
-    }
-
-    fn search_scored_in_shard(
-        &self,
-        scored: &[ScoredItem],
-        search: &SearchRequest,
-        exclusions: &ShardExclusions,
-        deadline: Deadline,
-    ) -> Result<ShardHits> {
-        let not_excluded = popularity::PopularityFilter {
-            exclude: &exclusions.exclude,
-            seen_fingerprints: exclusions.seen.as_slice(),
-            ..Default::default()
-        };
-        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
-        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
-            Ok(items.serving.top_scored_items(search.n as usize, scored, &not_excluded, filter.as_deref()))
-        })?;
-        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
-    }
-
-    /// Draws a random sample of the items without likes from each shard.
-    fn sample_unliked(&self, seed: u64, search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
-        let shards = search.shards.iter();
-        shards
-            .map(|exclusions| (exclusions.shard, self.sample_unliked_in_shard(seed, search, exclusions, deadline)))
-            .collect()
-    }
-
-    fn sample_unliked_in_shard(
-        &self,
-        seed: u64,
-        search: &SearchRequest,
-        exclusions: &ShardExclusions,
-        deadline: Deadline,
-    ) -> Result<ShardHits> {
-        let excluded = popularity::PopularityFilter {
-            exclude: &exclusions.exclude,
-            seen_fingerprints: exclusions.seen.as_slice(),
-            ..Default::default()
-        };
-        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
-        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
-        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
-            items.serving.sample_unliked_items(limit, &excluded, filter.as_deref(), seed)
-        })?;
-        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
-    }
-
-    fn evaluate_filter(
-        &self,
-        shard: ShardId,
-        scan_filter: Option<&EncodedQuery>,
-        deadline: Deadline,
-    ) -> Result<Option<Arc<EvaluatedFilter>>> {
-        let Some(scan_filter) = scan_filter else { return Ok(None) };
-        let (_, items) = self.replicas.item_replica(shard)?;
-        items.serving.evaluate_filter(scan_filter, deadline).map(Some)
-    }
-
     /// Reads one kind of data for the given items of each shard. Each shard succeeds or fails separately.
     fn read_items(&self, ItemReadRequest { kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
         Ok(match kind {
@@ -840,74 +601,15 @@ impl ShardService {
         Ok(replica.group.applied_index())
     }
 
-    /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
-    /// pass over its rows.
-    fn scan(&self, searches: &[PendingSearch], priority: ScanPriority) -> Vec<PerShard<ShardHits>> {
-        let mut results: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
-        let mut shard_searches: Vec<ShardSearch<'_>> = Vec::new();
-        for (search_index, &PendingSearch { ref search, deadline }) in searches.iter().enumerate() {
-            let RetrievalSource::Model { version, query } = &search.source else { continue };
-            let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
-            for &ShardExclusions { shard, ref exclude, ref seen } in &search.shards {
-                let key = ScanKey { shard, version: *version, limit };
-                let request = algorithm::RetrievalRequest {
-                    query,
-                    exclude,
-                    seen_fingerprints: seen.as_slice(),
-                    allowed_items: None,
-                };
-                match self.evaluate_filter(shard, search.scan_filter.as_ref(), deadline) {
-                    Ok(filter) => shard_searches.push(ShardSearch { search_index, key, request, filter, deadline }),
-                    Err(error) => results[search_index].push((shard, Err(error))),
-                }
-            }
-        }
-
-        shard_searches.sort_by_key(|search| search.key);
-        for group in shard_searches.chunk_by(|a, b| a.key == b.key) {
-            if priority == ScanPriority::Low {
-                // A thread that waits for this processor would otherwise wait for the rest of a time slice.
-                std::thread::yield_now();
-            }
-            for (search, hits) in group.iter().zip(self.scan_group(group)) {
-                let hits = hits.map(|hits| with_attribute_summary(hits, search.filter.as_deref()));
-                results[search.search_index].push((search.key.shard, hits));
-            }
-        }
-        results
-    }
-
-    /// Runs searches that have the same key in one pass, and returns a result for each. `group` must not be empty.
-    fn scan_group(&self, group: &[ShardSearch<'_>]) -> Vec<Result<ShardHits>> {
-        let ScanKey { shard, version, limit } = group[0].key;
-        // The shared pass continues for as long as any of its callers is waiting.
-        let deadline = group.iter().map(|search| search.deadline).fold(group[0].deadline, Deadline::max);
-        let requests: Vec<_> = group.iter().map(|search| (search.request, search.filter.as_deref())).collect();
-        match self.search_shard(shard, Some(version), |items| items.serving.scan(version, &requests, limit, deadline)) {
-            Ok((all_hits, template)) => {
-                all_hits.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..template.clone() })).collect()
-            }
-            Err(error) => vec![Err(error); requests.len()],
-        }
-    }
-
     /// Returns a shard's search index for a model version.
     fn model_index(&self, version: u64, shard: ShardId) -> Result<Arc<ModelIndex>> {
         let (_, items) = self.readable_item_replica(shard)?;
         items.serving.index(version)
     }
 
-    /// Checks that a shard is fresh enough to serve, and runs `search` on it. `search` returns its result and the
-    /// shard's item count. `model_version` is given if it uses nothing but that version's index.
-    ///
-    /// Returns that result, and a [`ShardHits`] in which everything but the hits and the attribute summary is filled
-    /// in.
-    fn search_shard<T>(
-        &self,
-        shard: ShardId,
-        model_version: Option<u64>,
-        search: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
-    ) -> Result<(T, ShardHits)> {
+    /// Checks that a shard is fresh enough to serve, and runs one round of a batch of its searches.
+    fn search_shard(&self, shard: ShardId, batch: &mut [&mut ShardSearch]) -> Result<()> {
+        let model_version = batch[0].request.scanned_version();
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
         let mut is_stale = self.staleness.check(&replica)?;
@@ -920,22 +622,10 @@ impl ShardService {
         let applied_index = replica.group.applied_index();
 
         let started_at = tokio::time::Instant::now();
-        let (result, item_count) = search(&items)?;
+        let template = ShardHits { applied_index, is_stale, has_incomplete_counts, ..ShardHits::default() };
+        items.serving.search(batch, &template);
         metrics::histogram!("docent_index_search_seconds").record(started_at.elapsed().as_secs_f64());
-
-        let template = ShardHits {
-            hits: Vec::new(),
-            variant_ranks: Vec::new(),
-            items: item_count,
-            applied_index,
-            is_stale,
-            has_incomplete_counts,
-            missing_attributes: Vec::new(),
-            value_kinds: Vec::new(),
-            has_missing_factors: false,
-            clicks: None,
-        };
-        Ok((result, template))
+        Ok(())
     }
 
     fn read_items_in_store(&self, shard: ShardId, ids: &[ItemId], store_code: &str) -> Result<Vec<Option<ItemState>>> {
@@ -969,43 +659,6 @@ fn read_item_state(replica: &LocalReplica, items: &ItemReplicaState, id: &ItemId
         }
     };
     Ok(state.map(|state| ItemState { events: items.serving.event_count(id), ..(*state).clone() }))
-}
-
-/// A model search that waits for a thread.
-struct PendingSearch {
-    search: SearchRequest,
-    deadline: Deadline,
-}
-
-/// Searches with equal keys can share one pass over a shard's rows.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct ScanKey {
-    shard: ShardId,
-    version: u64,
-    limit: usize,
-}
-
-/// The part of a search that addresses one shard.
-struct ShardSearch<'a> {
-    /// The index of the search in its batch.
-    search_index: usize,
-    key: ScanKey,
-    request: algorithm::RetrievalRequest<'a>,
-    filter: Option<Arc<EvaluatedFilter>>,
-    deadline: Deadline,
-}
-
-/// Adds which of the filter's attributes the shard lacks, and the kinds of values that the others have. The gateway
-/// turns this into warnings about likely mistakes in the filter.
-fn with_attribute_summary(hits: ShardHits, filter: Option<&EvaluatedFilter>) -> ShardHits {
-    match filter {
-        Some(filter) => ShardHits {
-            missing_attributes: filter.absent_attributes.clone(),
-            value_kinds: filter.value_kinds.clone(),
-            ..hits
-        },
-        None => hits,
-    }
 }
 
 impl StalenessLimits {

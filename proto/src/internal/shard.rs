@@ -703,7 +703,7 @@ pub struct UserState {
 }
 
 /// One shard's result for a [`SearchRequest`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ShardHits {
     /// The best items, ordered by `docent_types::query::compare_by_rank`.
     pub hits: Vec<ScoredItem>,

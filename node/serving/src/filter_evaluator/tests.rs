@@ -6,9 +6,11 @@ use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
 use docent_rules::field::FieldOperand;
 use docent_rules::filter::Predicate;
 use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
+use docent_scoring::ScoreScale;
 use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_types::ItemId;
 use docent_types::item::Item;
+use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::schema::attribute::AttributeType;
 use proptest::prelude::*;
 use std::time::Duration;
@@ -179,11 +181,16 @@ proptest! {
 
             let encoded = EncodedQuery::new(&scan_filter);
             let evaluated = evaluator.get_or_evaluate(&encoded, &popularity, far_deadline()).unwrap();
-            let tier_lists = evaluated.boost_tiers.iter().map(|(subset, _)| {
+            let mut merged = Vec::new();
+            for (subset, factor) in &evaluated.boost_tiers {
                 let exclusions = Exclusions { allowed_items: Some(subset), ..Exclusions::default() };
-                let hits = index.search(&[1.0], n, exclusions).unwrap();
-                hits.iter().map(|hit| ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score: hit.score }).collect()
-            });
+                for hit in index.search(&[1.0], n, exclusions).unwrap() {
+                    let score = ScoreScale::LOGITS.add_log_odds(hit.score, f64::from(*factor).ln());
+                    merged.push(ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score });
+                }
+            }
+            merged.sort_by(compare_by_rank);
+            merged.truncate(n);
 
             let mut expected = Vec::new();
             for product in products.values().filter(|product| filter.holds_for(product)) {
@@ -195,7 +202,7 @@ proptest! {
             }
             expected.sort_by(compare_by_rank);
             expected.truncate(n);
-            prop_assert_eq!(evaluated.merge_tiers(tier_lists.collect(), ScoreScale::LOGITS, n), expected);
+            prop_assert_eq!(merged, expected);
         }
     }
 }

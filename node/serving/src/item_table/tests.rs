@@ -2,8 +2,10 @@
 //! their searches.
 
 use super::*;
-use crate::algorithm::{ItemPayloadKind, LikeBucket, Retriever};
+use crate::algorithm::{ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever};
 use docent_placement::SlotHasher;
+use docent_proto::internal::shard::{PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits};
+use docent_runtime::Deadline;
 use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_shard::record::encode;
 use docent_shard::{InMemoryView, ItemShard, Transaction};
@@ -11,6 +13,7 @@ use docent_types::anonymity::SimilarityEvidence;
 use docent_types::command::ItemCommand;
 use docent_types::item::Item;
 use docent_types::{Keyspace, SLOTS};
+use std::time::Duration;
 
 /// The total likes that a model has received for each item that it knows, and for the catalog.
 #[derive(Debug, Default)]
@@ -114,6 +117,19 @@ impl TestShard {
         received
     }
 
+    fn start_search(&self, request: SearchRequest, timeout: Duration) -> ShardSearch {
+        let request = PreparedSearch::new(request, &[&self.table], Deadline::after(timeout)).unwrap();
+        let shard = ShardId::in_default_collection(Keyspace::Items, 0);
+        ShardSearch::new(Arc::new(request), ShardExclusions { shard, exclude: Vec::new(), seen: Default::default() })
+    }
+
+    fn finish_search(&self, mut search: ShardSearch) -> Result<ShardHits> {
+        while search.result.is_none() {
+            self.table.search(&mut [&mut search], &ShardHits::default());
+        }
+        search.result.unwrap()
+    }
+
     /// Merges and publishes likes from a user shard. The empty id stands for the catalog.
     fn receive(&self, user_shard: u16, extends: Option<u64>, digest: u64, likes: &[(&str, i32)]) {
         let mut entries = Vec::new();
@@ -189,6 +205,10 @@ fn a_model_follows_extensions_replacements_new_items_and_the_anonymity_threshold
     assert_eq!(likes(), [3, 0, 4]);
 }
 
+fn search_request(source: RetrievalSource) -> SearchRequest {
+    SearchRequest { source, n: 10, shards: Vec::new(), scan_filter: None, products: None, formula: None }
+}
+
 fn plain_search(query: &EncodedQuery) -> RetrievalRequest<'_> {
     RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: None }
 }
@@ -227,10 +247,13 @@ fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
 
 #[test]
 fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
+    fn model_search(shard: &TestShard) -> ShardSearch {
+        let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
+        shard.start_search(search_request(source), Duration::from_secs(60))
+    }
+
     fn scan(shard: &TestShard) {
-        let query = EncodedQuery::new(&1u8);
-        let deadline = Deadline::after(std::time::Duration::from_secs(60));
-        shard.table.scan(1, &[(plain_search(&query), None)], 10, deadline).unwrap();
+        shard.finish_search(model_search(shard)).unwrap();
     }
 
     let mut shard = TestShard::new();
@@ -249,7 +272,7 @@ fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
         received.lock().search_count = 0;
         change(&mut shard);
         for is_repeated in [false, true] {
-            assert_eq!(shard.table.is_search_cached(1, plain_search(&EncodedQuery::new(&1u8)), None, 10), is_repeated);
+            assert_eq!(shard.table.is_search_cached(&model_search(&shard)), is_repeated);
             scan(&shard);
             assert_eq!(received.lock().search_count, 1, "after change {number}");
             shard.table.advance_to(1);
@@ -267,11 +290,10 @@ fn a_query_that_has_used_up_its_time_still_gets_the_popular_items() {
     let mut shard = TestShard::new();
     shard.create_items(&["a", "b"]);
     shard.table.record_count_fetch_round(true);
-    let passed = Deadline::after(std::time::Duration::ZERO);
-    let (items, _) = shard.table.popular_items(2, &PopularityFilter::default(), None, passed).unwrap();
-    assert_eq!(items.len(), 2);
+    let plain = search_request(RetrievalSource::Popular(PopularitySearch::default()));
+    assert_eq!(shard.finish_search(shard.start_search(plain, Duration::ZERO)).unwrap().hits.len(), 2);
 
-    let by_category = PopularityFilter { category: Some("books"), ..PopularityFilter::default() };
-    let error = shard.table.popular_items(2, &by_category, None, passed).unwrap_err();
+    let by_category = RetrievalSource::Popular(PopularitySearch { category: Some("books".into()), window: None });
+    let error = shard.finish_search(shard.start_search(search_request(by_category), Duration::ZERO)).unwrap_err();
     assert_eq!(error.kind, docent_types::ErrorKind::DeadlineExceeded, "a category may need a scan of the shard");
 }

@@ -1,8 +1,4 @@
-//! Applies boosts. A boost multiplies the odds that an item is chosen, whichever algorithm scored it.
-//!
-//! Each source of scores states how its scores relate to odds. A boosted score is the score that an item with the
-//! multiplied odds would have. It depends on no other item, so shards can apply boosts independently, and the scores of
-//! items without a boost do not change.
+//! Converts between scores and odds, so that a term has the same effect whichever algorithm gave the base score.
 
 /// The relation between the scores of one ranking and the odds that an item is chosen. Odds are known only up to a
 /// factor that all items of the ranking share.
@@ -28,22 +24,21 @@ impl ScoreScale {
         }
     }
 
-    /// Returns the score of an item whose odds are `factor` times those that `score` stands for. `factor` must be
-    /// positive. The result is finite if `score` is.
-    pub fn apply_boost(self, score: f32, factor: f32) -> f32 {
-        if factor == 1.0 {
+    /// Returns the score of an item whose log odds exceed those that `score` stands for by `change`. The result is
+    /// finite if both are.
+    pub fn add_log_odds(self, score: f32, change: f64) -> f32 {
+        if change == 0.0 {
             return score;
         }
         let score = f64::from(score);
-        let factor = f64::from(factor);
-        let boosted = match self {
-            ScoreScale::LogOdds { unit } => score + f64::from(unit) * factor.ln(),
+        let changed = match self {
+            ScoreScale::LogOdds { unit } => score + f64::from(unit) * change,
             ScoreScale::Odds { smoothing } => {
                 let smoothing = f64::from(smoothing);
-                smoothing * score_from_odds(factor * odds_from_score(score / smoothing))
+                smoothing * score_from_odds(change.exp() * odds_from_score(score / smoothing))
             }
         };
-        (boosted as f32).clamp(f32::MIN, f32::MAX)
+        (changed as f32).clamp(f32::MIN, f32::MAX)
     }
 }
 
@@ -72,8 +67,8 @@ mod tests {
             (ScoreScale::Odds { smoothing: 1.0 }, 0.0, 49.0),
             (ScoreScale::Odds { smoothing: 1.0 }, -4.0, 9.0),
         ] {
-            assert!((scale.apply_boost(rare_score, 50.0) - common_score).abs() < 1e-4, "{scale:?}");
-            assert!((scale.apply_boost(common_score, 0.02) - rare_score).abs() < 1e-4, "{scale:?}");
+            assert!((scale.add_log_odds(rare_score, f64::ln(50.0)) - common_score).abs() < 1e-4, "{scale:?}");
+            assert!((scale.add_log_odds(common_score, f64::ln(0.02)) - rare_score).abs() < 1e-4, "{scale:?}");
         }
     }
 
@@ -82,7 +77,7 @@ mod tests {
         let scores = [f32::MIN, -30.0, -0.5, 0.0, 0.01, 7.0, f32::MAX];
         for scale in [ScoreScale::LOGITS, ScoreScale::Odds { smoothing: 0.1 }] {
             for factor in [1e-18, 0.5, 1.0, 3.0, 1e18] {
-                let boosted = scores.map(|score| scale.apply_boost(score, factor));
+                let boosted = scores.map(|score| scale.add_log_odds(score, f64::ln(factor)));
                 assert!(boosted.is_sorted() && boosted.iter().all(|score| score.is_finite()), "{boosted:?}");
             }
         }

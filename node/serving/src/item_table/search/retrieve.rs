@@ -1,0 +1,225 @@
+//! The first step of a search: finds the best candidates of each boost tier, with their base scores and model terms.
+
+use super::{Candidate, CandidateSet, ShardSearch};
+use crate::algorithm::RetrievalRequest;
+use crate::filter_evaluator::{EvaluatedFilter, check_deadline};
+use crate::item_table::ItemTable;
+use crate::popularity::PopularityFilter;
+use docent_index::ItemSubset;
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{PopularitySearch, RetrievalSource};
+use docent_runtime::Deadline;
+use docent_scoring::terms::boost::BoostFactors;
+use docent_types::query::ScoredItem;
+use docent_types::{ItemId, Result};
+use std::sync::Arc;
+
+/// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
+/// items.
+const SEARCHES_PER_PASS: usize = 8;
+
+/// The allowed items that have the same boost.
+#[derive(Clone, Copy)]
+pub(super) struct BoostTier<'a> {
+    /// `None` means all items.
+    pub(super) items: Option<&'a ItemSubset>,
+    factor: f32,
+}
+
+impl BoostTier<'_> {
+    pub(super) fn contains(self, id: &ItemId) -> bool {
+        self.items.is_none_or(|items| items.contains(id.as_str()))
+    }
+
+    fn candidate(self, id: Arc<str>, score: f32) -> Candidate {
+        let boost = BoostFactors { tier: self.factor, formula: 1.0 };
+        Candidate {
+            id,
+            retrieved_score: score,
+            score,
+            boost,
+            rated: None,
+            may_be_hit: true,
+            may_be_trial: self.factor >= 1.0,
+        }
+    }
+}
+
+fn boost_tiers(filter: Option<&EvaluatedFilter>) -> impl Iterator<Item = BoostTier<'_>> {
+    let tiers = filter.into_iter().flat_map(|filter| &filter.boost_tiers);
+    let all_items = filter.is_none().then_some(BoostTier { items: None, factor: 1.0 });
+    tiers.map(|(items, factor)| BoostTier { items: Some(items), factor: *factor }).chain(all_items)
+}
+
+impl ShardSearch {
+    pub(super) fn tiers(&self) -> impl Iterator<Item = BoostTier<'_>> {
+        boost_tiers(self.filter.as_deref())
+    }
+
+    /// Returns a filter that has only the search's exclusions.
+    pub(super) fn popularity_filter(&self) -> PopularityFilter<'_> {
+        let seen_fingerprints = self.exclusions.seen.as_slice();
+        PopularityFilter { exclude: &self.exclusions.exclude, seen_fingerprints, ..Default::default() }
+    }
+
+    fn model_request<'a>(&'a self, query: &'a EncodedQuery, tier: BoostTier<'a>) -> RetrievalRequest<'a> {
+        let seen_fingerprints = self.exclusions.seen.as_slice();
+        RetrievalRequest { query, exclude: &self.exclusions.exclude, seen_fingerprints, allowed_items: tier.items }
+    }
+}
+
+impl ItemTable {
+    /// Returns true if the next round of a search would now scan no index, because all its results are cached.
+    pub fn is_search_cached(&self, search: &ShardSearch) -> bool {
+        let RetrievalSource::Model { version, query } = &search.request.source else { return false };
+        let Ok(index) = self.caching_searcher(*version) else { return false };
+        let filter = search.request.scan_filter.as_ref().and_then(|filter| self.cached_filter(filter));
+        if search.request.clicks.is_some() || (filter.is_none() && search.request.scan_filter.is_some()) {
+            return false;
+        }
+        let limit = search.retrieval_limit();
+        boost_tiers(filter.as_deref()).all(|tier| index.has_result(&search.model_request(query, tier), limit))
+    }
+
+    /// Returns the candidates of each search of a batch.
+    pub(super) fn retrieve(&self, searches: &[&mut ShardSearch]) -> Vec<Result<CandidateSet>> {
+        let Some(version) = searches.first().and_then(|search| search.request.scanned_version()) else {
+            return searches.iter().map(|search| self.retrieve_unbatched(search)).collect();
+        };
+        self.scan_index(version, searches).unwrap_or_else(|error| searches.iter().map(|_| Err(error.clone())).collect())
+    }
+
+    /// Searches a model's index for all tiers of all `searches` together.
+    fn scan_index(&self, version: u64, searches: &[&mut ShardSearch]) -> Result<Vec<Result<CandidateSet>>> {
+        let index = self.caching_searcher(version)?;
+        let mut requests = Vec::new();
+        // The shared pass continues for as long as any of its callers is waiting.
+        let mut deadline = searches[0].request.deadline;
+        for search in searches {
+            if let RetrievalSource::Model { query, .. } = &search.request.source {
+                requests.extend(search.tiers().map(|tier| search.model_request(query, tier)));
+            }
+            deadline = Deadline::max(deadline, search.request.deadline);
+        }
+        let mut tier_results = Vec::new();
+        for pass in requests.chunks(SEARCHES_PER_PASS) {
+            check_deadline(deadline)?;
+            tier_results.extend(index.search(pass, searches[0].retrieval_limit()));
+        }
+
+        let item_count = index.retriever().len() as u64;
+        let sets = searches.iter().map(|search| {
+            let mut set = CandidateSet { item_count, ..CandidateSet::default() };
+            // Draining removes all tiers of a search even if one has failed, or the next search would receive the rest.
+            for (tier, hits) in search.tiers().zip(tier_results.drain(..search.tiers().count())) {
+                set.candidates.extend(hits?.into_iter().map(|hit| tier.candidate(hit.id, hit.score)));
+            }
+            Ok(set)
+        });
+        Ok(sets.collect())
+    }
+
+    /// The lock on popularity is taken for each tier separately, so that applying writes is not delayed.
+    fn retrieve_unbatched(&self, search: &ShardSearch) -> Result<CandidateSet> {
+        let mut set = CandidateSet { item_count: self.visible_count(), ..CandidateSet::default() };
+        if let Some(clicks) = &search.request.clicks {
+            let (weights, proposals) = self.propose(search, clicks)?;
+            set.click_weights = Some(weights);
+            set.proposals = proposals;
+        }
+        for tier in search.tiers() {
+            match &search.request.source {
+                RetrievalSource::Scored(items) => self.add_given_items(search, tier, items, &mut set),
+                RetrievalSource::Unliked { seed } => self.add_unliked_sample(search, tier, *seed, &mut set)?,
+                RetrievalSource::Popular(scope) if search.request.clicks.is_none() => {
+                    self.add_popular_items(search, tier, scope, &mut set)?;
+                }
+                _ => self.add_click_candidates(search, tier, &mut set)?,
+            }
+        }
+        Ok(set)
+    }
+
+    /// Adds the source's candidates and the proposed items, each with the model's log odds or with 0.
+    fn add_click_candidates(&self, search: &ShardSearch, tier: BoostTier<'_>, set: &mut CandidateSet) -> Result<()> {
+        check_deadline(search.request.deadline)?;
+        let limit = search.retrieval_limit();
+        let proposed = set.proposals.iter().map(|proposal| &proposal.id).filter(|id| tier.contains(id));
+        if let RetrievalSource::Model { version, query } = &search.request.source {
+            let proposed: Vec<&str> = proposed.map(ItemId::as_str).collect();
+            let request = search.model_request(query, tier);
+            let hits = self.caching_searcher(*version)?.candidate_log_odds(&request, limit, &proposed)?;
+            set.candidates.extend(hits.into_iter().map(|hit| tier.candidate(hit.id, hit.score)));
+        } else {
+            let proposed: Vec<&ItemId> = proposed.collect();
+            let popular = self.popular_in_tier(limit, &search.popularity_filter(), tier.items);
+            let others = popular.iter().map(|item| &item.item_id).filter(|id| !proposed.contains(id));
+            let ids = others.chain(proposed.iter().copied());
+            set.candidates.extend(ids.map(|id| tier.candidate(id.as_arc().clone(), 0.0)));
+        }
+        Ok(())
+    }
+
+    fn add_popular_items(
+        &self,
+        search: &ShardSearch,
+        tier: BoostTier<'_>,
+        scope: &PopularitySearch,
+        set: &mut CandidateSet,
+    ) -> Result<()> {
+        self.check_popularity_counts()?;
+        // The plain ranking costs next to nothing, and is the last resort of a query that has lost its time elsewhere.
+        if tier.items.is_some() || *scope != PopularitySearch::default() {
+            check_deadline(search.request.deadline)?;
+        }
+        let category = scope.category.as_deref();
+        let filter = PopularityFilter { window: scope.window, category, ..search.popularity_filter() };
+        let items = self.popular_in_tier(search.retrieval_limit(), &filter, tier.items);
+        set.candidates.extend(items.iter().map(|item| tier.candidate(item.item_id.as_arc().clone(), item.score)));
+        Ok(())
+    }
+
+    /// Returns the `n` most popular items of one boost tier that pass `filter`.
+    fn popular_in_tier(&self, n: usize, filter: &PopularityFilter<'_>, subset: Option<&ItemSubset>) -> Vec<ScoredItem> {
+        let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, n));
+        let tier_filter = match &sparse_ids {
+            Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
+            None => PopularityFilter { allowed_items: subset, ..*filter },
+        };
+        self.popularity().top_items(n, &tier_filter)
+    }
+
+    /// Adds those of `items` that are in this shard and eligible.
+    fn add_given_items(&self, search: &ShardSearch, tier: BoostTier<'_>, items: &[ScoredItem], set: &mut CandidateSet) {
+        let popularity = self.popularity();
+        let filter = PopularityFilter { allowed_items: tier.items, ..search.popularity_filter() };
+        let eligible = items.iter().filter(|item| popularity.is_eligible(&item.item_id, &filter));
+        set.candidates.extend(eligible.map(|item| tier.candidate(item.item_id.as_arc().clone(), item.score)));
+    }
+
+    /// Draws items whose popularity is 0, and counts those that it draws from. The search must have no boosts.
+    fn add_unliked_sample(
+        &self,
+        search: &ShardSearch,
+        tier: BoostTier<'_>,
+        seed: u64,
+        set: &mut CandidateSet,
+    ) -> Result<()> {
+        self.check_popularity_counts()?;
+        self.update_unliked();
+
+        let allowed = tier.items.map(ItemSubset::members);
+        let excluded_ids = search.exclusions.exclude.iter().map(|id| fingerprint(id.as_str()));
+        let excluded = excluded_ids.chain(search.exclusions.seen.as_slice().iter().copied());
+        let shard_seed = seed.wrapping_add(self.slots.first.into());
+        let sample = self.unliked.read().sample(search.retrieval_limit(), allowed, excluded, shard_seed);
+
+        set.item_count = sample.population as u64;
+        let facets = self.filter_evaluator.facets();
+        for (number, score) in sample.items {
+            set.candidates.push(tier.candidate(facets.item_id(number).as_arc().clone(), score));
+        }
+        Ok(())
+    }
+}

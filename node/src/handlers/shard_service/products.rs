@@ -1,0 +1,91 @@
+//! The parts of the shard service that concern products and their variants.
+
+use super::ShardService;
+use crate::replicas::local_collection::LocalCollection;
+use docent_proto::internal::fingerprints::Fingerprints;
+use docent_proto::internal::products::{ProductBucket, ProductGrouping};
+use docent_runtime::Deadline;
+use docent_runtime::threads::block_in_place_if;
+use docent_serving::item_table::ShardSearch;
+use docent_types::{CollectionId, Result, ShardId};
+
+/// The number of excluded items whose products may be looked up on the serving thread.
+const MAX_INLINE_EXCLUSIONS: usize = 2_000;
+/// The number of variants that are added to a user's earlier purchases.
+const MAX_ADDED_VARIANTS: usize = 8_192;
+
+impl ShardService {
+    /// Makes `searches` return one variant of each product that is not excluded. Returns true if the excluded products
+    /// come from a stale directory.
+    ///
+    /// # Errors
+    /// `Unavailable` if items are excluded and this node does not know their products, because any item might then be
+    /// a variant of a blocked one.
+    pub(super) async fn group_by_product(
+        &self,
+        collection: CollectionId,
+        searches: &mut [ShardSearch],
+        grouping: &ProductGrouping,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        let mut readable = Vec::new();
+        for search in searches.iter_mut() {
+            match self.readable_item_replica(search.exclusions.shard) {
+                Ok((_, items)) => readable.push((search, items.serving.products(&grouping.attribute))),
+                Err(error) => search.result = Some(Err(error)),
+            }
+        }
+        let variant_counts = readable.iter().map(|(_, products)| products.mean_variant_count());
+        let variant_count = if grouping.is_scored_by_product { 1 } else { variant_counts.max().unwrap_or(1) };
+        for (search, products) in readable {
+            search.group_by_product(products, grouping.is_scored_by_product, variant_count);
+        }
+
+        let excluded_items = grouping.excluded.as_slice();
+        if excluded_items.is_empty() {
+            return Ok(false);
+        }
+        let collection = self.collections.get(collection)?;
+        let directory = collection.product_directories.wait_for(&grouping.attribute, deadline).await?;
+        block_in_place_if(excluded_items.len() > MAX_INLINE_EXCLUSIONS, || {
+            let excluded_products = directory.products_of(excluded_items);
+            for search in searches {
+                search.exclude_products(&excluded_products);
+            }
+        });
+        Ok(directory.is_stale)
+    }
+
+    /// Adds the other variants of the items' products, up to [`MAX_ADDED_VARIANTS`], if this node knows them.
+    pub(super) fn with_other_variants(collection: &LocalCollection, items: Fingerprints) -> Fingerprints {
+        let schema = collection.state().schema.clone();
+        let Some(attribute) = &schema.product_attribute else { return items };
+        let Ok(directory) = collection.product_directories.get(attribute) else { return items };
+        let mut variants = Vec::new();
+        for product in directory.products_of(items.as_slice()) {
+            variants.extend(directory.shards.iter().flat_map(|shard| shard.variants_of(&[product])));
+            if variants.len() >= MAX_ADDED_VARIANTS {
+                variants.truncate(MAX_ADDED_VARIANTS);
+                break;
+            }
+        }
+        variants.extend(items.as_slice());
+        Fingerprints::new(variants)
+    }
+
+    /// Returns the buckets of a shard's variants that differ from another node's copy.
+    pub(super) fn read_products(
+        &self,
+        shard: ShardId,
+        attribute: &str,
+        known_digests: &[u64],
+        first_bucket: u16,
+    ) -> Result<Vec<ProductBucket>> {
+        let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
+        self.staleness.check(&replica)?;
+        let products = items.serving.products(attribute);
+        let has_changes = products.digests() != known_digests;
+        Ok(block_in_place_if(has_changes, || products.changed_buckets(known_digests, first_bucket)))
+    }
+}

@@ -5,6 +5,7 @@ use crate::terms::distance::TravelRange;
 use crate::terms::freshness::FreshnessWeights;
 use docent_model::ranker::{BuiltInFeature, FeatureVector};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// What a job has fitted for the terms of one model version.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -13,6 +14,7 @@ pub struct TermParameters {
     pub freshness: Option<FreshnessWeights>,
     /// `None` unless users stay near the items that they liked before.
     pub travel_range: Option<TravelRange>,
+    pub calibration: TermCalibration,
 }
 
 impl TermParameters {
@@ -20,6 +22,29 @@ impl TermParameters {
     pub fn is_valid(&self) -> bool {
         self.freshness.as_ref().is_none_or(FreshnessWeights::is_valid)
             && self.travel_range.as_ref().is_none_or(TravelRange::is_valid)
+            && self.calibration.is_valid()
+    }
+}
+
+/// How a job has limited the terms, after comparing its held-out lists. Models store this layout.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TermCalibration {
+    /// The log odds that an item loses in the term `cold_start` if it has had time to collect likes. At least 0.
+    pub unliked_penalty: f32,
+    /// The factors of the terms that made lists worse, from 0 to 1, by name.
+    pub weights: BTreeMap<String, f32>,
+}
+
+impl TermCalibration {
+    /// Returns the factor of the term with this name, which is 1 unless it was weakened.
+    pub fn weight(&self, term: &str) -> f32 {
+        self.weights.get(term).copied().unwrap_or(1.0)
+    }
+
+    /// Returns true if every value is within its range.
+    pub fn is_valid(&self) -> bool {
+        (0.0..f32::INFINITY).contains(&self.unliked_penalty)
+            && self.weights.values().all(|weight| (0.0..=1.0).contains(weight))
     }
 }
 
@@ -43,6 +68,8 @@ pub struct QueryEvidence {
 pub struct ItemEvidence {
     /// The number of the item's training likes.
     pub positives: u32,
+    /// True for an item with few likes that had no time to collect more before the version was trained.
+    pub is_new: bool,
     /// The log odds ratio of the item's best content term for each of the user's attributes, summed.
     pub attribute_match: f32,
     /// The probability that the user chose their likes for a content term that this item has, from 0 to 1.

@@ -7,10 +7,11 @@ mod input;
 mod live_scorer;
 mod model_scorer;
 pub mod plan;
+pub mod repeat_limit;
 mod score_scale;
 pub mod terms;
 
-pub use input::{ItemEvidence, QueryEvidence, RankedCandidate, TermContext, TermParameters};
+pub use input::{ItemEvidence, QueryEvidence, RankedCandidate, TermCalibration, TermContext, TermParameters};
 pub use live_scorer::{LiveEvidence, LiveScorer, LiveTerm};
 pub use model_scorer::{ModelScorer, ModelTerm};
 pub use score_scale::ScoreScale;

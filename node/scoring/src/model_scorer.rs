@@ -1,6 +1,6 @@
 //! Adds the model terms of a plan to the ranker's scores.
 
-use crate::{ItemEvidence, RankedCandidate, TermContext};
+use crate::{ItemEvidence, RankedCandidate, TermContext, TermParameters};
 use docent_model::ranker::FeatureVector;
 
 /// A part of a score that belongs to a model version.
@@ -18,14 +18,28 @@ pub struct ModelTerm {
 #[derive(Clone, Debug)]
 pub struct ModelScorer<'a> {
     context: TermContext<'a>,
-    terms: &'a [ModelTerm],
+    /// Each term, with the factor that converts its log odds to its part of a score.
+    terms: Vec<(&'a ModelTerm, f32)>,
     unit: f32,
 }
 
 impl<'a> ModelScorer<'a> {
     /// `unit` is the positive difference between two of the ranker's scores that stands for a factor of e in the odds.
-    pub fn new(terms: &'a [ModelTerm], context: TermContext<'a>, unit: f32) -> ModelScorer<'a> {
+    pub fn new(terms: impl IntoIterator<Item = &'a ModelTerm>, context: TermContext<'a>, unit: f32) -> ModelScorer<'a> {
+        let calibration = &context.parameters.calibration;
+        let terms = terms.into_iter().map(|term| (term, unit * calibration.weight(term.name))).collect();
         ModelScorer { context, terms, unit }
+    }
+
+    /// Returns the scorer of the same request under parameters that have another calibration.
+    pub fn recalibrated(&self, parameters: &'a TermParameters) -> ModelScorer<'a> {
+        let context = TermContext { parameters, ..self.context };
+        ModelScorer::new(self.terms.iter().map(|(term, _)| *term), context, self.unit)
+    }
+
+    /// Leaves out the terms with these names.
+    pub fn disable(&mut self, names: &[String]) {
+        self.terms.retain(|(term, _)| !names.iter().any(|name| name == term.name));
     }
 
     /// Iterates over the name of each term and what it adds to a candidate's score, on the ranker's scale.
@@ -36,7 +50,7 @@ impl<'a> ModelScorer<'a> {
         evidence: &'c ItemEvidence,
     ) -> impl Iterator<Item = (&'static str, f32)> {
         let candidate = RankedCandidate { ranker_log_odds: ranker_score / self.unit, features, evidence };
-        self.terms.iter().map(move |term| (term.name, self.unit * (term.log_odds)(&self.context, &candidate)))
+        self.terms.iter().map(move |(term, factor)| (term.name, factor * (term.log_odds)(&self.context, &candidate)))
     }
 
     /// Adds the terms to the ranker's `scores`. All three slices have one entry for each candidate.

@@ -206,7 +206,7 @@ pub trait WorkerTrainer: Send + Sync {
 #[async_trait]
 pub trait EvaluationRanker: Send + Sync {
     /// Returns the top `limit` item numbers for each of `users`, best first, without the items that the user was
-    /// trained on.
+    /// trained on. An item that is not in the model has its [`EvaluationInput::untrained_item_number`].
     async fn rank(
         self: Arc<Self>,
         session: &TrainingSession,

@@ -97,6 +97,8 @@ pub struct CandidateRequest<'a> {
     pub limit: usize,
     /// Whether to search all vectors, even if that is slow.
     pub is_exhaustive: bool,
+    /// The Unix milliseconds of a replayed request. An untrained item must have been available then.
+    pub(crate) replay_ms: Option<i64>,
     pub exclusions: Exclusions<'a>,
     /// The exclusions without the filter, which is tested by item number.
     excluded: ExclusionSet<'a>,
@@ -106,7 +108,7 @@ pub struct CandidateRequest<'a> {
 impl<'a> CandidateRequest<'a> {
     pub fn new(items: &'a IndexedItems, exclusions: Exclusions<'a>, depth: usize, limit: usize) -> Self {
         let excluded = ExclusionSet::new(Exclusions { allowed_items: None, ..exclusions });
-        CandidateRequest { depth, limit, is_exhaustive: false, exclusions, excluded, items }
+        CandidateRequest { depth, limit, is_exhaustive: false, replay_ms: None, exclusions, excluded, items }
     }
 
     /// Returns true if the item is visible and the request does not exclude it.
@@ -126,10 +128,11 @@ impl<'a> CandidateRequest<'a> {
         subset.member_count() * SELECTIVE_FILTER_RATIO < self.items.len()
     }
 
-    /// Returns true if the request excludes the item by its id or fingerprint.
+    /// Returns true if the request excludes the item by its id, its fingerprint or its date.
     pub(crate) fn is_excluded(&self, number: u32) -> bool {
         let entry = self.items.entry(number);
         self.excluded.contains(&entry.id, entry.fingerprint)
+            || self.replay_ms.is_some_and(|time_ms| !entry.is_trained() && entry.is_unavailable(time_ms))
     }
 
     /// Adds an item to `list` if it is allowed and among the best.

@@ -74,13 +74,16 @@ pub struct CompositeQuery {
     pub(crate) window_values: WindowValues,
     pub(crate) attributes: Vec<ContextFeature>,
     pub(crate) preferred_terms: PreferredTerms,
-    /// True for a request for recommendations. Training and offline evaluations do without the user priors.
-    pub(crate) uses_priors: bool,
     pub(crate) context: Vec<ContextFeature>,
     pub(crate) location: Option<[f32; 2]>,
 }
 
 impl CompositeQuery {
+    /// Returns true for a user's recommendations, and false for the items that go with other items.
+    pub(crate) fn is_personal(&self) -> bool {
+        self.similarity_evidence.is_none() && !self.is_bought_together
+    }
+
     /// Returns the ascending fingerprints of the items that only the repeats channel may propose.
     pub(crate) fn own_fingerprints(&self) -> &[u64] {
         if self.past_likes.is_empty() { &[] } else { self.history.sources().liked }

@@ -6,6 +6,7 @@ use crate::channels::{ChannelScores, CompositeQuery, PreferredTerms};
 use crate::items::ItemEntry;
 use docent_model::content::SparseVector;
 use docent_model::term_priors::strongest_match;
+use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_scoring::terms::shared_term::ESTABLISHED_HISTORY_LEN;
 use docent_scoring::{ItemEvidence, QueryEvidence};
 use docent_types::context::ContextFeature;
@@ -28,8 +29,7 @@ impl ModelParameters {
             is_visit_start: query.is_visit_start(),
             has_trained_item: query.has_trained_item,
             has_imported_vector: query.imported.is_some(),
-            ends_with_purchase: query.uses_priors
-                && catalog.is_some_and(|catalog| has_just_bought || catalog.are_likes_purchases),
+            ends_with_purchase: catalog.is_some_and(|catalog| has_just_bought || catalog.are_likes_purchases),
         }
     }
 
@@ -39,13 +39,12 @@ impl ModelParameters {
         item: &ItemEntry,
         scores: &ChannelScores,
     ) -> ItemEvidence {
-        if !query.uses_priors {
-            return ItemEvidence { positives: item.positives, ..ItemEvidence::default() };
-        }
         let PreferredTerms { by_attribute, shared } = &query.preferred_terms;
         let km_to_request = scores.km_to_request.unwrap_or(f32::INFINITY);
         ItemEvidence {
             positives: item.positives,
+            is_new: item.positives <= MAX_FEW_LIKES
+                && self.similarity.as_ref().is_some_and(|similarity| similarity.catalog.is_new(item)),
             attribute_match: by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum(),
             shared_term_match: strongest_match(shared, &item.terms),
             distance_km: scores.km_to_history.map(|km| km.min(km_to_request)),

@@ -38,6 +38,7 @@ use docent_types::query::FeatureContribution;
 use docent_types::{Result, SlotRange};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::sync::Arc;
@@ -112,14 +113,16 @@ fn items_in_slots(part: &VectorPart, slots: SlotRange) -> Range<u32> {
 }
 
 impl CompositeIndex {
-    /// Builds the index of a shard from the parts that overlap it, in the order of their slots.
+    /// Builds the index of a shard from the parts that overlap it, in the order of their slots. A training job passes
+    /// its [`IndexedItems::replayed_fresh_items`].
     pub(super) fn build(
         preset: CompositePreset,
         model: Arc<ModelParameters>,
         mut parts: Vec<CompositePart>,
         shard: &ShardItems<'_>,
-        is_in_training: bool,
+        replayed_fresh_items: Option<BTreeSet<u64>>,
     ) -> Result<CompositeIndex> {
+        let is_in_training = replayed_fresh_items.is_some();
         let mut vector_parts = Vec::with_capacity(parts.len());
         for part in &parts {
             let vector_part = VectorPart::decode(part.channels.require(VectorChannel.name())?)?;
@@ -133,6 +136,7 @@ impl CompositeIndex {
         let trained_count: usize = vector_parts.iter().map(|part| part.items.len()).sum();
         let mut items = IndexedItems::with_capacity(trained_count + trained_count / 8);
         items.is_in_training = is_in_training;
+        items.replayed_fresh_items = replayed_fresh_items;
         let mut first_numbers = Vec::with_capacity(parts.len());
         for (part, vector_part) in parts.iter_mut().zip(&vector_parts) {
             first_numbers.push(items.len() as u32);
@@ -333,6 +337,10 @@ impl LockedIndex<'_> {
         IndexSearch { index: self.index, items, query, channels }
     }
 
+    pub(super) fn items(&self) -> &IndexedItems {
+        &self.state.items
+    }
+
     /// Returns the id of the item with this number.
     pub(super) fn item_id(&self, number: u32) -> &str {
         &self.state.items.entry(number).id
@@ -394,6 +402,7 @@ impl IndexSearch<'_> {
         let own_request = CandidateRequest::new(self.items, exclusions, depth, limit);
         let mut request = CandidateRequest::new(self.items, new_to_user, depth, limit);
         request.is_exhaustive = is_exhaustive;
+        request.replay_ms = self.query.counts_time_ms.filter(|_| self.items.is_in_training);
         let mut lists = Vec::with_capacity(self.channels.len());
         for channel in &self.channels {
             lists.push(channel.propose(if channel.proposes_own_items() { &own_request } else { &request })?);

@@ -131,10 +131,19 @@ impl CompositeGlobal {
 
     /// Reverses [`term_sections`].
     fn term_parameters(&self) -> Result<TermParameters, PartFormatError> {
-        Ok(TermParameters {
-            freshness: self.optional_section(FreshChannel.name(), FreshnessWeights::is_valid)?,
-            travel_range: self.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
-        })
+        let travel_range = self.optional_section(NearbyChannel.name(), TravelRange::is_valid)?;
+        let mut terms = TermParameters { travel_range, ..TermParameters::default() };
+        if let Some(section) = self.channels.non_empty(FreshChannel.name()) {
+            let (freshness, calibration) = section.split_at(section.len().min(size_of::<FreshnessWeights>()));
+            terms.freshness = Some(decode_exact(freshness)?);
+            if !calibration.is_empty() {
+                terms.calibration = decode_exact(calibration)?;
+            }
+        }
+        if !terms.is_valid() {
+            return Err(PartFormatError::Corrupt("a parameter of a scoring term is out of range"));
+        }
+        Ok(terms)
     }
 
     fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
@@ -161,7 +170,7 @@ impl CompositeGlobal {
 fn term_sections(terms: &TermParameters) -> ChannelSections {
     let mut sections = ChannelSections::default();
     if let Some(freshness) = &terms.freshness {
-        sections.insert(FreshChannel.name(), wire::encode(freshness).into());
+        sections.insert(FreshChannel.name(), wire::encode(&(freshness, &terms.calibration)).into());
     }
     if let Some(range) = &terms.travel_range {
         sections.insert(NearbyChannel.name(), wire::encode(range).into());

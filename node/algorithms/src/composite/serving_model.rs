@@ -78,7 +78,6 @@ impl ServingModel for CompositeModel {
         let time_ms = statistics.has_clock.then_some(now_ms);
         let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
         decoded.apply_context(&self.parameters, &encoded_context);
-        decoded.uses_priors = decoded.similarity_evidence.is_none() && !decoded.is_bought_together;
         *query = decoded.encode(&self.parameters);
 
         let mut unused_keys = Vec::new();
@@ -165,7 +164,7 @@ impl ServingModel for CompositeModel {
         for PartBytes { name, bytes } in parts {
             decoded.push(CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?);
         }
-        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, false)?))
+        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, None)?))
     }
 }
 

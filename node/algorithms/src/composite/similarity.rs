@@ -63,7 +63,7 @@ impl CatalogAtTraining {
     }
 
     /// Returns true if an item had no time to collect likes. One without a date must have arrived after the training.
-    fn is_new(&self, item: &ItemEntry) -> bool {
+    pub(super) fn is_new(&self, item: &ItemEntry) -> bool {
         if let Some(age_days) = self.last_like_ms.and_then(|time_ms| item.age_days(time_ms)) {
             return age_days < MAX_NEW_ITEM_DAYS && item.positives < MAX_NEW_ITEM_LIKES;
         }

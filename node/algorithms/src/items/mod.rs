@@ -9,7 +9,7 @@ use docent_model::content::SparseVector;
 use docent_placement::hash::fingerprint;
 use foldhash::fast::RandomState;
 use like_counts::LikeCounts;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -96,8 +96,10 @@ pub struct IndexedItems {
     /// Each item's number in the subsets that filters produce. It never changes, so it is looked up only once.
     subset_numbers: Vec<AtomicU32>,
     pub(crate) like_counts: LikeCounts,
-    /// True in a training job's index, where all untrained items are hidden.
+    /// True in a training job's index, whose results must not depend on how the items are divided.
     pub(crate) is_in_training: bool,
+    /// In such an index, the fingerprints of the items that the fresh channel may propose.
+    pub(crate) replayed_fresh_items: Option<BTreeSet<u64>>,
 }
 
 impl IndexedItems {
@@ -109,6 +111,7 @@ impl IndexedItems {
             subset_numbers: Vec::with_capacity(capacity),
             like_counts: LikeCounts::default(),
             is_in_training: false,
+            replayed_fresh_items: None,
         }
     }
 

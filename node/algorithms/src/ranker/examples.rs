@@ -1,7 +1,11 @@
-//! The examples on which rankers are fitted. They contain no user or item ids, so they may leave their worker.
+//! The examples on which rankers are fitted. They contain no user ids, so they may leave their worker.
 
 use super::{SplitKey, TravelSample};
-use docent_model::ranker::RankingExample;
+use docent_model::blend::top_n;
+use docent_model::metrics::RankingMetrics;
+use docent_model::ranker::{BuiltInFeature, FeatureVector, NDCG_CUTOFF, RankingExample};
+use docent_scoring::repeat_limit::take_excess_repeats;
+use docent_scoring::{ItemEvidence, QueryEvidence};
 use serde::{Deserialize, Serialize};
 
 /// The examples from replaying one user.
@@ -15,14 +19,13 @@ pub struct ReplayedUser {
     /// out.
     pub examples: Vec<RankingExample>,
     pub logged: Vec<LoggedExample>,
-    /// The examples whose next like was chosen from a shown list. A ranker that was fitted or selected on them would
-    /// predict what was shown.
-    pub report_only: Vec<RankingExample>,
     /// A sample of the examples and shown lists again, with the candidates' ages and with untrained items. The weights
     /// of freshness are fitted on them.
     pub dated: Vec<RankingExample>,
     /// The replay points that stand for real requests, on which the model is compared with the baselines.
     pub requests: Vec<ReplayedRequest>,
+    /// A sample of all kinds of replay points, on which the model terms are calibrated.
+    pub samples: Vec<ReplayedRequest>,
     /// True if the user's events were held out from the time that is the same for everybody.
     pub is_split_at_common_time: bool,
     /// The number of `examples`, plus those without a hit.
@@ -38,6 +41,13 @@ pub struct ReplayedUser {
 }
 
 impl ReplayedUser {
+    /// Returns the examples whose candidates were retrieved from the catalog.
+    pub(super) fn retrieved_examples(&self) -> impl Iterator<Item = &RankingExample> {
+        let report_only =
+            self.requests.iter().filter(|request| request.is_report_only && !request.example.hits.is_empty());
+        self.examples.iter().chain(report_only.map(|request| &request.example))
+    }
+
     /// Returns the examples from held-out likes, followed by those from shown lists.
     pub fn all_examples(&self) -> impl Iterator<Item = &RankingExample> {
         self.examples.iter().chain(self.logged.iter().map(|logged| &logged.example))
@@ -45,11 +55,16 @@ impl ReplayedUser {
 }
 
 /// A request that the user could have made, with what is needed to score its list as it would have been served.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReplayedRequest {
-    /// An index into [`ReplayedUser::examples`], or `None` if no candidate was a hit.
-    pub example: Option<u32>,
-    /// True if `example` is an index into [`ReplayedUser::report_only`] instead.
+    /// All candidates, including those without likes. It is empty if none was a hit.
+    pub example: RankingExample,
+    pub query: QueryEvidence,
+    /// One entry for each candidate.
+    pub evidence: Vec<ItemEvidence>,
+    /// The fingerprint of each candidate's id.
+    pub fingerprints: Vec<u64>,
+    /// True if the next like was chosen from a shown list. Whatever was fitted on it would predict what was shown.
     pub is_report_only: bool,
     pub is_visit_start: bool,
     pub split_key: SplitKey,
@@ -63,6 +78,31 @@ pub struct ReplayedRequest {
     pub repeat_count: u32,
     /// The number of those repeats that are hidden.
     pub hidden_repeat_count: u32,
+}
+
+impl ReplayedRequest {
+    /// Returns the number of the next likes that a list could have.
+    pub(super) fn relevant_count(&self) -> u32 {
+        (self.discovery_count + self.repeat_count).saturating_sub(self.hidden_repeat_count)
+    }
+
+    /// Returns the indexes of the candidates on a page of [`NDCG_CUTOFF`] items under the default rules, best first.
+    pub(super) fn page(&self, features: &[FeatureVector], scores: &[f32]) -> Vec<u32> {
+        let is_purchase =
+            |candidate: u32| features[candidate as usize][BuiltInFeature::RepeatPurchased as usize] != 0.0;
+        let mut visible: Vec<(u32, f32)> = (0..).zip(scores.iter().copied()).collect();
+        visible.retain(|(candidate, _)| self.hidden.binary_search(candidate).is_err());
+        let purchase_count = visible.iter().filter(|(candidate, _)| is_purchase(*candidate)).count();
+        let mut ranked = top_n(visible, NDCG_CUTOFF + purchase_count);
+        let demoted = take_excess_repeats(&mut ranked, NDCG_CUTOFF, 0, |(candidate, _)| is_purchase(*candidate));
+        ranked.iter().chain(&demoted).take(NDCG_CUTOFF).map(|(candidate, _)| *candidate).collect()
+    }
+
+    /// Returns the NDCG of that [page](Self::page).
+    pub(super) fn page_ndcg(&self, features: &[FeatureVector], scores: &[f32]) -> f64 {
+        let hits = self.page(features, scores).into_iter().map(|candidate| self.example.is_hit(candidate));
+        RankingMetrics::from_hits(hits, self.relevant_count() as usize, NDCG_CUTOFF).ndcg
+    }
 }
 
 /// A shown list with a click. Its candidates are the items that were shown.

@@ -126,6 +126,15 @@ pub(crate) struct FittedRanker {
     pub(crate) standalone_gains: BTreeMap<String, f64>,
 }
 
+impl FittedRanker {
+    /// Gives the published and the cross-fitted rankers the same parameters of the model terms.
+    fn set_terms(&mut self, terms: &TermParameters) {
+        for ranker in self.cross_fitted.iter_mut().chain([&mut self.ranker]) {
+            ranker.set_terms(terms.clone());
+        }
+    }
+}
+
 impl AlgorithmMessage for FittedRanker {
     const KIND: &'static str = "fitted ranker";
 }

@@ -192,3 +192,76 @@ impl LearnedScorer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ranker::RankerKind;
+    use crate::ranker::features::log_scale;
+    use docent_model::ranker::BUILT_IN_FEATURE_COUNT;
+    use docent_scoring::TermCalibration;
+    use docent_scoring::terms::distance::TravelRange;
+    use docent_scoring::terms::freshness::FreshnessWeights;
+    use proptest::prelude::*;
+
+    fn ranker(freshness: f32) -> ModelRanker {
+        let mut ranker = ModelRanker::Learned(Box::default());
+        ranker.set_terms(TermParameters {
+            freshness: Some(FreshnessWeights { weights: [freshness; _], typical_bonus: freshness }),
+            travel_range: Some(TravelRange { radius_km: 5.0, log_odds: 4.0 }),
+            calibration: TermCalibration { unliked_penalty: 1.0, weights: [("prior.cart".to_owned(), 0.5)].into() },
+        });
+        ranker
+    }
+
+    fn score(positives: u32, age_days: f32, is_new: bool) -> f32 {
+        let mut features = [0.0; FEATURE_COUNT];
+        features[BuiltInFeature::Content as usize] = 0.8;
+        features[BuiltInFeature::Popularity as usize] = log_scale(positives as f32, 1.0);
+        features[BuiltInFeature::Age as usize] = age_days;
+        let query = QueryEvidence { history_len: 10, has_trained_item: true, ..QueryEvidence::default() };
+        let evidence = ItemEvidence { positives, is_new, ..ItemEvidence::default() };
+        RequestScorer::new(&ranker(0.0), ListKind::Personal, query).scores(&[features], &[evidence])[0]
+    }
+
+    #[test]
+    fn a_first_like_never_lowers_an_item() {
+        for age_days in [0.0, 0.1, 1_000.0] {
+            assert!(score(1, age_days, false) >= score(0, age_days, false) - 1e-4, "at {age_days} days");
+        }
+    }
+
+    #[test]
+    fn an_old_item_without_likes_is_not_new() {
+        assert!(score(0, 1_000.0, false) < score(0, 1.0, false) - 2.0);
+        assert!(score(0, 0.0, false) < score(0, 0.0, true) - 0.9);
+        assert_eq!(score(50, 1_000.0, false), score(50, 1.0, false));
+    }
+
+    proptest! {
+        #[test]
+        fn the_features_and_terms_of_an_explanation_sum_to_the_score(
+            values in prop::collection::vec(prop_oneof![Just(0f32), 0f32..2.0], BUILT_IN_FEATURE_COUNT),
+            kind in prop::sample::select(vec![ListKind::Personal, ListKind::BoughtTogether, ListKind::Similar]),
+            [is_visit_start, has_trained_item, has_imported_vector, ends_with_purchase, is_new] in any::<[bool; 5]>(),
+            history_len in 0u32..20,
+            positives in 0u32..5,
+            attribute_match in 0f32..3.0,
+            shared_term_match in 0f32..1.0,
+            distance_km in prop::option::of(0f32..30.0),
+        ) {
+            let names = Vec::from_iter(RankerKind::Learned.feature_names(&[]).into_iter().map(str::to_owned));
+            let model = ModelFeatures::resolve(RankerKind::Learned, &[], &names, &Default::default()).unwrap();
+            let features = std::array::from_fn(|index| values.get(index).copied().unwrap_or(0.0));
+            let query =
+                QueryEvidence { history_len, is_visit_start, has_trained_item, has_imported_vector, ends_with_purchase };
+            let evidence = ItemEvidence { positives, is_new, attribute_match, shared_term_match, distance_km };
+            let ranker = ranker(0.3);
+            let scorer = RequestScorer::new(&ranker, kind, query);
+
+            let parts = scorer.contributions(&model, &features, &evidence);
+            let sum: f32 = parts.iter().map(|part| part.contribution).sum();
+            prop_assert!((sum - scorer.scores(&[features], &[evidence])[0]).abs() < 1e-3, "{parts:?}");
+        }
+    }
+}

@@ -1,7 +1,9 @@
-//! Scores items with no or few training likes by their content (decisions 0047 and 0104).
+//! Scores items with no or few training likes by their content (decisions 0047, 0104 and 0137).
 //!
 //! The ranker never saw an item without likes, so the term moves such an item from the ranker's score to an estimate.
 //! A regression maps the item's *affinity* to the user to the score that trained candidates with that affinity get.
+//! Those candidates are mostly popular, so the estimate is optimistic. That gives a new item its chance. An item that
+//! has had its chance loses a penalty, which the job fits.
 
 use super::freshness::age_days;
 use crate::{ModelTerm, RankedCandidate, TermContext};
@@ -21,7 +23,7 @@ pub const MAX_FEW_LIKES: u32 = 2;
 pub const COSINE_SHARE: f32 = 0.3;
 /// The weight of a surge, in addition to that of its likes.
 const SURGE_WEIGHT: f32 = 0.5;
-/// What a very old item loses because nobody has wanted it.
+/// What an item whose date is very old loses in addition to the fitted penalty.
 const OLD_ITEM_PENALTY: f32 = 2.5;
 /// The age at which it has lost a quarter of that.
 const OLD_ITEM_DAYS: f32 = 30.0;
@@ -79,13 +81,13 @@ fn log_odds(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -> f32 {
 }
 
 /// Returns the log odds of an untrained item. As it gets likes, its odds are multiplied by 1 plus its popularity
-/// relative to that of a typical candidate.
+/// relative to that of a typical candidate, and its penalty fades.
 fn untrained_estimate(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -> f32 {
     let likes = (exp(f64::from(candidate.feature(BuiltInFeature::PopularityWeek))) - 1.0).max(0.0);
     let odds_factor = 1.0 + likes / exp(f64::from(context.cold_start_line.typical_log_likes));
     let from_likes = ln(odds_factor) as f32 + SURGE_WEIGHT * candidate.feature(BuiltInFeature::TrendSurge);
     let from_content = content_estimate(context, candidate, BuiltInFeature::EmbeddingCosine);
-    from_content + from_likes - unliked_penalty(context, candidate)
+    from_content + from_likes - unliked_penalty(context, candidate) / odds_factor as f32
 }
 
 /// Returns the log odds that a trained item with few likes would have without any, or `None` for another item. The
@@ -111,10 +113,11 @@ fn content_estimate(context: &TermContext<'_>, candidate: &RankedCandidate<'_>, 
 
 /// Returns what an item loses because it has had time to collect likes, and has not.
 fn unliked_penalty(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -> f32 {
-    let age_days = age_days(candidate.features);
-    if context.parameters.freshness.is_none() || !context.query.has_trained_item || age_days <= 0.0 {
+    if context.parameters.freshness.is_none() || !context.query.has_trained_item {
         return 0.0;
     }
+    let fitted = if candidate.evidence.is_new { 0.0 } else { context.parameters.calibration.unliked_penalty };
+    let age_days = age_days(candidate.features).max(0.0);
     let relative_age = age_days / (age_days + OLD_ITEM_DAYS);
-    OLD_ITEM_PENALTY * relative_age * relative_age
+    fitted + OLD_ITEM_PENALTY * relative_age * relative_age
 }

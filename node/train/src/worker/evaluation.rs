@@ -223,6 +223,14 @@ impl EvaluationInput {
         self.item_numbers.get(referenced as usize).copied().filter(|number| *number != u32::MAX)
     }
 
+    /// Returns the number by which a user's list names an item that is not in the model, and whose id satisfies `is_item`.
+    /// It follows the model's numbers if the user has a held-out like of the item, and is `u32::MAX` otherwise.
+    pub fn untrained_item_number(&self, user: usize, is_item: impl Fn(&str) -> bool) -> u32 {
+        let side = &self.users.side;
+        let index = side.held_out.row(user).0.iter().position(|item| is_item(&side.referenced_items[*item as usize].1));
+        index.map_or(u32::MAX, |index| (self.positives.len() + index) as u32)
+    }
+
     fn max_cutoff(&self) -> u16 {
         self.cutoffs.iter().copied().max().unwrap_or(1)
     }
@@ -281,9 +289,13 @@ impl EvaluationInput {
         let mut popularity_sums = [0.0; LiveComparison::SUM_COUNT];
         for (user, list) in ranked.users.iter().zip(&ranked.lists) {
             let seen = self.trained_items(*user);
+            let mut relevant_items = self.to_item_numbers(side.held_out.row(*user).0);
+            let untrained_hits = self.positives.len() as u32..u32::MAX;
+            relevant_items.extend(list.iter().filter(|item| untrained_hits.contains(item)));
+            relevant_items.sort_unstable();
             let evaluated = EvaluatedList {
                 list,
-                relevant_items: &self.to_item_numbers(side.held_out.row(*user).0),
+                relevant_items: &relevant_items,
                 relevant_count: side.held_out.row(*user).0.len(),
                 positives: side.adjacency.row(*user).0.len() as u32,
                 bootstrap_weights: &bootstrap_weights(side.user_hashes[*user]),
@@ -292,7 +304,9 @@ impl EvaluationInput {
             for ((sums, cutoff), exposure_counts) in sums.iter_mut().zip(&self.cutoffs).zip(exposure_counts) {
                 sums.add(&evaluated, &catalog, usize::from(*cutoff));
                 for item in list.iter().take(usize::from(*cutoff)) {
-                    exposure_counts[*item as usize] += 1;
+                    if let Some(count) = exposure_counts.get_mut(*item as usize) {
+                        *count += 1;
+                    }
                 }
             }
 

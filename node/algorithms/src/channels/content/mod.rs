@@ -58,7 +58,7 @@ impl Channel for ContentChannel {
             max_postings,
             max_cold_start_postings: (max_postings as f64 * input.catalog_share) as usize,
             catalog_share: input.catalog_share,
-            lists_cold_start_items: !input.items.is_in_training,
+            is_in_training: input.items.is_in_training,
         }))
     }
 }
@@ -103,8 +103,9 @@ struct ContentIndex {
     max_cold_start_postings: usize,
     /// The shard's fraction of the catalog, from 0 to 1.
     catalog_share: f64,
-    /// False in a training job, where they are hidden and reading their postings would be wasted.
-    lists_cold_start_items: bool,
+    /// A job indexes a bounded number of cold-start items. It reads all postings of a term, which gives one result on any
+    /// number of nodes.
+    is_in_training: bool,
 }
 
 /// Iterates over those of an item's terms that are in the vocabulary, with their weights.
@@ -154,7 +155,7 @@ impl ContentIndex {
         if self.is_pruned && request.exclusions.allowed_items.is_none() {
             per_term = per_term.min(2 * self.cold_start_depth(request));
         }
-        let per_term = per_term.max(MIN_COLD_START_POSTINGS);
+        let per_term = if self.is_in_training { usize::MAX } else { per_term.max(MIN_COLD_START_POSTINGS) };
         let mut lists = Vec::with_capacity(profile.len());
         for &(term, factor) in profile {
             let Some(list) = self.cold_start_postings.get(&term) else { continue };
@@ -199,7 +200,7 @@ impl ChannelIndex for ContentIndex {
             for (term, weight) in Self::champion_terms(&self.statistics, entry) {
                 self.champions.entry(term).or_default().push((number, weight));
             }
-        } else if self.lists_cold_start_items {
+        } else {
             self.cold_start_unknown_terms.insert(number, entry);
             for (term, weight) in known_terms(entry) {
                 self.cold_start_postings.entry(term).or_default().insert(ColdStartPosting::new(number, entry, weight));
@@ -257,7 +258,7 @@ impl ChannelSearch for ContentSearch<'_> {
             request.top_candidates(self.index.cold_start_depth(request), &cold_start),
         ];
         let attribute_profile = strongest_first(self.query.preferred_terms.attribute_profile());
-        if self.query.uses_priors && !attribute_profile.is_empty() {
+        if self.query.is_personal() && !attribute_profile.is_empty() {
             let cold_start = self.index.score_cold_start_items(&attribute_profile, request, self.items.len());
             lists.push(request.top_candidates(self.index.cold_start_depth(request), &cold_start));
             let trained = self.index.score_champions(&attribute_profile, self.items.len());

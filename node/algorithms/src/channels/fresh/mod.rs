@@ -1,6 +1,6 @@
 //! The fresh channel, which proposes recently published items that have hardly any likes (decision 0104).
 //!
-//! Its section of the global part holds the weights with which the ranker values an item's age.
+//! Its section of the global part holds the weights of the term `freshness`, and the calibration of all terms.
 
 use super::content::ProfileLookup;
 use super::{
@@ -11,7 +11,7 @@ use crate::items::{IndexedItems, ItemEntry};
 use docent_model::arithmetic::{dot, inverse_norm};
 use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_types::Result;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Older items are not proposed.
@@ -33,11 +33,11 @@ impl Channel for FreshChannel {
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let max_compared = (MAX_COMPARED_ITEMS * input.catalog_share).ceil() as usize;
-        let max_likes = if input.items.is_in_training { 0 } else { MAX_FEW_LIKES };
+        let replayed_items = input.items.replayed_fresh_items.clone();
         Ok(Box::new(FreshIndex {
             statistics: input.statistics.clone(),
             by_date: BTreeMap::new(),
-            max_likes,
+            replayed_items,
             max_compared,
         }))
     }
@@ -48,8 +48,8 @@ struct FreshIndex {
     statistics: Arc<CatalogStatistics>,
     /// The numbers of the dated items that have content and few likes, by the start of availability and fingerprint.
     by_date: BTreeMap<(i64, u64), u32>,
-    /// The most training likes that an item in `by_date` has.
-    max_likes: u32,
+    /// See [`IndexedItems::replayed_fresh_items`].
+    replayed_items: Option<BTreeSet<u64>>,
     /// This shard's share of [`MAX_COMPARED_ITEMS`].
     max_compared: usize,
 }
@@ -62,7 +62,8 @@ impl ChannelIndex for FreshIndex {
 
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
         if let Some(availability) = &entry.availability
-            && entry.positives <= self.max_likes
+            && entry.positives <= MAX_FEW_LIKES
+            && self.replayed_items.as_ref().is_none_or(|items| items.contains(&entry.fingerprint))
             && !entry.terms.is_empty()
         {
             self.by_date.insert((availability.start, entry.fingerprint), number);
@@ -93,19 +94,16 @@ impl FreshSearch<'_> {
             let tested = young.take(MAX_TESTS_PER_COMPARED_ITEM * self.index.max_compared);
             return tested.filter(|number| request.is_allowed(*number)).take(self.index.max_compared).collect();
         }
-        // The offline evaluation can count only trained items.
-        if request.limit > 0 {
-            return Vec::new();
-        }
-        // A job indexes a bounded number of untrained items. Reading them all gives one result on any number of nodes.
+        // A job lists a bounded number of items. Reading them all gives one result on any number of nodes.
         young.filter(|number| !request.is_excluded(*number)).collect()
     }
 }
 
 impl ChannelSearch for FreshSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        let is_personal = self.query.similarity_evidence.is_none() && !self.query.is_bought_together;
-        let Some(now_ms) = self.query.counts_time_ms.filter(|_| is_personal) else { return Ok(Vec::new()) };
+        let Some(now_ms) = self.query.counts_time_ms.filter(|_| self.query.is_personal()) else {
+            return Ok(Vec::new());
+        };
         let mut list = CandidateList::new(request.depth);
         for number in self.newest_items(request, now_ms) {
             let entry = self.items.entry(number);
@@ -130,7 +128,6 @@ impl ChannelSearch for FreshSearch<'_> {
             scores.strongest_term = strongest / self.max_profile_weight;
         }
         if entry.is_trained()
-            && !self.items.is_in_training
             && let Some(row) = self.index.statistics.vocabulary.cold_start_vector(&entry.terms)
         {
             let user = &self.query.vector;

@@ -30,7 +30,9 @@ impl Channel for NearbyChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(NearbyIndex { locations: BTreeMap::new(), has_travel_range: !input.global_section.is_empty() }))
+        // Which items are around a place depends on how they are divided, and a job's results must not.
+        let has_travel_range = !input.global_section.is_empty() && !input.items.is_in_training;
+        Ok(Box::new(NearbyIndex { locations: BTreeMap::new(), has_travel_range }))
     }
 }
 
@@ -149,7 +151,7 @@ impl ChannelSearch for NearbySearch<'_> {
             lists.push(self.nearest(request, center, request.depth, usize::MAX));
         }
         if self.index.has_travel_range
-            && self.query.uses_priors
+            && self.query.is_personal()
             && let Some(newest) = self.query.history_locations.first()
         {
             lists.push(self.similar_around(request, self.query.location.unwrap_or(*newest)));

@@ -156,11 +156,11 @@ impl ChannelSearch for VectorSearch<'_> {
         let mut nearest = self.nearest(request, count)?;
         // The vector index breaks ties by id, and candidate lists by popularity. The list is therefore right only if
         // the search returned all items that tie with its last one. Cold-start items are not worth that: thousands of
-        // them can share a vector, and training never sees them.
+        // them can share a vector, and only a job needs the same result on any number of nodes.
         while let Some(last) = nearest.get(count - 1)
             && nearest.get(capacity.saturating_sub(1)).is_some_and(|cutoff| cutoff.score == last.score)
             && last.score != 0.0
-            && self.items.entry(last.number).is_trained()
+            && (self.items.is_in_training || self.items.entry(last.number).is_trained())
         {
             count *= 2;
             nearest = self.nearest(request, count)?;

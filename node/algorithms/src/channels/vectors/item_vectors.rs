@@ -67,7 +67,9 @@ impl ItemVectors {
     ) -> Result<ItemVectors> {
         let head_per_part = head_size.div_ceil(usize::from(VIRTUAL_WORKERS));
         let is_automatic = items.engine == SearchEngineKind::Auto;
-        let has_head = is_automatic && parts.iter().any(|part| part.items.len() > head_per_part);
+        let has_trained_vectors = parameters.means.all.iter().any(|value| *value != 0.0);
+        // A head has no cold-start vectors, so either all shards of a model have one or none has.
+        let has_head = is_automatic && head_size != usize::MAX && has_trained_vectors;
         let head = if has_head { Some(build_head(parameters, parts, items, head_per_part)?) } else { None };
 
         let engine = if is_automatic { SearchEngineKind::Exact } else { items.engine };

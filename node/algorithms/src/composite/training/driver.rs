@@ -112,6 +112,7 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { sections }).await?;
     job.evaluation_results.metrics.extend(metrics);
 
+    find_ancillary_items(job, key).await?;
     if trained.input.counts.held_out > 0 && trained.input.counts.items > 0 {
         let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
         job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
@@ -122,14 +123,17 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     publish(job, trained).await
 }
 
-/// Reports the ancillary items, fetches the global part from the chief worker, and has the owners store their parts.
+/// Looks for ancillary items, so that the evaluation leaves them out as serving will.
+async fn find_ancillary_items(job: &mut JobContext<'_>, key: SessionKey) -> Result<(), TrainError> {
+    job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
+    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::FindAncillaryItems).await?;
+    job.evaluation_results.metrics.extend(metrics);
+    Ok(())
+}
+
+/// Fetches the global part from the chief worker, and has the owners store their parts.
 async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
     let key = trained.input.key;
-    if !first_release::is_required(job.plan.cluster_format) {
-        job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
-        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::FindAncillaryItems).await?;
-        job.evaluation_results.metrics.extend(metrics);
-    }
     let global = job.fetch_blob(chief_worker(&job.plan.assignment), key, CompositeBlob::Global.into()).await?;
     let parts = job.publish(CompositeRequest::Publish.to_request(key)).await?;
     Ok(job.finish(parts, global.into(), trained))
@@ -274,6 +278,7 @@ async fn fit_and_evaluate(
     // The following steps take long, so their start is reported as well as their end.
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     build_global_part(job, channels, None).await?;
+    find_ancillary_items(job, key).await?;
     job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;

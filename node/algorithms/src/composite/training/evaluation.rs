@@ -1,4 +1,4 @@
-//! Ranks with a composite model for the offline evaluation, without a request context.
+//! Ranks with a composite model for the offline evaluation: by its scoring plan, without a request context.
 
 use super::owner_index::ReplayQuery;
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::blend::top_n;
 use docent_model::parallel;
+use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::UserFeedback;
 use docent_shard::Interaction;
 use docent_train::TrainError;
@@ -25,6 +26,8 @@ pub(super) struct CompositeRanker {
     /// The ranker for each of the two cross-validation folds of the users, fitted on the other fold.
     pub(super) rankers: [ModelRanker; 2],
     pub(super) event_types: EventTypeTable,
+    /// The fingerprints of the ancillary items, which no list has.
+    pub(super) ancillary_items: Vec<u64>,
     /// If true, the model does without what the live version cannot be given: repeats, sessions and live counts.
     pub(super) is_for_live_comparison: bool,
 }
@@ -67,13 +70,20 @@ impl CompositeRanker {
         let ranker = self.clone();
         let work = move || {
             let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
-            parallel::map(evaluation.threads, tasks, |((row, query), ScoredCandidates { numbers, features })| {
+            parallel::map(evaluation.threads, tasks, |((row, query), candidates)| {
+                let mut candidates = ScoredCandidates::available(&candidates);
+                if ranker.is_for_live_comparison {
+                    // That comparison skips untrained items in both lists.
+                    candidates = candidates.filtered(|_, is_trained| is_trained);
+                }
                 let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
                 let evidence = ranker.model.query_evidence(&query.query);
                 let scorer = RequestScorer::new(&ranker.rankers[usize::from(half)], ListKind::Personal, evidence);
-                let scores = scorer.ranker_scores(&features);
-                let top = top_n(numbers.into_iter().zip(scores).collect(), limit);
-                top.into_iter().map(|(number, _)| number).collect::<Vec<u32>>()
+                let scores = scorer.scores(&candidates.features, &candidates.evidence);
+                let top = top_n((0..).zip(scores).collect(), limit);
+                Vec::from_iter(
+                    top.into_iter().map(|(index, _)| listed_number(&evaluation, row, &candidates, index as usize)),
+                )
             })
         };
         session.compute(work).await
@@ -91,8 +101,21 @@ impl CompositeRanker {
         if self.is_for_live_comparison {
             query.counts_time_ms = None;
         }
-        Ok(ReplayQuery::without_repeats(query))
+        let mut query = ReplayQuery::without_repeats(query);
+        if !self.is_for_live_comparison {
+            query.exclude(&self.ancillary_items);
+        }
+        Ok(query)
     }
+}
+
+/// Returns the number by which the list of the user in `row` names the candidate with this index.
+fn listed_number(evaluation: &EvaluationInput, row: usize, candidates: &ScoredCandidates, index: usize) -> u32 {
+    let number = candidates.numbers[index];
+    if (number as usize) < evaluation.positives.len() {
+        return number;
+    }
+    evaluation.untrained_item_number(row, |id| fingerprint(id) == candidates.fingerprints[index])
 }
 
 #[async_trait]

@@ -114,6 +114,8 @@ pub enum CompositeBlob {
     ParentSequenceGlobal,
     /// Served by the chief worker once it has fitted the ranker: where exported examples are split.
     SplitBoundaries,
+    /// Served by the chief worker: the fingerprints of the ancillary items, whether found or declared.
+    AncillaryItems,
 }
 
 impl AlgorithmMessage for CompositeBlob {

@@ -7,8 +7,8 @@
 use super::like_log::LikeLogs;
 use super::retained::AssembledPart;
 use super::statistics::visit_trained_items;
-use crate::channels::fresh::FreshChannel;
-use crate::channels::{CandidateList, Channel, CompositeQuery};
+use super::untrained_items::{MAX_UNTRAINED_PER_VIRTUAL_WORKER, ReplayedItems};
+use crate::channels::{CandidateList, CompositeQuery};
 use crate::composite::index::{CompositeIndex, IndexSearch, LockedIndex, add_candidates};
 use crate::composite::{CompositePreset, ModelParameters};
 use crate::part::CompositePart;
@@ -17,16 +17,17 @@ use docent_index::{Exclusions, IndexSettings, SearchEngineKind};
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
 use docent_placement::hash::fingerprint;
+use docent_scoring::ItemEvidence;
 use docent_serving::algorithm::ShardItems;
 use docent_train::message::AlgorithmMessage;
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::ItemNumbering;
 use docent_train::{ItemInput, SLOTS, TrainError, wire};
-use docent_types::item::{Item, ItemState};
+use docent_types::item::ItemState;
 use docent_types::scratch::ScratchSpace;
 use docent_types::{Error, ErrorKind, SlotRange};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -37,8 +38,6 @@ const MAX_SEGMENT_BYTES: usize = 384 << 20;
 const MIN_SEGMENT_BYTES: usize = 96 << 20;
 /// A model of up to this size is not divided, because each segment makes the replay slower.
 const MIN_FIRST_SEGMENT_BYTES: usize = 192 << 20;
-/// The number of untrained items with a date that a replay can propose, 1,024 in total.
-const DATED_ITEMS_PER_VIRTUAL_WORKER: usize = 16;
 
 /// A query, with the items that it excludes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -49,6 +48,13 @@ pub(super) struct ReplayQuery {
 }
 
 impl ReplayQuery {
+    /// Also leaves out the items with these fingerprints.
+    pub(super) fn exclude(&mut self, fingerprints: &[u64]) {
+        self.excluded.extend(fingerprints);
+        self.excluded.sort_unstable();
+        self.excluded.dedup();
+    }
+
     /// Returns a query that allows the user's liked items. Disliked ones are left out: serving usually hides them, and
     /// a replay knows only the dislikes that no later like overrides, so they would give away their labels.
     pub(super) fn with_repeats(query: CompositeQuery) -> ReplayQuery {
@@ -100,6 +106,8 @@ pub(super) struct FoundItem {
 #[derive(Serialize, Deserialize)]
 pub(super) struct OwnedFeatures {
     pub(super) numbers: Vec<u32>,
+    pub(super) fingerprints: Vec<u64>,
+    pub(super) evidence: Vec<ItemEvidence>,
     /// The feature vectors as [packed](wire::pack_floats) numbers, which are much faster to encode than a list.
     #[serde(with = "docent_train::packed")]
     pub(super) features: Bytes,
@@ -144,44 +152,6 @@ pub(super) struct OwnerIndexInput<'a> {
     pub(super) likes: Option<&'a LikeLogs>,
     /// The ascending fingerprints of the items in the shown lists that are going to be replayed.
     pub(super) shown_items: &'a [u64],
-}
-
-impl OwnerIndexInput<'_> {
-    /// Returns the untrained items of a virtual worker that were shown, and the newest others that became available
-    /// until `dated_until_ms`, liked or not. They are keyed by numbers that follow those of the model's items.
-    fn untrained_items(
-        &self,
-        virtual_worker: u16,
-        rows: Range<usize>,
-        dated_until_ms: Option<i64>,
-    ) -> Result<BTreeMap<u32, Item>, TrainError> {
-        let mut items = BTreeMap::new();
-        if self.shown_items.is_empty() && dated_until_ms.is_none() {
-            return Ok(items);
-        }
-        let trained: HashSet<&str> = self.side.items[rows].iter().map(|(_, id)| &**id).collect();
-        let mut newest: BTreeMap<(i64, u64), Item> = BTreeMap::new();
-        self.metadata.visit_items(virtual_worker, &mut |item| {
-            let id = item.item_id.as_str();
-            if trained.contains(id) {
-                return;
-            }
-            if let Ok(index) = self.shown_items.binary_search(&fingerprint(id)) {
-                items.insert((self.numbering.item_count() + index) as u32, item.clone());
-            } else if let Some(from_ms) = item.effective_available_from_ms()
-                && dated_until_ms.is_some_and(|until_ms| from_ms <= until_ms)
-            {
-                newest.insert((from_ms, fingerprint(id)), item.clone());
-                if newest.len() > DATED_ITEMS_PER_VIRTUAL_WORKER {
-                    newest.pop_first();
-                }
-            }
-        })?;
-        let first_dated = self.numbering.item_count() + self.shown_items.len();
-        let first_number = first_dated + usize::from(virtual_worker) * DATED_ITEMS_PER_VIRTUAL_WORKER;
-        items.extend((first_number as u32..).zip(newest.into_values()));
-        Ok(items)
-    }
 }
 
 /// The index of all items of one owner.
@@ -321,6 +291,8 @@ impl<'a> OwnerSearch<'a> {
 
     fn features(&self, model_numbers: &[u32]) -> OwnedFeatures {
         let mut owned_numbers = Vec::new();
+        let mut fingerprints = Vec::new();
+        let mut evidence = Vec::new();
         let mut features: Vec<FeatureVector> = Vec::new();
         for (segment, search) in &self.segments {
             let mut numbers = Vec::new();
@@ -328,11 +300,15 @@ impl<'a> OwnerSearch<'a> {
                 if let Some(number) = segment.number_in_index(*model_number) {
                     numbers.push(number);
                     owned_numbers.push(*model_number);
+                    fingerprints.push(search.fingerprint(number));
                 }
             }
-            features.extend(search.describe(&numbers).features);
+            let described = search.describe(&numbers);
+            features.extend(described.features);
+            evidence.extend(described.evidence);
         }
-        OwnedFeatures { numbers: owned_numbers, features: wire::pack_floats(features.as_flattened()) }
+        let features = wire::pack_floats(features.as_flattened());
+        OwnedFeatures { numbers: owned_numbers, fingerprints, evidence, features }
     }
 
     fn scores(&self, model_numbers: &[u32]) -> Vec<(u64, f32)> {
@@ -355,6 +331,10 @@ pub(super) fn candidate_numbers(lists: &ChannelLists) -> Vec<u32> {
     numbers
 }
 
+fn unavailable(error: TrainError) -> Error {
+    Error::new(ErrorKind::Unavailable, error.to_string())
+}
+
 impl IndexSegment {
     fn build(input: &OwnerIndexInput<'_>, parts: BTreeMap<u16, CompositePart>) -> Result<IndexSegment, TrainError> {
         let virtual_workers: Vec<_> = input
@@ -363,11 +343,18 @@ impl IndexSegment {
             .iter()
             .filter(|(virtual_worker, _)| parts.contains_key(virtual_worker))
             .collect();
-        let has_fresh_channel = input.model.channel_section(FreshChannel.name()).is_some();
-        let dated_until_ms = input.likes.filter(|_| has_fresh_channel).and_then(|likes| likes.last_ms);
-        let mut untrained: BTreeMap<u32, Item> = BTreeMap::new();
+        let end_ms = input.likes.and_then(|likes| likes.last_ms).unwrap_or(i64::MAX);
+        // The numbers of untrained items, by fingerprint. They follow those of the model's own items.
+        let mut untrained: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut fresh = BTreeSet::new();
         for (virtual_worker, rows) in &virtual_workers {
-            untrained.extend(input.untrained_items(*virtual_worker, rows.clone(), dated_until_ms)?);
+            let positives =
+                rows.clone().map(|row| (&*input.side.items[row].1, input.side.positive_counts[row])).collect();
+            let items = ReplayedItems::read(input.metadata, *virtual_worker, &positives, input.shown_items, end_ms)?;
+            let first_number =
+                input.numbering.item_count() + usize::from(*virtual_worker) * MAX_UNTRAINED_PER_VIRTUAL_WORKER;
+            untrained.extend(items.untrained.into_iter().zip(first_number as u32..));
+            fresh.extend(items.fresh);
         }
         let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
             for (virtual_worker, rows) in &virtual_workers {
@@ -375,11 +362,16 @@ impl IndexSegment {
                 let visited = visit_trained_items(input.metadata, *virtual_worker, &ids, &mut |item| {
                     visit(&ItemState::new(item.clone(), false));
                 });
-                visited.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
-            }
-            // These are hidden, because only the fresh channel checks that an item existed at the time of a query.
-            for item in untrained.values() {
-                visit(&ItemState::new(item.clone(), true));
+                visited.map_err(unavailable)?;
+                if untrained.is_empty() {
+                    continue;
+                }
+                let visited = input.metadata.visit_items(*virtual_worker, &mut |item| {
+                    if untrained.contains_key(&fingerprint(item.item_id.as_str())) {
+                        visit(&ItemState::new(item.clone(), false));
+                    }
+                });
+                visited.map_err(unavailable)?;
             }
             Ok(())
         };
@@ -399,12 +391,20 @@ impl IndexSegment {
             number_ranges.push((range.clone(), model_numbers.len() as u32));
             model_numbers.extend(range);
         }
-        // The index numbers untrained items in the order in which it visits them.
-        let untrained_numbers = untrained.keys().copied().zip(model_numbers.len() as u32..).collect();
-        model_numbers.extend(untrained.keys().copied());
-        let index =
-            CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard, true);
+        let index = CompositeIndex::build(
+            input.preset,
+            input.model.clone(),
+            parts.into_values().collect(),
+            &shard,
+            Some(fresh),
+        );
         let index = index.map_err(|error| TrainError::Input(error.message))?;
+        let mut untrained_numbers = BTreeMap::new();
+        for (number, entry) in index.lock().items().iter().skip(model_numbers.len()) {
+            let model_number = untrained[&entry.fingerprint];
+            untrained_numbers.insert(model_number, number);
+            model_numbers.push(model_number);
+        }
         if let Some(likes) = input.likes {
             index.replay_likes(|fingerprint| likes.take_item_states(fingerprint), likes.catalog_states.clone());
         }

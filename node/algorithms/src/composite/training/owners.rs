@@ -6,6 +6,8 @@ use super::owner_index::{
 use crate::channels::CompositeQuery;
 use crate::part::decode_exact;
 use docent_model::ranker::FeatureVector;
+use docent_scoring::ItemEvidence;
+use docent_scoring::terms::freshness::age_days;
 use docent_train::worker::TrainingSession;
 use docent_train::{TrainError, wire};
 use serde::de::DeserializeOwned;
@@ -20,9 +22,34 @@ pub(super) type KnownItems = HashMap<Arc<str>, FoundItem>;
 pub(super) struct ScoredCandidates {
     pub(super) numbers: Vec<u32>,
     pub(super) features: Vec<FeatureVector>,
+    pub(super) evidence: Vec<ItemEvidence>,
+    pub(super) fingerprints: Vec<u64>,
 }
 
 impl ScoredCandidates {
+    fn push(&mut self, number: u32, features: FeatureVector, evidence: ItemEvidence, fingerprint: u64) {
+        self.numbers.push(number);
+        self.features.push(features);
+        self.evidence.push(evidence);
+        self.fingerprints.push(fingerprint);
+    }
+
+    /// Returns the candidates for which `is_kept` holds, given their features and whether they have training likes.
+    pub(super) fn filtered(&self, is_kept: impl Fn(&FeatureVector, bool) -> bool) -> ScoredCandidates {
+        let mut kept = ScoredCandidates::default();
+        for (index, (features, evidence)) in self.features.iter().zip(&self.evidence).enumerate() {
+            if is_kept(features, evidence.positives > 0) {
+                kept.push(self.numbers[index], *features, *evidence, self.fingerprints[index]);
+            }
+        }
+        kept
+    }
+
+    /// Returns the candidates without the untrained items that were not available at the time of the query.
+    pub(super) fn available(&self) -> ScoredCandidates {
+        self.filtered(|features, is_trained| is_trained || age_days(features) >= 0.0)
+    }
+
     /// Returns the index of the item with this number, or `None` if it is not a candidate.
     pub(super) fn index_of(&self, number: u32) -> Option<u32> {
         self.numbers.binary_search(&number).ok().map(|index| index as u32)
@@ -147,13 +174,15 @@ impl RemoteOwners<'_> {
 /// Merges the owners' features for one query.
 fn merge_features(by_owner: &[OwnedFeatures]) -> ScoredCandidates {
     let values: Vec<Vec<f32>> = by_owner.iter().map(|owned| wire::unpack_floats(&owned.features)).collect();
-    let mut numbered: Vec<(u32, &FeatureVector)> = Vec::new();
+    let mut numbered = Vec::new();
     for (owned, values) in by_owner.iter().zip(&values) {
-        numbered.extend(owned.numbers.iter().copied().zip(values.as_chunks().0));
+        let details = owned.evidence.iter().zip(&owned.fingerprints);
+        numbered.extend(owned.numbers.iter().zip(values.as_chunks().0).zip(details));
     }
-    numbered.sort_by_key(|(number, _)| *number);
-    ScoredCandidates {
-        numbers: numbered.iter().map(|(number, _)| *number).collect(),
-        features: numbered.iter().map(|(_, features)| **features).collect(),
+    numbered.sort_by_key(|((number, _), _)| **number);
+    let mut merged = ScoredCandidates::default();
+    for ((number, features), (evidence, fingerprint)) in numbered {
+        merged.push(*number, *features, *evidence, *fingerprint);
     }
+    merged
 }

@@ -26,6 +26,7 @@ use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser, SplitKey, Trav
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::parallel;
 use docent_model::ranker::{Hit, PackedFeatures, RankingExample};
+use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::UserFeedback;
 use docent_shard::Interaction;
 use docent_train::timeline::TimelineEvent;
@@ -44,8 +45,8 @@ pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
 const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
 const VECTOR_RECALL_USERS_PER_BATCH: usize = 2;
-/// The number of points per batch on which freshness is fitted, about 2,048 in total.
-const DATED_POINTS_PER_BATCH: usize = 32;
+/// The number of points per batch on which the model terms are fitted and calibrated, about 2,048 in total.
+const SAMPLED_POINTS_PER_BATCH: usize = 32;
 /// The number of a user's newest dislikes that are replayed. It bounds the cost of a bot.
 const MAX_LOADED_DISLIKES: usize = 4_096;
 
@@ -57,6 +58,8 @@ pub(super) struct Replayer {
     pub(super) input: Arc<dyn UserInput>,
     pub(super) shown_lists: Arc<ShownListSample>,
     pub(super) event_types: EventTypeTable,
+    /// The fingerprints of the ancillary items, which no list has.
+    pub(super) ancillary_items: Vec<u64>,
     /// The time from which everybody's events are held out, if the data is split by time.
     pub(super) common_cut_ms: Option<i64>,
     /// False if imported vectors may have seen the held-out events. A ranker would then trust them far too much, so the
@@ -136,7 +139,8 @@ struct ReplayPoint {
     ground_truth: GroundTruth,
     /// The user's whole holdout, at the point just after the training events.
     whole_holdout: Option<GroundTruth>,
-    /// Set if the point stands for real requests. Its hidden items are still given by their numbers.
+    /// The request without its candidates, unless the point is a shown list or has a context.
+    /// Its hidden items are still given by their numbers.
     request: Option<ReplayedRequest>,
     /// For a shown list, the position at which each item was shown, by item number. These are its
     /// candidates.
@@ -295,6 +299,9 @@ impl Replayer {
 
         // The candidates of a shown list are the items that it showed, so they are not retrieved.
         let (logged, mut points): (Vec<_>, Vec<_>) = points.into_iter().partition(|point| point.shown.is_some());
+        for point in &mut points {
+            point.query.exclude(&self.ancillary_items);
+        }
         let mut candidates = owners.retrieve(points.iter().map(|point| point.query.clone()).collect(), 0).await?;
         let mut to_score = Vec::with_capacity(logged.len());
         for point in &logged {
@@ -308,13 +315,12 @@ impl Replayer {
             let point_count = points.len();
             let mut to_export = Vec::new();
             for (index, (point, mut candidates)) in points.into_iter().zip(candidates).enumerate() {
-                if replayer.options.is_some() {
-                    let is_sampled = index * DATED_POINTS_PER_BATCH % point_count < DATED_POINTS_PER_BATCH;
-                    if is_sampled {
-                        replayer.add_dated_example(&mut replayed[point.user], &point, &candidates);
-                    }
-                    candidates.remove_freshness(point.shown.is_some());
+                let is_sampled = index * SAMPLED_POINTS_PER_BATCH % point_count < SAMPLED_POINTS_PER_BATCH;
+                if is_sampled {
+                    replayer.add_dated_example(&mut replayed[point.user], &point, &candidates);
                 }
+                replayer.add_request(&mut replayed[point.user], &point, &candidates, is_sampled);
+                candidates.remove_freshness(point.shown.is_some());
                 if replayer.keeps_examples() {
                     to_export.extend(replayer.identify_example(rows[point.user], &point, &candidates));
                 }
@@ -430,6 +436,10 @@ impl Replayer {
         }
         let mut next = next_likes(future, chosen.kind, horizon);
         next.retain(|like| is_report_only || !selected.is_listed(&like.event));
+        next.retain(|like| !self.ancillary_items.contains(&fingerprint(user.item_id(like.event.item))));
+        if next.is_empty() {
+            return Ok(Vec::new());
+        }
         let now_ms = future[0].timestamp_ms;
         let history_start_ms = match chosen.history_start {
             0 => i64::MIN,
@@ -447,9 +457,7 @@ impl Replayer {
         {
             point.whole_holdout = Some(GroundTruth::whole_holdout(user, known));
         }
-        if chosen.request_weight > 0.0 {
-            point.request = Some(self.describe_request(selected.row, known, chosen, past, &next));
-        }
+        point.request = Some(self.describe_request(selected.row, known, chosen, past, &next));
         let mut points = vec![point];
         if let Some((query, likes)) = with_context {
             points.push(ReplayPoint::new(
@@ -478,8 +486,6 @@ impl Replayer {
         let count_among =
             |items: &BTreeSet<u32>| next.iter().filter(|like| items.contains(&like.event.item)).count() as u32;
         ReplayedRequest {
-            example: None,
-            is_report_only: false,
             is_visit_start: chosen.kind == PointKind::VisitStart,
             split_key: self.split_key(row, now_ms),
             weight: chosen.request_weight,
@@ -487,6 +493,7 @@ impl Replayer {
             discovery_count: next.len() as u32 - count_among(&own),
             repeat_count: count_among(&own),
             hidden_repeat_count: count_among(&hidden),
+            ..ReplayedRequest::default()
         }
     }
 
@@ -602,8 +609,8 @@ impl Replayer {
         }
         let kind = match (&point.shown, &point.request) {
             (Some(_), _) => ExampleKind::Shown,
-            (None, Some(_)) => ExampleKind::Replayed,
-            (None, None) => ExampleKind::Varied,
+            (None, Some(request)) if request.weight > 0.0 => ExampleKind::Replayed,
+            (None, _) => ExampleKind::Varied,
         };
         let timestamp_ms = point.query.query.counts_time_ms?;
         Some(IdentifiedExample {
@@ -632,22 +639,44 @@ impl Replayer {
             user.candidate_recall = Some(whole.hits.len() as f64 / f64::from(whole.relevant_count.max(1)));
             user.standalone_ndcg = is_for_learned_ranker.then(|| standalone_ndcg(&whole));
         }
-        let is_kept = !example.hits.is_empty() || !is_for_learned_ranker;
-        let examples = if point.is_report_only { &mut user.report_only } else { &mut user.examples };
-        if let Some(request) = point.request {
-            let mut hidden: Vec<u32> =
-                request.hidden.iter().filter_map(|number| candidates.index_of(*number)).collect();
-            hidden.sort_unstable();
-            user.requests.push(ReplayedRequest {
-                example: is_kept.then_some(examples.len() as u32),
-                is_report_only: point.is_report_only,
-                hidden,
-                ..request
-            });
+        if point.is_report_only {
+            return;
         }
-        user.replay_point_count += u32::from(!point.is_report_only);
-        if is_kept {
-            examples.push(example);
+        user.replay_point_count += 1;
+        if !example.hits.is_empty() || !is_for_learned_ranker {
+            user.examples.push(example);
+        }
+    }
+
+    /// Keeps all candidates of a point that stands for real requests, or that is sampled to calibrate the model terms.
+    fn add_request(
+        &self,
+        user: &mut ReplayedUser,
+        point: &ReplayPoint,
+        candidates: &ScoredCandidates,
+        is_sampled: bool,
+    ) {
+        // A like from a shown list would count against every term that brings in other items.
+        let is_sampled = is_sampled && !point.is_report_only;
+        let Some(mut request) = point.request.clone().filter(|request| is_sampled || request.weight > 0.0) else {
+            return;
+        };
+        let candidates = candidates.available();
+        request.is_report_only = point.is_report_only;
+        request.query = self.model.query_evidence(&point.query.query);
+        request.hidden = request.hidden.iter().filter_map(|number| candidates.index_of(*number)).collect();
+        request.hidden.sort_unstable();
+        let example = point.ground_truth.to_example(&point.query.query, &candidates);
+        if !example.hits.is_empty() {
+            request.example = example;
+            request.evidence = candidates.evidence;
+            request.fingerprints = candidates.fingerprints;
+        }
+        if is_sampled {
+            user.samples.push(ReplayedRequest { weight: 1.0, ..request.clone() });
+        }
+        if request.weight > 0.0 {
+            user.requests.push(request);
         }
     }
 }

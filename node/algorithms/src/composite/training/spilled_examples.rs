@@ -24,8 +24,12 @@ impl ExampleSpiller {
     /// Moves the features of one virtual worker's examples to a file, unless they are small or the space declines them.
     /// Shown lists have few candidates and dated examples are only a sample, so both stay in memory. May block.
     pub(super) fn spill(&self, scratch: &dyn ScratchSpace, users: &mut [ReplayedUser]) {
-        let examples = users.iter_mut().flat_map(|user| user.examples.iter_mut().chain(&mut user.report_only));
-        let features: Vec<&mut PackedFeatures> = examples.map(|example| &mut example.candidates).collect();
+        let mut features: Vec<&mut PackedFeatures> = Vec::new();
+        for user in users {
+            features.extend(user.examples.iter_mut().map(|example| &mut example.candidates));
+            let requests = user.requests.iter_mut().chain(&mut user.samples);
+            features.extend(requests.map(|request| &mut request.example.candidates));
+        }
         let total_bytes: usize = features.iter().map(|packed| size_of_val(&*packed.values())).sum();
         if total_bytes < MIN_SPILLED_BATCH_BYTES {
             return;

@@ -4,7 +4,7 @@
 //! and fits everything else on a sample of the items.
 
 use super::timeline::TimelineView;
-use super::untrained_items::UntrainedSummary;
+use super::untrained_items::{MAX_UNTRAINED_PER_VIRTUAL_WORKER, UntrainedSummary};
 use crate::channels::content::{TextAnalysis, extract_terms};
 use crate::channels::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
@@ -118,6 +118,11 @@ impl ItemSummary {
         let free_sample_size = SAMPLE_ITEMS_PER_VIRTUAL_WORKER - sample.len();
         let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size, analysis)?;
         Ok(ItemSummary { term_counts, sample, positives, last_day, untrained })
+    }
+
+    /// Returns the number of untrained items that a replay has no room for.
+    pub(super) fn omitted_item_count(&self) -> usize {
+        self.untrained.item_count.saturating_sub(MAX_UNTRAINED_PER_VIRTUAL_WORKER)
     }
 
     /// Returns the number of trained and untrained items.

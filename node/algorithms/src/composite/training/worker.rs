@@ -376,7 +376,6 @@ impl CompositeWorker {
         let settings = &session.request.algorithm;
         let mut search_limits =
             SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
-        let will_be_published = ranker.is_some();
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -394,13 +393,17 @@ impl CompositeWorker {
                 self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
             search_limits = search_limits.for_catalog(summaries.iter().map(ItemSummary::item_count).sum());
             let analysis = TextAnalysis::for_format(session.request.cluster_format);
+            let omitted_count: usize = summaries.iter().map(ItemSummary::omitted_item_count).sum();
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
             let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits, analysis);
             let term_priors;
             (statistics, term_priors, metrics) = session.compute(fit).await?;
+            if omitted_count > 0 {
+                metrics.insert("scoring.omitted_items".to_owned(), omitted_count as f64);
+            }
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
-            if will_be_published && !first_release::is_required(session.request.cluster_format) {
+            if !first_release::is_required(session.request.cluster_format) {
                 let catalog = self.encode_catalog_at_training(&mut metrics).await?;
                 sections.insert(GraphChannel.name(), catalog.into());
             }
@@ -475,6 +478,7 @@ impl CompositeWorker {
             input: self.session.user_input()?,
             shown_lists,
             event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
+            ancillary_items: self.pull_ancillary_items().await?,
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
             uses_imported_vectors: self.do_vectors_predate_holdout(),
             options: self.options.clone(),
@@ -654,11 +658,12 @@ impl WorkerTrainer for CompositeWorker {
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+        let ancillary_items = self.pull_ancillary_items().await?;
         let results = self.results.lock();
         let model = results.model.clone().ok_or_else(too_early)?;
         let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;
         let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
-        Ok(Arc::new(CompositeRanker { model, rankers, event_types, is_for_live_comparison: false }))
+        Ok(Arc::new(CompositeRanker { model, rankers, event_types, ancillary_items, is_for_live_comparison: false }))
     }
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {

@@ -1,5 +1,6 @@
 //! Ranks with trees that were trained elsewhere, and compares them with the built-in ranker (decision 0132).
 
+use super::calibration::calibrate_terms;
 use super::report;
 use super::scorer::{ColdStartLines, LearnedScorer, fit_cold_start_lines, regression_sample};
 use crate::ranker::features::is_repeat;
@@ -65,6 +66,7 @@ pub(super) fn use_imported_trees(
     threads: usize,
 ) -> Result<FittedRanker, TrainError> {
     use ModelRanker::{Imported, Learned};
+    let built_in_halves = fitted.cross_fitted.clone();
     let FittedRanker {
         ranker: Learned(built_in),
         cross_fitted: [Learned(first), Learned(second)],
@@ -74,24 +76,25 @@ pub(super) fn use_imported_trees(
     else {
         return Err(TrainError::Internal("imported trees can only replace a learned ranker".into()));
     };
-    metrics.retain(|name, _| !name.starts_with("replay."));
-    metrics.extend(report::imported_metrics(users, &trees, [&first.rankers, &second.rankers], threads));
     for name in empty_features(&trees, users) {
         metrics.insert(format!("{EMPTY_FEATURE_PREFIX}{name}"), 1.0);
     }
     metrics.insert(TREES.to_owned(), trees.tree_count() as f64);
 
-    let examples = Vec::from_iter(users.iter().flat_map(|user| user.examples.iter().chain(&user.report_only)));
+    let examples = Vec::from_iter(users.iter().flat_map(ReplayedUser::retrieved_examples));
     let imported = Box::new(ImportedScorer::fit(trees, &built_in, &examples));
     metrics.insert(SCORE_UNIT.to_owned(), f64::from(imported.unit));
     let cross_fitted = [first, second].map(|half| Imported(half, imported.clone()));
-    Ok(FittedRanker { ranker: Imported(built_in, imported), cross_fitted, metrics, standalone_gains })
+    let mut fitted = FittedRanker { ranker: Imported(built_in, imported), cross_fitted, metrics, standalone_gains };
+    calibrate_terms(&mut fitted, users, threads);
+    fitted.metrics.extend(report::imported_metrics(users, &fitted.cross_fitted, &built_in_halves, threads));
+    Ok(fitted)
 }
 
 /// Returns the features that the trees read and that are 0 in all examples, as those of a missing channel are.
 fn empty_features<'a>(trees: &'a TreeEnsemble, users: &[ReplayedUser]) -> Vec<&'a str> {
     let mut columns = trees.used_columns();
-    for example in users.iter().flat_map(|user| user.all_examples().chain(&user.report_only)) {
+    for example in users.iter().flat_map(|user| user.all_examples().chain(user.retrieved_examples())) {
         if columns.is_empty() {
             break;
         }

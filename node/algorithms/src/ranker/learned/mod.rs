@@ -5,12 +5,14 @@
 //! | `scorer` | the fitted and fixed weights, and the regressions for cold-start items |
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
 //! | `freshness_training` | fitting what an item's age adds to its score |
+//! | `calibration` | limiting the model terms that make held-out lists worse |
 //! | `sequence_selection` | deciding whether the sequence model is kept |
 //! | `imported` | trees that were trained elsewhere, in the place of the fitted ones |
 //! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
 mod boosted_trees;
+mod calibration;
 mod freshness_training;
 mod imported;
 mod position_bias;

@@ -1,19 +1,20 @@
 //! Compares the replayed lists, as they would have been served, with those of three simple baselines.
 //!
-//! The baselines rank the same candidates as the model. That does not handicap them, because the channels propose the
-//! most popular items, the best sellers of the week and the user's favourites. Every user counts the same.
+//! The baselines rank the same candidates as the model, under the same page rules. That does not handicap them, because
+//! the channels propose the most popular items, the best sellers of the week and the user's favourites. Every user counts
+//! the same.
 
-use super::scorer::ScoreCandidates;
 use super::training::ndcg_gain;
 use crate::ranker::features::{BuiltInFeature, is_repeat};
-use crate::ranker::{ReplayedRequest, ReplayedUser, SplitBoundaries};
+use crate::ranker::{
+    FittedRanker, ListKind, ModelRanker, ReplayedRequest, ReplayedUser, RequestScorer, SplitBoundaries,
+};
 use docent_model::blend::search::NdcgGain;
 use docent_model::blend::top_n;
 use docent_model::metrics::RankingMetrics;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, NDCG_CUTOFF, RankingExample, VisitRankers};
+use docent_model::ranker::{FeatureVector, NDCG_CUTOFF, RankingExample};
 use docent_model::reduction_tree::TreeSum;
-use docent_model::tree_ensemble::TreeEnsemble;
 use docent_types::quality::imported_ranker::COMPARISON_METRICS;
 use docent_types::quality::replay::{self, BASELINES, PARTS};
 use docent_types::ranker_examples::ExampleSplit;
@@ -21,6 +22,8 @@ use std::collections::BTreeMap;
 
 /// If fewer users than this have events after the common cut, the users who were split separately are reported too.
 const MIN_USERS_AFTER_CUT: usize = 200;
+/// A metric is a floating-point number, which holds integers below this exactly.
+const CHECKSUM_MODULUS: u64 = 1 << 48;
 
 /// The score of each of [`BASELINES`].
 const BASELINE_SCORES: [fn(&FeatureVector) -> f32; BASELINES.len()] = [popularity, weekly_popularity, favourites];
@@ -41,8 +44,8 @@ fn favourites(features: &FeatureVector) -> f32 {
     1_000.0 * features[BuiltInFeature::RepeatCount as usize] - features[BuiltInFeature::RepeatDistance as usize]
 }
 
-/// Selects the requests that are reported.
-type RequestFilter<'a> = &'a (dyn Fn(&ReplayedRequest) -> bool + Sync);
+/// Selects those of a user's requests that are reported.
+type RequestSelection<'a> = &'a (dyn Fn(&ReplayedUser) -> Vec<&ReplayedRequest> + Sync);
 
 /// A weighted mean.
 #[derive(Clone, Copy, Default)]
@@ -81,21 +84,11 @@ fn ndcg(example: &RankingExample, scores: &[f32], relevant_count: u32, is_listed
 }
 
 impl UserScores {
-    fn new(user: &ReplayedUser, is_reported: RequestFilter<'_>, score_candidates: ScoreCandidates<'_>) -> UserScores {
-        let without_hits = RankingExample::default();
-        let mut scores = UserScores::default();
-        for request in user.requests.iter().filter(|request| is_reported(request)) {
-            let examples = if request.is_report_only { &user.report_only } else { &user.examples };
-            let example = request.example.and_then(|index| examples.get(index as usize));
-            scores.add(request, example.unwrap_or(&without_hits), score_candidates);
-        }
-        scores
-    }
-
-    fn add(&mut self, request: &ReplayedRequest, example: &RankingExample, score_candidates: ScoreCandidates<'_>) {
-        let ReplayedRequest { weight, discovery_count, repeat_count, .. } = *request;
+    fn add(&mut self, request: &ReplayedRequest, ranker: &ModelRanker) {
+        let ReplayedRequest { weight, discovery_count, repeat_count, ref example, .. } = *request;
         let candidates = example.candidates.unpack();
-        let model_scores = score_candidates(example.query, &candidates);
+        let model_scores =
+            RequestScorer::new(ranker, ListKind::Personal, request.query).scores(&candidates, &request.evidence);
         let [visit_starts, within_visits, repeats, discoveries] = &mut self.parts;
 
         let is_own = |candidate: u32| is_repeat(&candidates[candidate as usize]);
@@ -107,18 +100,16 @@ impl UserScores {
         }
         self.repeat_share.add(f64::from(repeat_count) / f64::from((repeat_count + discovery_count).max(1)), weight);
 
-        let relevant_count = (discovery_count + repeat_count).saturating_sub(request.hidden_repeat_count);
-        if relevant_count == 0 {
+        if request.relevant_count() == 0 {
             return;
         }
-        let is_served = |candidate: u32| request.hidden.binary_search(&candidate).is_err();
-        let served = ndcg(example, &model_scores, relevant_count, is_served);
+        let served = request.page_ndcg(&candidates, &model_scores);
         self.model.add(served, weight);
         let part = if request.is_visit_start { visit_starts } else { within_visits };
         part.add(served, weight);
         for (mean, score) in self.baselines.iter_mut().zip(BASELINE_SCORES) {
             let scores: Vec<f32> = candidates.iter().map(score).collect();
-            mean.add(ndcg(example, &scores, relevant_count, is_served), weight);
+            mean.add(request.page_ndcg(&candidates, &scores), weight);
         }
     }
 }
@@ -134,55 +125,58 @@ fn mean_over_users(users: &[UserScores], select: impl Fn(&UserScores) -> Mean) -
 
 /// Returns the metrics of [`docent_types::quality::replay`], or none if no request could be scored. Each user is scored
 /// by the ranker for their half.
-pub(super) fn replay_metrics(
-    users: &[&ReplayedUser],
-    rankers: &[VisitRankers; 2],
-    threads: usize,
-) -> BTreeMap<String, f64> {
-    let (users, has_common_cut) = reported_users(users);
-    summarize(&cross_fitted_scores(users, &|_| true, rankers.each_ref(), threads), has_common_cut)
+pub(super) fn replay_metrics(users: &[ReplayedUser], fitted: &FittedRanker, threads: usize) -> BTreeMap<String, f64> {
+    let (reported, has_common_cut) = reported_users(users);
+    let scores = cross_fitted_scores(reported, &|user| user.requests.iter().collect(), &fitted.cross_fitted, threads);
+    let mut metrics = summarize(&scores, has_common_cut);
+
+    let requests = users.iter().flat_map(|user| &user.requests).filter(|request| !request.example.hits.is_empty());
+    let checksums = parallel::map(threads, requests.collect(), |request| list_checksum(request, &fitted.ranker));
+    if !checksums.is_empty() {
+        let sum = checksums.iter().copied().fold(0, u64::wrapping_add);
+        metrics.insert("replay.checksum".to_owned(), (sum % CHECKSUM_MODULUS) as f64);
+        metrics.insert("replay.checksum_lists".to_owned(), checksums.len() as f64);
+    }
+    metrics
+}
+
+/// Sums the fingerprints of a list's items, each times its position. It shows whether a cluster serves the same list.
+fn list_checksum(request: &ReplayedRequest, ranker: &ModelRanker) -> u64 {
+    let features = request.example.candidates.unpack();
+    let scores = RequestScorer::new(ranker, ListKind::Personal, request.query).scores(&features, &request.evidence);
+    let mut checksum: u64 = 0;
+    for (position, candidate) in (1..).zip(request.page(&features, &scores)) {
+        checksum = checksum.wrapping_add(request.fingerprints[candidate as usize].wrapping_mul(position));
+    }
+    checksum
 }
 
 /// Returns the [`replay_metrics`] of imported trees, and their comparison with the `built_in` ranker of each half. They
 /// cover only the test split of the exported examples, because the trees may have been trained on the rest.
 pub(super) fn imported_metrics(
     users: &[ReplayedUser],
-    trees: &TreeEnsemble,
-    built_in: [&VisitRankers; 2],
+    imported: &[ModelRanker; 2],
+    built_in: &[ModelRanker; 2],
     threads: usize,
 ) -> BTreeMap<String, f64> {
     let boundaries = SplitBoundaries::choose(users);
-    let predict: ScoreCandidates<'_> = &|_, candidates| trees.predict(candidates.as_flattened());
-    let (reported, has_common_cut) = reported_users(&Vec::from_iter(users));
-    if reported.is_empty() {
-        // Data without times has no requests, so the rankers are compared on the examples of the test users.
-        let mut imported_ndcg = Vec::new();
-        let mut built_in_ndcg = Vec::new();
-        for user in users.iter().filter(|user| boundaries.split(user.split_key) == ExampleSplit::Test) {
-            let ranker = built_in[usize::from(user.half % 2)];
-            imported_ndcg.extend(mean_example_ndcg(user, predict));
-            built_in_ndcg.extend(mean_example_ndcg(user, &|query, candidates| ranker.scores(query, candidates)));
-        }
-        return comparison_metrics(&imported_ndcg, &built_in_ndcg);
+    let (mut reported, has_common_cut) = reported_users(users);
+    // Data without times has no requests, so the rankers are compared on the sampled points of the test users.
+    let has_requests = !reported.is_empty();
+    if !has_requests {
+        reported = users.iter().collect();
     }
-
-    let is_test = |request: &ReplayedRequest| boundaries.split(request.split_key) == ExampleSplit::Test;
-    let built_in = cross_fitted_scores(reported.clone(), &is_test, built_in, threads);
-    let imported = parallel::map(threads, reported, |user| UserScores::new(user, &is_test, predict));
-    let mut metrics = summarize(&imported, has_common_cut);
+    let test_split: RequestSelection<'_> = &|user| {
+        let requests = if has_requests { &user.requests } else { &user.samples };
+        requests.iter().filter(|request| boundaries.split(request.split_key) == ExampleSplit::Test).collect()
+    };
+    let built_in = cross_fitted_scores(reported.clone(), test_split, built_in, threads);
+    let imported = cross_fitted_scores(reported, test_split, imported, threads);
+    let mut metrics = if has_requests { summarize(&imported, has_common_cut) } else { BTreeMap::new() };
     let [imported_ndcg, built_in_ndcg] =
         [imported, built_in].map(|users| Vec::from_iter(users.iter().filter_map(|user| user.model.value())));
     metrics.extend(comparison_metrics(&imported_ndcg, &built_in_ndcg));
     metrics
-}
-
-/// Returns the mean NDCG of a user's replay points, or `None` if there are none.
-fn mean_example_ndcg(user: &ReplayedUser, score_candidates: ScoreCandidates<'_>) -> Option<f64> {
-    let mut sum = 0.0;
-    for example in &user.examples {
-        sum += example.ndcg(&score_candidates(example.query, &example.candidates.unpack()));
-    }
-    Mean { sum, weight: f64::from(user.replay_point_count) }.value()
 }
 
 /// Returns the [`COMPARISON_METRICS`] for each user's NDCG under both rankers, or none without users.
@@ -196,8 +190,8 @@ fn comparison_metrics(imported: &[f64], built_in: &[f64]) -> BTreeMap<String, f6
 }
 
 /// Returns the users whose requests are reported, and true if all of them were split at the common time.
-fn reported_users<'a>(users: &[&'a ReplayedUser]) -> (Vec<&'a ReplayedUser>, bool) {
-    let mut users: Vec<&ReplayedUser> = users.iter().copied().filter(|user| !user.requests.is_empty()).collect();
+fn reported_users(users: &[ReplayedUser]) -> (Vec<&ReplayedUser>, bool) {
+    let mut users: Vec<&ReplayedUser> = users.iter().filter(|user| !user.requests.is_empty()).collect();
     let has_common_cut = users.iter().filter(|user| user.is_split_at_common_time).count() >= MIN_USERS_AFTER_CUT;
     if has_common_cut {
         users.retain(|user| user.is_split_at_common_time);
@@ -207,13 +201,16 @@ fn reported_users<'a>(users: &[&'a ReplayedUser]) -> (Vec<&'a ReplayedUser>, boo
 
 fn cross_fitted_scores(
     users: Vec<&ReplayedUser>,
-    is_reported: RequestFilter<'_>,
-    rankers: [&VisitRankers; 2],
+    select: RequestSelection<'_>,
+    rankers: &[ModelRanker; 2],
     threads: usize,
 ) -> Vec<UserScores> {
     parallel::map(threads, users, |user| {
-        let ranker = rankers[usize::from(user.half % 2)];
-        UserScores::new(user, is_reported, &|query, candidates| ranker.scores(query, candidates))
+        let mut scores = UserScores::default();
+        for request in select(user) {
+            scores.add(request, &rankers[usize::from(user.half % 2)]);
+        }
+        scores
     })
 }
 
@@ -257,39 +254,46 @@ fn summarize(users: &[UserScores], has_common_cut: bool) -> BTreeMap<String, f64
 mod tests {
     use super::super::scorer::feature_vector;
     use super::*;
+    use crate::ranker::LearnedScorer;
     use docent_model::ranker::{Hit, LinearRanker};
+    use docent_scoring::{ItemEvidence, QueryEvidence};
 
-    /// The user likes the second of two candidates. The first is their own item, which the model prefers.
-    fn user(hidden: Vec<u32>) -> ReplayedUser {
-        let own = feature_vector([(BuiltInFeature::Repeat, 1.0), (BuiltInFeature::RepeatCount, 0.7)]);
+    /// The user likes the last candidate. The others are their earlier purchases, which the model prefers.
+    fn metrics(purchase_count: usize, hidden: Vec<u32>) -> BTreeMap<String, f64> {
+        let own = feature_vector([(BuiltInFeature::Repeat, 1.0), (BuiltInFeature::RepeatPurchased, 1.0)]);
         let popular = feature_vector([(BuiltInFeature::Popularity, 3.0)]);
         let example = RankingExample {
-            candidates: [own, popular].into_iter().collect(),
-            hits: vec![Hit::new(1)],
+            candidates: std::iter::repeat_n(own, purchase_count).chain([popular]).collect(),
+            hits: vec![Hit::new(purchase_count as u32)],
             ..RankingExample::default()
         };
         let request = ReplayedRequest {
-            example: Some(0),
-            is_report_only: false,
+            example,
+            query: QueryEvidence { history_len: 9, has_trained_item: true, ..QueryEvidence::default() },
+            evidence: vec![ItemEvidence::default(); purchase_count + 1],
             is_visit_start: true,
-            split_key: Default::default(),
             weight: 1.0,
             hidden,
             discovery_count: 1,
-            repeat_count: 0,
-            hidden_repeat_count: 0,
+            ..ReplayedRequest::default()
         };
-        ReplayedUser { examples: vec![example], requests: vec![request], ..ReplayedUser::default() }
+        let scorer = LearnedScorer::without_cold_start(LinearRanker { base: own, ..LinearRanker::default() }.into());
+        let mut scores = UserScores::default();
+        scores.add(&request, &ModelRanker::Learned(Box::new(scorer)));
+        summarize(&[scores], true)
     }
 
     #[test]
     fn an_own_item_costs_the_model_a_place_unless_serving_would_hide_it() {
-        let base = feature_vector([(BuiltInFeature::Repeat, 1.0)]);
-        let rankers = [0, 1].map(|_| VisitRankers::from(LinearRanker { base, ..LinearRanker::default() }));
-        let shown = replay_metrics(&[&user(Vec::new())], &rankers, 1);
+        let shown = metrics(1, Vec::new());
         assert!((shown[replay::NDCG] - 0.631).abs() < 1e-3, "{shown:?}");
         assert_eq!((shown[replay::BASELINE_NDCG], shown["replay.discoveries.ndcg@20"]), (1.0, 1.0));
         assert!(!shown.contains_key("replay.repeats.ndcg@20") && !shown.contains_key("replay.within_visits.ndcg@20"));
-        assert_eq!(replay_metrics(&[&user(vec![0])], &rankers, 1)[replay::NDCG], 1.0);
+        assert_eq!(metrics(1, vec![0])[replay::NDCG], 1.0);
+    }
+
+    #[test]
+    fn earlier_purchases_take_at_most_a_quarter_of_the_page() {
+        assert_eq!(metrics(30, Vec::new())[replay::NDCG], metrics(5, Vec::new())[replay::NDCG]);
     }
 }

@@ -5,7 +5,9 @@ use docent_model::ranker::{
     FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample, VisitRankers,
 };
 use docent_scoring::TermParameters;
-use docent_scoring::terms::cold_start::{COSINE_SHARE, ColdStartLine, affinity, like_independent_log_odds};
+use docent_scoring::terms::cold_start::{
+    COSINE_SHARE, ColdStartLine, affinity, is_untrained, like_independent_log_odds,
+};
 use serde::{Deserialize, Serialize};
 
 /// Builds a feature vector with the given values, and 0 for all other features.
@@ -163,7 +165,7 @@ pub(super) fn fit_cold_start_lines(
             let weights = rankers.get(is_visit_start).linear.weights_for(query);
             let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
             let scored = candidates.iter().zip(score_candidates(query, &candidates));
-            for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
+            for (features, score) in scored.filter(|(features, _)| !is_repeat(features) && !is_untrained(features)) {
                 bucket_sums.add(features, score - like_independent_log_odds(&weights, features));
             }
         }

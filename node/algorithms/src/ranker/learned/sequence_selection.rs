@@ -38,7 +38,8 @@ impl CrossValidation {
 fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut PackedFeatures> {
     let examples = users.iter_mut().flat_map(|user| {
         let logged = user.logged.iter_mut().map(|logged| &mut logged.example);
-        user.examples.iter_mut().chain(&mut user.report_only).chain(logged)
+        let requests = user.requests.iter_mut().chain(&mut user.samples).map(|request| &mut request.example);
+        user.examples.iter_mut().chain(requests).chain(logged)
     });
     examples.map(|example| &mut example.candidates)
 }

@@ -4,6 +4,7 @@
 //! other half.
 
 use super::boosted_trees::fit_boosted_trees;
+use super::calibration::calibrate_terms;
 use super::freshness_training::fit_freshness;
 use super::imported::use_imported_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
@@ -16,6 +17,7 @@ use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, LinearRanker, RankingExample, VisitRankers, WeightPrior};
 use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
+use docent_scoring::TermParameters;
 use docent_train::TrainError;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
 use std::collections::BTreeMap;
@@ -67,21 +69,27 @@ pub(crate) fn fit_ranker(
     }
     let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
     let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
-    if let ModelRanker::Learned(scorer) = &mut fitted.ranker {
-        scorer.terms.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
-        scorer.terms.travel_range =
-            fit_travel_range(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref())));
-        if let Some(range) = scorer.terms.travel_range {
+    let mut terms = TermParameters::default();
+    if let ModelRanker::Learned(scorer) = &fitted.ranker {
+        terms.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
+        terms.travel_range = fit_travel_range(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref())));
+        if let Some(range) = terms.travel_range {
             fitted.metrics.insert("nearby.radius_km".to_owned(), range.radius_km.into());
             fitted.metrics.insert("nearby.log_odds".to_owned(), range.log_odds.into());
         }
     }
+    fitted.set_terms(&terms);
+    calibrate_terms(&mut fitted, &users, threads);
     if let Some(gain) = sequence_gain {
         let names = sequence::GAIN_METRICS.map(str::to_owned);
         fitted.metrics.extend(names.into_iter().zip([gain.mean(), gain.standard_error()]));
     }
     fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
-    let Some(trees) = imported else { return Ok(fitted) };
+    let Some(trees) = imported else {
+        let metrics = report::replay_metrics(&users, &fitted, threads);
+        fitted.metrics.extend(metrics);
+        return Ok(fitted);
+    };
     sequence_selection::restore_features(&mut users);
     use_imported_trees(fitted, trees, &users, threads)
 }
@@ -129,13 +137,11 @@ fn select_ranker(
     let values = [f64::from(use_fitted), tree_count as f64, gain.mean(), gain.standard_error()];
     let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
     metrics.extend(standalone_metrics(&users));
-    metrics.extend(report::replay_metrics(&users, &cross_fitted, threads));
-    let replayed_examples: Vec<&RankingExample> =
-        users.iter().flat_map(|user| user.examples.iter().chain(&user.report_only)).collect();
+    let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| user.retrieved_examples()).collect();
     Ok(FittedRanker {
         ranker: ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples))),
         cross_fitted: cross_fitted
-            .map(|ranker| ModelRanker::Learned(Box::new(LearnedScorer::without_cold_start(ranker)))),
+            .map(|ranker| ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples)))),
         metrics,
         standalone_gains: BTreeMap::new(),
     })

@@ -11,11 +11,9 @@ use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use docent_placement::hash::fingerprint;
 use docent_rules::filter::ItemFilter;
+use docent_scoring::repeat_limit::take_excess_repeats;
 use docent_types::query::{QuerySubject, RecommendedItem};
 use docent_types::{ItemId, Result};
-
-/// A page may have one earlier purchase for this many positions, and always one.
-const POSITIONS_PER_REPEAT: usize = 4;
 
 /// Returns the ascending fingerprints of the purchases that this request limits.
 fn limited_purchases<'a>(context: &QueryContext<'_, impl PipelineBackend>, query: &'a PreparedQuery) -> &'a [u64] {
@@ -57,23 +55,14 @@ pub(super) async fn scan(
     report.exposure.trials.retain(|trial| !is_limited(context, query, &trial.item.item_id));
 
     let page_size = context.page_size as usize;
-    let max_repeats = (page_size / POSITIONS_PER_REPEAT).max(1);
     // The skipped items include those that earlier rounds have placed, and the fatigued ones, which take no position.
     let fatigued_ids = fatigued_items(context, query);
     let skipped_repeats = skipped_ids.iter().filter(|item_id| is_limited(context, query, item_id));
-    let mut repeat_count = skipped_repeats.filter(|item_id| !fatigued_ids.contains(item_id)).count();
+    let placed_count = skipped_repeats.filter(|item_id| !fatigued_ids.contains(item_id)).count();
     let has_more_items = ranked.len() == limit as usize;
-    let mut candidates = Vec::with_capacity(ranked.len());
-    let mut demoted = Vec::new();
-    for candidate in ranked {
-        let is_repeat = is_limited(context, query, &candidate.item_id);
-        repeat_count += usize::from(is_repeat);
-        if is_repeat && repeat_count > max_repeats {
-            demoted.push(candidate);
-        } else {
-            candidates.push(candidate);
-        }
-    }
+    let mut candidates = ranked;
+    let demoted =
+        take_excess_repeats(&mut candidates, page_size, placed_count, |item| is_limited(context, query, &item.item_id));
 
     // Caps and re-rankers may pass over candidates, and reach the end of the batch.
     let may_reach_demoted =

@@ -7,12 +7,13 @@ use super::CompositeWorker;
 use crate::channels::EventTypeTable;
 use crate::channels::orders::group_into_orders;
 use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items};
-use crate::composite::training::message::{CompositeBlob, StatisticsReport};
+use crate::composite::training::message::{CompositeBlob, StatisticsReport, chief_worker};
 use crate::composite::training::timeline::TimelineView;
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::{TrainError, TrainResponse, wire};
 use docent_types::ancillary::{SAMPLED_ORDERS_METRIC, share_metric};
+use docent_types::product::product_id_for_value;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl OrderSample {
         self.customers.len() >= MAX_CUSTOMERS || self.line_count >= MAX_LINES
     }
 
-    /// Adds a user who has bought anything. Held-out events count too, because no evaluation depends on the result.
+    /// Adds a user who has bought anything. Held-out events count too, since the result serves the refitted version.
     fn add_user(&mut self, user: TimelineView<'_>, event_types: &EventTypeTable) {
         let mut purchases = Vec::new();
         let mut viewed_items = Vec::new();
@@ -107,27 +108,48 @@ impl CompositeWorker {
 
     /// Pulls the samples of all user workers, and responds with the metrics that name the ancillary items.
     pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
+        let input = self.session.item_input()?;
+        let schema = input.schema();
         let mut report = StatisticsReport::default();
+        let mut ids = Vec::new();
         if self.options.is_some() {
             let samples = self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
-            let anonymity_threshold = self.session.item_input()?.schema().anonymity_threshold;
-            report.0 = self.session.compute(move || ancillary_metrics(samples, anonymity_threshold)).await?;
+            let anonymity_threshold = schema.anonymity_threshold;
+            (ids, report.0) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
         }
+
+        // The schema overrides the job in either direction.
+        for (name, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| !**is_ancillary) {
+            let product = product_id_for_value(name);
+            ids.retain(|id| id != name && product.as_ref().is_none_or(|product| product.as_str() != id));
+        }
+        let mut fingerprints: Vec<u64> = ids.iter().map(|id| fingerprint(id)).collect();
+        for (id, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| **is_ancillary) {
+            fingerprints.push(fingerprint(input.product_id(id).as_deref().unwrap_or(id)));
+        }
+        self.serve(CompositeBlob::AncillaryItems, wire::encode(&fingerprints));
         Ok(TrainResponse::Algorithm(report.to_encoded()))
+    }
+
+    pub(super) async fn pull_ancillary_items(&self) -> Result<Vec<u64>, TrainError> {
+        self.pull(chief_worker(&self.session.request.assignment), CompositeBlob::AncillaryItems).await
     }
 }
 
-fn ancillary_metrics(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> BTreeMap<String, f64> {
+/// Returns the ids of the ancillary items, and the metrics that report them.
+fn find_in_samples(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> (Vec<String>, BTreeMap<String, f64>) {
     let customers: Vec<SampledCustomer> = samples.iter_mut().flat_map(|sample| sample.customers.drain(..)).collect();
     let order_count: usize = customers.iter().map(|customer| customer.orders.len()).sum();
     let mut metrics = BTreeMap::new();
     if order_count > 0 {
         metrics.insert(SAMPLED_ORDERS_METRIC.to_owned(), order_count as f64);
     }
+    let mut ids = Vec::new();
     for (item, order_share) in find_ancillary_items(&customers, anonymity_threshold as usize) {
         if let Some(id) = samples.iter().find_map(|sample| sample.item_ids.get(&item)) {
             metrics.insert(share_metric(id), order_share);
+            ids.push(id.clone());
         }
     }
-    metrics
+    (ids, metrics)
 }

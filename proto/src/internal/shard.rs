@@ -373,7 +373,7 @@ pub struct FormulaSearch {
     pub store_code: Option<String>,
     /// The time up to which ages are counted, in milliseconds since 1970.
     pub request_ms: i64,
-    /// The number of each shard's best items that are rescored, unless [`SearchRequest::n`] is larger.
+    /// The number of items that a shard retrieves from each boost tier, unless [`SearchRequest::n`] is larger.
     pub pool_size: u32,
 }
 

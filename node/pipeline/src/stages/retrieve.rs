@@ -141,7 +141,7 @@ async fn scan_channels(
 }
 
 /// Returns the request's boost formula, if it has one, for a scan that wants `limit` items of `source`.
-fn formula_search(
+pub(crate) fn formula_search(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     source: &RetrievalSource,

@@ -119,8 +119,6 @@ struct Candidate {
     boost: BoostFactors,
     /// Set if the click model ranks the list.
     rated: Option<RatedItem>,
-    may_be_hit: bool,
-    may_be_trial: bool,
 }
 
 /// What one round of a search has retrieved.
@@ -171,7 +169,8 @@ impl ItemTable {
             result.missing_attributes.clone_from(&filter.absent_attributes);
             result.value_kinds.clone_from(&filter.value_kinds);
         }
+        self.add_variants_for_formula(search, &mut set)?;
         self.score(search, &mut set, &mut result)?;
-        self.select(search, &set, result)
+        self.select(search, set, result)
     }
 }

@@ -1,6 +1,8 @@
 //! Tests how an item table merges the counts of user shards, passes them to the models that rank by them, and reuses
 //! their searches.
 
+mod live_terms;
+
 use super::*;
 use crate::algorithm::{ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever};
 use docent_placement::SlotHasher;
@@ -22,6 +24,8 @@ struct ReceivedLikes {
     catalog: u64,
     /// The number of searches that the model has run.
     search_count: usize,
+    /// If set, searches return the first allowed variant of each of these products, which are in order of their scores.
+    ranking: Option<Vec<Vec<docent_index::ScoredItem>>>,
 }
 
 #[derive(Debug)]
@@ -50,10 +54,27 @@ impl Retriever for FakeRetriever {
         self.0.lock().items.entry(item.item_id.to_string()).or_default();
     }
 
-    fn search(&self, searches: &[RetrievalRequest<'_>], _: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
+    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
         self.0.lock().search_count += searches.len();
+        if let Some(ranking) = &self.0.lock().ranking {
+            return searches.iter().map(|search| Ok(live_terms::first_allowed(ranking, search, n))).collect();
+        }
         let hit = docent_index::ScoredItem { id: "a".into(), score: 1.0 };
         vec![Ok(vec![hit]); searches.len()]
+    }
+
+    fn candidate_log_odds(
+        &self,
+        search: &RetrievalRequest<'_>,
+        n: usize,
+        proposed: &[&str],
+    ) -> Result<Vec<docent_index::ScoredItem>> {
+        let mut candidates = self.search(&[*search], 2 * n).swap_remove(0)?;
+        // The products of a ranking are all among the candidates already.
+        if self.0.lock().ranking.is_none() {
+            candidates.extend(proposed.iter().map(|id| docent_index::ScoredItem { id: (*id).into(), score: 0.0 }));
+        }
+        Ok(candidates)
     }
 
     fn similar_items_query(&self, _: &str, _: SimilarityEvidence) -> Option<EncodedQuery> {

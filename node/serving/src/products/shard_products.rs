@@ -119,6 +119,14 @@ impl ShardProductAssignments {
         self.0.read().variant(item).map_or(item, |variant| variant.product)
     }
 
+    /// Returns this shard's other variants of the product of the item with this fingerprint.
+    pub(crate) fn other_variants(&self, item: u64) -> Vec<ItemId> {
+        let assignments = self.0.read();
+        let product = assignments.variant(item).and_then(|variant| assignments.products.get(&variant.product));
+        let others = product.into_iter().flat_map(|product| &product.variants).filter(|other| **other != item);
+        others.filter_map(|other| Some(assignments.variant(*other)?.id.clone())).collect()
+    }
+
     /// Returns the fingerprints of the products of those of `items` that are variants here.
     pub(super) fn products_of(&self, items: &[u64]) -> Vec<u64> {
         let assignments = self.0.read();

@@ -129,7 +129,7 @@ impl ShardService {
             }
             _ => ScanPriority::Normal,
         };
-        retrieval_priority.max(request.scoring_priority(round.len() * limit))
+        retrieval_priority.max(round[0].scoring_priority(round.len() * pass_count * limit))
     }
 
     fn is_short_and_cached(&self, search: &ShardSearch) -> bool {

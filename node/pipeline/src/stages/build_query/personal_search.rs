@@ -7,7 +7,7 @@ use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::report::QueryReport;
-use crate::stages::retrieve::{ScanRequest, run_scan, scan_item_shards};
+use crate::stages::retrieve::{ScanRequest, formula_search, run_scan};
 use docent_proto::internal::shard::RetrievalSource;
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_types::ItemId;
@@ -113,8 +113,9 @@ impl PersonalSearch {
             excluded: &ExcludedItems::default(),
             scan_filter: &query.scan_filter(context, ItemFilter::default()),
         };
-        let chosen = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(30)).await;
-        let chosen_ids: BTreeSet<ItemId> = chosen.into_iter().map(|variant| variant.item_id).collect();
+        let formula = formula_search(context, query, scan.retrieval_source, scan.limit);
+        let chosen = run_scan(context.backend, scan, formula, &mut report.coverage, context.partial_deadline(30)).await;
+        let chosen_ids: BTreeSet<ItemId> = chosen.hits.into_iter().map(|variant| variant.item_id).collect();
         self.hits.retain(|hit| chosen_ids.contains(&hit.item_id));
     }
 

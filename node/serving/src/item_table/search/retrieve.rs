@@ -34,15 +34,7 @@ impl BoostTier<'_> {
 
     fn candidate(self, id: Arc<str>, score: f32) -> Candidate {
         let boost = BoostFactors { tier: self.factor, formula: 1.0 };
-        Candidate {
-            id,
-            retrieved_score: score,
-            score,
-            boost,
-            rated: None,
-            may_be_hit: true,
-            may_be_trial: self.factor >= 1.0,
-        }
+        Candidate { id, retrieved_score: score, score, boost, rated: None }
     }
 }
 
@@ -118,6 +110,24 @@ impl ItemTable {
             Ok(set)
         });
         Ok(sets.collect())
+    }
+
+    /// A model of products retrieves one variant of a product from each tier. This adds the other eligible ones with the
+    /// same score if there is a formula, which may prefer any of them.
+    pub(super) fn add_variants_for_formula(&self, search: &ShardSearch, set: &mut CandidateSet) -> Result<()> {
+        let (Some(products), Some(_)) = (search.scored_products(), &search.request.formula) else { return Ok(()) };
+        let mut added = Vec::new();
+        for tier in search.tiers() {
+            check_deadline(search.request.deadline)?;
+            let filter = PopularityFilter { allowed_items: tier.items, ..search.popularity_filter() };
+            for candidate in set.candidates.iter().filter(|candidate| candidate.boost.tier == tier.factor) {
+                let variants = products.other_variants(fingerprint(&candidate.id));
+                let eligible = variants.iter().filter(|id| self.popularity().is_eligible(id, &filter));
+                added.extend(eligible.map(|id| tier.candidate(id.as_arc().clone(), candidate.retrieved_score)));
+            }
+        }
+        set.candidates.extend(added);
+        Ok(())
     }
 
     /// The lock on popularity is taken for each tier separately, so that applying writes is not delayed.

@@ -42,14 +42,9 @@ impl ItemTable {
             });
         }
         if let Some(formula) = &request.formula {
-            self.add_live_terms(request, set)?;
-            set.keep_formula_pool(search);
             formula.set_factors(self, &mut set.candidates, request.deadline, result)?;
         }
-        self.add_live_terms(request, set)
-    }
 
-    fn add_live_terms(&self, request: &PreparedSearch, set: &mut CandidateSet) -> Result<()> {
         let scorer = LiveScorer { terms: request.live_terms, scale: self.score_scale(request, &set.candidates)? };
         for candidate in &mut set.candidates {
             let clicks = set.click_weights.as_ref().zip(candidate.rated.as_ref());
@@ -73,13 +68,15 @@ impl ItemTable {
     }
 }
 
-impl PreparedSearch {
+impl ShardSearch {
     /// Returns where this many candidates can be scored without delaying ordinary searches.
     pub fn scoring_priority(&self, candidate_count: usize) -> ScanPriority {
-        let Some(FormulaEvaluator { formula, search, .. }) = &self.formula else { return ScanPriority::Inline };
+        let Some(FormulaEvaluator { formula, search, .. }) = &self.request.formula else { return ScanPriority::Inline };
+        // Under a model of products, the formula is evaluated for every variant of each candidate.
+        let item_count = candidate_count * self.scored_products().map_or(1, |products| products.mean_variant_count());
         if formula.clauses().filter(|clause| clause.operand.is_tags).count() > MAX_QUICK_TAG_CLAUSES {
             ScanPriority::Low
-        } else if search.formula.size_bytes() > MAX_INLINE_FORMULA_BYTES || candidate_count > MAX_INLINE_FORMULA_ITEMS {
+        } else if search.formula.size_bytes() > MAX_INLINE_FORMULA_BYTES || item_count > MAX_INLINE_FORMULA_ITEMS {
             ScanPriority::Normal
         } else {
             ScanPriority::Inline

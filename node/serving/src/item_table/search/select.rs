@@ -10,7 +10,8 @@ use docent_proto::internal::shard::ShardHits;
 use docent_types::product::{VariantHit, VariantRank, best_variants};
 use docent_types::query::ScoredItem;
 use docent_types::{ItemId, Result};
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Added to the sampled score of an item that is to get a trial anyway. It exceeds any difference between two scores.
@@ -41,6 +42,11 @@ impl ShardSearch {
             self.item_limit = ((self.request.n + 1) * variant_count).min(MAX_HITS_PER_SHARD);
         }
         self.products = Some(ProductSelection { assignments, is_scored_by_product, found: Vec::new() });
+    }
+
+    /// Returns the products of the shard's items if the searched model scores whole products.
+    pub(super) fn scored_products(&self) -> Option<&ShardProductAssignments> {
+        self.products.as_ref().filter(|products| products.is_scored_by_product).map(|products| &*products.assignments)
     }
 
     /// Keeps all variants of the products with these fingerprints out of a search for products.
@@ -81,11 +87,17 @@ impl ItemTable {
     pub(super) fn select(
         &self,
         search: &mut ShardSearch,
-        set: &CandidateSet,
+        mut set: CandidateSet,
         result: ShardHits,
     ) -> Result<Option<ShardHits>> {
-        let best = set.best_hits(search.item_limit);
-        search.select_trials(set, &best)?;
+        if let Some(products) = search.scored_products()
+            && (search.request.formula.is_some() || search.tiers().count() > 1)
+        {
+            set.candidates = self.most_boosted_variants(products, set.candidates)?;
+        }
+        let ranked = set.candidates.iter().map(|candidate| (candidate.score, candidate)).collect();
+        let best = best_candidates(ranked, search.item_limit);
+        search.select_trials(&set, &best)?;
         let Some(products) = &mut search.products else {
             let hits = best.iter().map(|(_, candidate)| candidate.to_hit()).collect::<Result<_>>()?;
             return Ok(Some(ShardHits { hits, clicks: search.click_results.take(), ..result }));
@@ -105,6 +117,28 @@ impl ItemTable {
         search.item_limit = (search.item_limit * LIMIT_GROWTH).min(MAX_HITS_PER_SHARD);
         Ok(None)
     }
+
+    /// Keeps one candidate of each product: that with the highest boost, and among those that with the most events.
+    fn most_boosted_variants(
+        &self,
+        products: &ShardProductAssignments,
+        candidates: Vec<Candidate>,
+    ) -> Result<Vec<Candidate>> {
+        let tie_break = |id: &ItemId| (self.variant_events(id), Reverse(id.clone()));
+        let mut best: BTreeMap<u64, (ItemId, Candidate)> = BTreeMap::new();
+        for candidate in candidates {
+            let id = candidate.item_id()?;
+            let product = products.product_fingerprint(&id);
+            let is_best = best.get(&product).is_none_or(|(other_id, other)| {
+                let by_boost = candidate.boost.product().total_cmp(&other.boost.product());
+                by_boost.then_with(|| tie_break(&id).cmp(&tie_break(other_id))).is_gt()
+            });
+            if is_best {
+                best.insert(product, (id, candidate));
+            }
+        }
+        Ok(best.into_values().map(|(_, candidate)| candidate).collect())
+    }
 }
 
 impl ProductSelection {
@@ -112,7 +146,7 @@ impl ProductSelection {
         let item = candidate.to_hit()?;
         let rank = VariantRank {
             product: self.assignments.product_fingerprint(&item.item_id),
-            priority: if self.is_scored_by_product { candidate.boost.tier } else { item.score },
+            priority: if self.is_scored_by_product { candidate.boost.product() as f32 } else { item.score },
             events: table.variant_events(&item.item_id),
         };
         Ok(VariantHit { item, rank })
@@ -133,33 +167,12 @@ impl Candidate {
 type RankedCandidate<'a> = (f32, &'a Candidate);
 
 impl CandidateSet {
-    /// Keeps the hits and trials that a formula reorders, which are the best ones without it.
-    pub(super) fn keep_formula_pool(&mut self, search: &ShardSearch) {
-        if search.request.clicks.is_none() && self.candidates.len() <= search.retrieval_limit() {
-            return;
-        }
-        let hits = self.best_hits(search.retrieval_limit());
-        let trials = search.request.clicks.as_ref().map(|clicks| self.best_trials(clicks)).unwrap_or_default();
-        let [hits, trials] =
-            [hits, trials].map(|best| BTreeSet::from_iter(best.iter().map(|(_, best)| best.id.clone())));
-        self.candidates.retain_mut(|candidate| {
-            candidate.may_be_hit = hits.contains(&candidate.id);
-            candidate.may_be_trial = trials.contains(&candidate.id);
-            candidate.may_be_hit || candidate.may_be_trial
-        });
-    }
-
-    fn best_hits(&self, count: usize) -> Vec<RankedCandidate<'_>> {
-        let eligible = self.candidates.iter().filter(|candidate| candidate.may_be_hit);
-        best_candidates(eligible.map(|candidate| (candidate.score, candidate)).collect(), count)
-    }
-
     /// Returns the best candidates for trials with their sampled scores. An item that a boost lowers gets no trial.
     fn best_trials(&self, clicks: &ClickRequest) -> Vec<RankedCandidate<'_>> {
         let with_priority = self.proposals.iter().filter(|proposal| proposal.has_priority);
         let with_priority: Vec<u64> = with_priority.map(|proposal| proposal.fingerprint).collect();
         let mut sampled = Vec::with_capacity(self.candidates.len());
-        for candidate in self.candidates.iter().filter(|candidate| candidate.may_be_trial) {
+        for candidate in self.candidates.iter().filter(|candidate| candidate.boost.product() >= 1.0) {
             let Some(rated) = &candidate.rated else { continue };
             let Some(mut bonus) = clicks.trial_bonus(rated) else { continue };
             if with_priority.contains(&rated.fingerprint) {

@@ -105,6 +105,10 @@ pub struct ServingSettings {
     pub refuse_after_ms: u64,
     /// The vector search engine: `auto`, `exact` or `hnsw`.
     pub engine: docent_index::SearchEngineKind,
+    /// For measuring what a part of a score is worth: the names of terms, such as `clicks`, and of channels, such as
+    /// `channel.graph`, that this node serves without. Without `clicks` there are no trials either. Give all nodes the
+    /// same value.
+    pub disabled_scoring: Vec<String>,
 }
 
 impl Default for ServingSettings {
@@ -115,7 +119,17 @@ impl Default for ServingSettings {
             item_cache_bytes: 64 << 20,
             refuse_after_ms: 6_000,
             engine: docent_index::SearchEngineKind::Auto,
+            disabled_scoring: Vec::new(),
         }
+    }
+}
+
+impl ServingSettings {
+    fn validate(&self) -> Result<()> {
+        let known = docent_algorithms::presets::optional_scoring_names();
+        let Some(unknown) = self.disabled_scoring.iter().find(|name| !known.contains(name)) else { return Ok(()) };
+        let message = format!("serving.disabled_scoring has the unknown name {unknown:?}; use {}", known.join(", "));
+        Err(Error::invalid("serving.disabled_scoring", message))
     }
 }
 
@@ -232,6 +246,7 @@ impl NodeSettings {
             return Err(Error::invalid("train.cpu_share_percent", "train.cpu_share_percent must be 0 to 100"));
         }
         self.backup_location()?;
+        self.serving.validate()?;
         self.gateway.validate(self.serving.refuse_after_ms)?;
         self.audit.validate()?;
         self.telemetry.validate().map_err(|message| Error::invalid("telemetry", message))?;

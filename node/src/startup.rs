@@ -643,6 +643,9 @@ impl NodeDependencies {
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
+        if !serving.disabled_scoring.is_empty() {
+            tracing::warn!(names = ?serving.disabled_scoring, "serving.disabled_scoring is set; lists may be worse");
+        }
         let staleness = StalenessLimits { stale_after_ms: STALE_AFTER_MS, refuse_after_ms: serving.refuse_after_ms };
         let threads = self.platform.threads;
         let popularity_counter = PopularityCounter::new(

@@ -1,6 +1,7 @@
 //! The algorithms that users can train. Each is a list of channels, and those with several channels add a ranker.
 
 use crate::Algorithm;
+use crate::channels::Channel;
 use crate::channels::content::ContentChannel;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SoftmaxAlgorithm;
@@ -57,6 +58,19 @@ pub static BLEND: CompositePreset = CompositePreset {
     min_candidates_per_shard: 50,
     id_only_replacement: None,
 };
+
+/// Returns the sorted names that `serving.disabled_scoring` accepts: all terms, and the hybrid's optional channels.
+pub fn optional_scoring_names() -> Vec<String> {
+    let channels = HYBRID.channels.iter().filter(|channel| channel.name() != VectorChannel.name());
+    let mut names: Vec<String> = channels.map(|channel| format!("channel.{}", channel.name())).collect();
+    for plan in docent_scoring::plan::PLANS {
+        names.extend(plan.model_terms.iter().map(|term| term.name.to_owned()));
+        names.extend(plan.live_terms.iter().map(|term| term.name.to_owned()));
+    }
+    names.sort();
+    names.dedup();
+    names
+}
 
 /// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
 ///

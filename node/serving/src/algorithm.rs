@@ -362,6 +362,8 @@ pub struct ShardItems<'a> {
     pub settings: &'a IndexSettings,
     /// Where large data may be kept, or `None` to keep the whole index in memory.
     pub scratch: Option<&'a dyn ScratchSpace>,
+    /// The names of the terms, and `channel.NAME` for the channels, that searches must do without.
+    pub disabled_scoring: &'a [String],
     /// Visits every item of the shard.
     pub for_each_item: &'a ForEachItem<'a>,
 }

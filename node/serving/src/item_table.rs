@@ -44,6 +44,7 @@ pub struct ItemTable {
     slots: SlotRange,
     settings: IndexSettings,
     engine: SearchEngineKind,
+    disabled_scoring: Vec<String>,
     popularity: Arc<RwLock<PopularityIndex>>,
     filter_evaluator: FilterEvaluator,
     search_cache: SearchCache,
@@ -97,6 +98,7 @@ impl ItemTable {
             slots,
             settings,
             engine,
+            disabled_scoring: Vec::new(),
             popularity: Arc::default(),
             filter_evaluator: FilterEvaluator::default(),
             search_cache: SearchCache::new(slots),
@@ -112,6 +114,11 @@ impl ItemTable {
         };
         table.reload(view)?;
         Ok(table)
+    }
+
+    /// Applies the setting `serving.disabled_scoring`. Call it before any version is staged.
+    pub fn disable_scoring(&mut self, names: &[String]) {
+        self.disabled_scoring = names.to_vec();
     }
 
     /// Rebuilds the state from `view`, at startup and after a snapshot was installed. Drops all indexes, which must be
@@ -370,6 +377,7 @@ impl ItemTable {
             engine: self.engine,
             settings: &self.settings,
             scratch: Some(scratch),
+            disabled_scoring: &self.disabled_scoring,
             for_each_item: &|visit| self.for_each_item(&*initial_view, |state| visit(&state)),
         };
         let index = match &loaded.product_attribute {

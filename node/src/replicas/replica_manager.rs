@@ -563,7 +563,8 @@ impl ReplicaManager {
         let slots = shard.slots;
         let now_ms = self.clock.now_ms();
         let load = self.threads.run_blocking(move || ItemTable::open(slots, engine, &view, now_ms));
-        let serving = load.await.map_err(internal_error)??;
+        let mut serving = load.await.map_err(internal_error)??;
+        serving.disable_scoring(&self.settings.serving.disabled_scoring);
         // Callers only ask whether any item has changed, so no ids are tracked.
         let changes = Arc::new(ChangeTracker::new(0));
         let record_cache = self.item_records.new_cache(shard.slots, changes.clone());

@@ -32,6 +32,11 @@ fn invalid_settings_are_rejected_with_their_key() {
         ..NodeSettings::default()
     };
     assert_eq!(bad_share.validate().unwrap_err().field.as_deref(), Some("train.cpu_share_percent"));
+    for (name, is_valid) in [("clicks", true), ("channel.graph", true), ("channel.vectors", false), ("graph", false)] {
+        let mut ablation = NodeSettings::default();
+        ablation.serving.disabled_scoring.push(name.to_owned());
+        assert_eq!(ablation.validate().is_ok(), is_valid, "{name}");
+    }
     assert!(NodeSettings::default().validate().is_ok());
 }
 

@@ -159,7 +159,8 @@ impl CompositeIndex {
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
         let mut channels: Vec<Box<dyn ChannelIndex>> = Vec::with_capacity(preset.channels.len());
         for channel in preset.channels {
-            let Some(global_section) = model.channel_section(channel.name()) else {
+            let is_enabled = !shard.disabled_scoring.contains(&format!("channel.{}", channel.name()));
+            let Some(global_section) = model.channel_section(channel.name()).filter(|_| is_enabled) else {
                 channels.push(Box::new(AbsentChannel));
                 continue;
             };

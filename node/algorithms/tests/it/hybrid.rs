@@ -189,8 +189,14 @@ fn build_shard_retriever(
         Ok(())
     };
     let settings = IndexSettings::default();
-    let shard_items =
-        ShardItems { slots, engine: SearchEngineKind::Exact, settings: &settings, scratch: None, for_each_item: items };
+    let shard_items = ShardItems {
+        slots,
+        engine: SearchEngineKind::Exact,
+        settings: &settings,
+        scratch: None,
+        disabled_scoring: &[],
+        for_each_item: items,
+    };
     model.build_retriever(parts.collect(), &shard_items).unwrap()
 }
 

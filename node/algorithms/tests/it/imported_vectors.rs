@@ -98,7 +98,14 @@ async fn vectors_of_any_width_are_served_by_their_dot_product_without_any_events
         };
         let slots = SlotRange { first: 0, end: SLOTS };
         let settings = &IndexSettings::default();
-        let shard = ShardItems { slots, engine: SearchEngineKind::Auto, settings, scratch: None, for_each_item };
+        let shard = ShardItems {
+            slots,
+            engine: SearchEngineKind::Auto,
+            settings,
+            scratch: None,
+            disabled_scoring: &[],
+            for_each_item,
+        };
         let bytes = cluster.parts.lock().unwrap()[&result.parts[0].blake3].clone();
         let model = ImportedAlgorithm.load(&result.global).unwrap();
         let retriever = model.build_retriever(vec![PartBytes { name: String::new(), bytes }], &shard).unwrap();

@@ -68,7 +68,14 @@ async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -
         model
             .build_retriever(
                 parts,
-                &ShardItems { slots, engine: SearchEngineKind::Auto, settings, scratch: None, for_each_item },
+                &ShardItems {
+                    slots,
+                    engine: SearchEngineKind::Auto,
+                    settings,
+                    scratch: None,
+                    disabled_scoring: &[],
+                    for_each_item,
+                },
             )
             .unwrap()
     }

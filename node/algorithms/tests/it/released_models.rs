@@ -149,6 +149,7 @@ impl ModelFiles {
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
             scratch: None,
+            disabled_scoring: &[],
             for_each_item: &visit_released_items,
         };
         let index = model.build_retriever(parts.collect(), &shard).unwrap();

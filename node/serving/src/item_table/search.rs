@@ -17,6 +17,7 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardHits};
 use docent_runtime::Deadline;
 use docent_scoring::terms::boost::BoostFactors;
+use docent_scoring::terms::clicks;
 use docent_scoring::{LiveTerm, plan};
 use docent_types::Result;
 use docent_types::click_model::ClickVector;
@@ -36,7 +37,7 @@ pub struct PreparedSearch {
     pub scan_filter: Option<EncodedQuery>,
     /// The number of items or products that each shard returns.
     n: usize,
-    live_terms: &'static [LiveTerm],
+    live_terms: Vec<LiveTerm>,
     formula: Option<FormulaEvaluator>,
     /// Set if the click model ranks the list.
     clicks: Option<ClickRequest>,
@@ -55,6 +56,11 @@ impl PreparedSearch {
             RetrievalSource::Clicks(search) => (search.base_source(), Some(search), plan::PERSONAL_LIVE_TERMS),
             source => (source, None, plan::COMMON_LIVE_TERMS),
         };
+        let mut live_terms = live_terms.to_vec();
+        for name in tables.iter().flat_map(|table| &table.disabled_scoring) {
+            live_terms.retain(|term| term.name != name);
+        }
+        let click_search = click_search.filter(|_| live_terms.iter().any(|term| term.name == clicks::TERM.name));
         let wants_served_list = click_search.is_some() && holds_for_all(tables, ItemTable::wants_served_lists);
         let mut clicks = None;
         if let Some(search) = click_search

@@ -318,7 +318,14 @@ mod tests {
             };
             let slots = SlotRange { first: 0, end: SLOTS };
             let settings = &IndexSettings::default();
-            let shard = ShardItems { slots, engine: SearchEngineKind::Auto, settings, scratch: None, for_each_item };
+            let shard = ShardItems {
+                slots,
+                engine: SearchEngineKind::Auto,
+                settings,
+                scratch: None,
+                disabled_scoring: &[],
+                for_each_item,
+            };
             let parameters = Arc::new(VectorParameters {
                 score_scale: ScoreScale::LOGITS,
                 means: MeanVectors { all: vec![0.5, 0.5], categories: Vec::new() },

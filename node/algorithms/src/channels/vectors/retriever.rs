@@ -344,6 +344,7 @@ mod tests {
             engine: SearchEngineKind::Exact,
             settings: &settings,
             scratch: None,
+            disabled_scoring: &[],
             for_each_item: &items,
         };
         ModelIndex::build(version, parts(trained), &items).unwrap()

@@ -381,6 +381,7 @@ impl IndexSegment {
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
             scratch: Some(input.scratch),
+            disabled_scoring: &[],
             for_each_item,
         };
         let mut model_numbers = Vec::new();

@@ -10,6 +10,7 @@ use docent_rules::field::ItemField;
 use docent_rules::formula::{BatchValue, BoostFormula, FORMULA_BATCH_ITEMS};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
+use docent_scoring::terms::boost;
 use docent_scoring::terms::clicks::ClickEvidence;
 use docent_scoring::{LiveEvidence, LiveScorer, ScoreScale};
 use docent_types::click_model::ClickFeature;
@@ -41,11 +42,16 @@ impl ItemTable {
                 true
             });
         }
-        if let Some(formula) = &request.formula {
+        if request.live_terms.iter().all(|term| term.name != boost::TERM.name) {
+            // A disabled boost must not choose variants and trials either.
+            for candidate in &mut set.candidates {
+                candidate.boost.tier = 1.0;
+            }
+        } else if let Some(formula) = &request.formula {
             formula.set_factors(self, &mut set.candidates, request.deadline, result)?;
         }
 
-        let scorer = LiveScorer { terms: request.live_terms, scale: self.score_scale(request, &set.candidates)? };
+        let scorer = LiveScorer { terms: &request.live_terms, scale: self.score_scale(request, &set.candidates)? };
         for candidate in &mut set.candidates {
             let clicks = set.click_weights.as_ref().zip(candidate.rated.as_ref());
             let clicks = clicks.map(|(weights, rated)| ClickEvidence { weights, features: &rated.features });

@@ -136,6 +136,20 @@ impl TestCase {
 
 proptest! {
     #[test]
+    fn a_disabled_term_has_no_effect(case in test_case()) {
+        let mut shard = case.build_shard();
+        let plain = case.search(&shard, &BusinessRules::default());
+        shard.table.disable_scoring(&["boost".to_owned()]);
+        for rules in [case.boost(), case.formula()] {
+            prop_assert_eq!(&ShardHits { value_kinds: Vec::new(), ..case.search(&shard, &rules) }, &plain);
+        }
+
+        shard.table.disable_scoring(&["clicks".to_owned()]);
+        let never_shown = TestCase { click_seed: None, ..case.clone() }.build_shard();
+        prop_assert_eq!(case.search(&shard, &case.boost()), case.search(&never_shown, &case.boost()));
+    }
+
+    #[test]
     fn a_boost_and_the_equivalent_formula_give_the_same_hits_variants_and_trials(case in test_case()) {
         let shard = case.build_shard();
         let boosted = case.search(&shard, &case.boost());

@@ -225,6 +225,10 @@ test-openapi-boundaries: test-binary ## A part of `make test`: a node and its Op
 quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
 	target/release/docent-bench quality $(ARGS)
 
+.PHONY: ablation
+ablation: programs ## What quality loses without each scoring term and optional channel; takes hours in full. ARGS=--help
+	target/release/docent-bench ablation $(ARGS)
+
 bench: programs ## Import, idle and query figures of a three-node cluster
 	target/release/docent-bench queries $(ARGS)
 

@@ -28,6 +28,8 @@ use clap::Parser;
 enum Benchmark {
     /// Recommendation quality on public data sets, beside simple baselines
     Quality(quality::QualityArgs),
+    /// What quality loses without each scoring term and optional channel
+    Ablation(quality::ablation::AblationArgs),
     /// Import rate, idle cost and query cost of a three-node cluster
     Queries(queries::QueryBenchArgs),
     /// Training time and memory, on one node and on three
@@ -43,6 +45,7 @@ enum Benchmark {
 fn main() -> Result<()> {
     match Benchmark::parse() {
         Benchmark::Quality(args) => quality::run_command(args),
+        Benchmark::Ablation(args) => quality::ablation::run_command(args),
         Benchmark::Queries(args) => queries::run_command(args),
         Benchmark::Training(args) => training::run_command(args),
         Benchmark::Scale(args) => scale::run_command(args),

@@ -157,9 +157,37 @@ impl CorpusCluster {
             Ok((version.context("the new version is not live")?, algorithm.to_owned()))
         })?;
         self.version = version;
-        for (item, events) in std::mem::take(&mut self.pending_event_counts) {
+        let event_counts = std::mem::take(&mut self.pending_event_counts);
+        self.wait_until_serving(&event_counts)?;
+        Ok(TrainingSummary { algorithm, seconds, output })
+    }
+
+    /// Restarts the nodes with other environment variables, and waits until they have the same version and counts as
+    /// before. The counts must be up to date when it is called.
+    pub fn restart_nodes(&mut self, environment: &[(String, String)]) -> Result<()> {
+        let mut event_counts = BTreeMap::new();
+        for item in self.fetch_list("popular", 50)? {
+            event_counts.insert(item, self.event_count(item)?);
+        }
+        for node in &mut self.cluster.nodes {
+            node.kill()?;
+            node.environment = environment.to_vec();
+            node.start()?;
+        }
+        self.cluster.wait_ready(PROPAGATION_TIMEOUT)?;
+        self.wait_until_serving(&event_counts)
+    }
+
+    fn event_count(&self, item: u32) -> Result<usize> {
+        let body = success_body(self.clients[0].get(&format!("/v1/items/{item}"))?)?;
+        Ok(body["events"].as_u64().with_context(|| format!("item {item} has no count of events"))? as usize)
+    }
+
+    /// Waits until these items have these numbers of events, and every node serves the version that was trained last.
+    fn wait_until_serving(&self, event_counts: &BTreeMap<u32, usize>) -> Result<()> {
+        for (&item, &events) in event_counts {
             eventually(|| {
-                let counted = success_body(self.clients[0].get(&format!("/v1/items/{item}"))?)?["events"].take();
+                let counted = self.event_count(item)?;
                 ensure!(counted == events, "{counted} of item {item}'s {events} events are counted");
                 Ok(())
             })?;
@@ -172,8 +200,7 @@ impl CorpusCluster {
             }
             ensure!(lists.len() == 1, "the nodes disagree on popularity");
             Ok(())
-        })?;
-        Ok(TrainingSummary { algorithm, seconds, output })
+        })
     }
 
     /// Returns the live version's entry in `/v1/models`.

@@ -2,7 +2,7 @@
 
 use crate::quality::experiment::{start_and_train_hybrid, user_has_item};
 use crate::quality::scoring::{HR_10, ItemsByUser, NDCG_10, QualityReport, QualityRequirement, ScoresByUser};
-use crate::quality::{QualityArgs, datasets};
+use crate::quality::{QualityArgs, ablation, datasets};
 use anyhow::Result;
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
 use docent_model::metrics::RankingMetrics;
@@ -40,7 +40,7 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
     }
     cases.sort_by_cached_key(|(event, _)| seeded_random("sample", (event.user, event.item)));
     cases.truncate(CHECK_INS);
-    let cluster = start_and_train_hybrid(args, &train, &venues, "--time-context true")?;
+    let mut cluster = start_and_train_hybrid(args, &train, &venues, "--time-context true")?;
     let with_context = score(&cluster, &cases, CorpusEvent::context_with_clock)?;
     let time_only =
         score(&cluster, &cases, |event| CorpusEvent { context: Vec::new(), ..event.clone() }.context_with_clock())?;
@@ -48,7 +48,9 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
     report.print_title(&format!("Context, {} first visits", cases.len()), with_context.len());
     compare(report, ("time and place", &with_context), &without, QualityRequirement::ClearlyWin);
     compare(report, ("time only", &time_only), &without, QualityRequirement::Unconstrained);
-    Ok(())
+    ablation::measure(args, "context, places", &mut cluster, |cluster, sample_size| {
+        score(cluster, &cases[..sample_size.min(cases.len())], CorpusEvent::context_with_clock)
+    })
 }
 
 /// Evaluates context on Frappe. The test set is a fifth of all rows, and two thirds of those repeat an app that the

@@ -18,7 +18,9 @@ pub(crate) fn start_and_train_hybrid(
     metadata: &CorpusMetadata,
     flag: &str,
 ) -> Result<CorpusCluster> {
-    let mut cluster = CorpusCluster::load(TestCluster::start(&args.cluster_options())?, events, metadata)?;
+    // An ablation runs its sections side by side, and restarts their nodes many times.
+    let options = if args.ablation.is_some() { args.unreplicated_cluster_options(1) } else { args.cluster_options() };
+    let mut cluster = CorpusCluster::load(TestCluster::start(&options)?, events, metadata)?;
     let is_overridden = args.train_args.split([' ', '=']).any(|word| flag.split(' ').next() == Some(word));
     let default_flag = if is_overridden { "" } else { flag };
     train(args, &mut cluster, &format!("{default_flag} {}", args.train_args))?;

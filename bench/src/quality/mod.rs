@@ -5,6 +5,7 @@
 //! fails the run, but only after all sections have finished. The sections of [`acceptance`] and [`closed_loop`] run by
 //! default, and the others when `--only` names them.
 
+pub(crate) mod ablation;
 mod acceptance;
 mod closed_loop;
 mod context;
@@ -32,6 +33,7 @@ use id_only::{K, import, path_str};
 use parking_lot::Mutex;
 use scoring::QualityReport;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -169,6 +171,9 @@ pub(crate) struct QualityArgs {
     record: Option<PathBuf>,
     #[command(flatten)]
     closed_loop: closed_loop::ClosedLoopArgs,
+    /// Set if the sections run as a part of `docent-bench ablation`.
+    #[arg(skip)]
+    ablation: Option<Arc<ablation::AblationRun>>,
 }
 
 impl QualityArgs {
@@ -228,10 +233,7 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     }
     args.validate()?;
     let default_steps = select_default_steps(&args);
-    let extra_steps: Vec<&DatasetMeasurement> = EXTRA_STEPS
-        .iter()
-        .filter(|step| !args.generated && args.only.contains(&step.section) && args.includes_dataset(step.dataset))
-        .collect();
+    let extra_steps = select_extra_steps(&args);
     let includes_ids = args.only.contains(&QualitySection::Ids);
     ensure!(
         includes_ids || !default_steps.is_empty() || !extra_steps.is_empty(),
@@ -276,6 +278,13 @@ fn select_default_steps(args: &QualityArgs) -> Vec<&'static DatasetMeasurement> 
         }
     }
     selected
+}
+
+fn select_extra_steps(args: &QualityArgs) -> Vec<&'static DatasetMeasurement> {
+    EXTRA_STEPS
+        .iter()
+        .filter(|step| !args.generated && args.only.contains(&step.section) && args.includes_dataset(step.dataset))
+        .collect()
 }
 
 /// Runs `--jobs` steps at a time, because importing, querying and parts of training leave a core idle. Returns their

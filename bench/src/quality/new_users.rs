@@ -1,10 +1,10 @@
 //! Section `new-users`: evaluates cold-start users. Each fold excludes a different fifth of the users from training,
 //! and the scores of all folds are pooled.
 
-use crate::quality::QualityArgs;
 use crate::quality::datasets::{self, TrainTestEvents};
 use crate::quality::experiment::{MAX_LIST_LENGTH, recommend_for_users, score_ranking, start_and_train_hybrid};
 use crate::quality::scoring::{ItemsByUser, NDCG_10, QualityReport, QualityRequirement, ScoresByUser, score};
+use crate::quality::{QualityArgs, ablation};
 use anyhow::{Result, ensure};
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
 use serde_json::{Value, json};
@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const K: usize = 10;
 const MAX_KNOWN_ITEMS: usize = 10;
-const KNOWN_ITEM_COUNTS: [usize; 5] = [0, 1, 2, 5, MAX_KNOWN_ITEMS];
+/// An ablation scores all users of the first fold, who are few, when they have this many items.
+const ABLATED_KNOWN_ITEMS: usize = 5;
+const KNOWN_ITEM_COUNTS: [usize; 5] = [0, 1, 2, ABLATED_KNOWN_ITEMS, MAX_KNOWN_ITEMS];
 const QUESTIONS: usize = 5;
 /// Offsets that are added to a user's id, so that each set of onboarding questions is answered under a new id. They are
 /// larger than any real user id.
@@ -38,13 +40,19 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
     let mut with_country = ScoresByUser::new();
     let mut without_country = ScoresByUser::new();
     let mut popularity = ScoresByUser::new();
-    for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
-        let cluster = start_and_train_hybrid(args, &train, &metadata, "")?;
+    for fold in 0..args.folds {
+        let (train, unseen) = folds.split(fold);
+        let mut cluster = start_and_train_hybrid(args, &train, &metadata, "")?;
         let truth = datasets::items_by_user(&unseen);
         popularity.extend(score_ranking(&cluster.fetch_list("popular", K)?, &ItemsByUser::new(), &truth, K));
         without_country.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
         cluster.put_entities("user", &metadata.users, &truth.keys().copied().collect())?;
         with_country.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
+        if fold == 0 {
+            ablation::measure(args, "new-users, by country", &mut cluster, |cluster, _| {
+                Ok(score(&recommend_for_users(cluster, &truth, |_| json!({ "n": K }))?, &truth, K))
+            })?;
+        }
     }
     report.print_title("New users, 0 known items", with_country.len());
     report.compare(NDCG_10, ("country", &with_country), ("no attribute", &without_country), QualityRequirement::Win);
@@ -80,8 +88,9 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
     let mut scores_by_history_length = KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new());
     let mut popularity = ScoresByUser::new();
     let mut scores_by_question_set = <[ScoresByUser; 2]>::default();
-    for (train, held_out) in (0..args.folds).map(|fold| folds.split(fold)) {
-        let cluster = start_and_train_hybrid(args, &train, metadata, "")?;
+    for fold in 0..args.folds {
+        let (train, held_out) = folds.split(fold);
+        let mut cluster = start_and_train_hybrid(args, &train, metadata, "")?;
         let held_out = datasets::without_repeats(held_out);
         // Fetch these lists before the held-out users' events can affect them.
         let popular = cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
@@ -98,6 +107,12 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
             imported_length = history_length;
             let lists = recommend_for_users(&cluster, &truth, |user| request_excluding(&excluded[&user]))?;
             scores.extend(score(&lists, &truth, K));
+            if fold == 0 && history_length == ABLATED_KNOWN_ITEMS {
+                ablation::measure(args, &format!("new-users, {}", report.dataset), &mut cluster, |cluster, _| {
+                    let lists = recommend_for_users(cluster, &truth, |user| request_excluding(&excluded[&user]))?;
+                    Ok(score(&lists, &truth, K))
+                })?;
+            }
         }
         onboard(&cluster, &held_out, &questions, &mut scores_by_question_set)?;
     }

@@ -149,7 +149,7 @@ enum Enforcement {
 pub(crate) struct QualityReport {
     is_validation: bool,
     enforcement: Enforcement,
-    dataset: &'static str,
+    pub(crate) dataset: &'static str,
     title: String,
     /// The output so far, if it is held back until the step ends because other steps run at the same time.
     buffer: Option<String>,
@@ -169,6 +169,10 @@ impl QualityReport {
     /// From now on a miss is printed but does not fail the run.
     pub(crate) fn make_requirements_optional(&mut self) {
         self.enforcement = Enforcement::Optional;
+    }
+
+    pub(crate) fn has_optional_requirements(&self) -> bool {
+        self.enforcement == Enforcement::Optional
     }
 
     /// From now on results are printed without a verdict.

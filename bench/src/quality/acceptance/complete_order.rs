@@ -39,9 +39,11 @@ pub(crate) fn online_retail(args: &QualityArgs, report: &mut QualityReport) -> R
     let basket = run.train_and_score(report)?;
     report.print_title("What completes an order", basket.len());
     report.compare(HR_10, ("plain basket", &basket), ("same orders", &baseline), requirement);
-    let lists = run.recommend(&[("list", json!("bought_together")), ("backfill", json!(true))])?;
+    let bought_together = [("list", json!("bought_together")), ("backfill", json!(true))];
+    let lists = run.recommend(&bought_together)?;
     report.compare(HR_10, ("bought together", &protocol.score(&lists)), ("same orders", &baseline), requirement);
-    Ok(())
+    run.ablate("complete-order", &[])?;
+    run.ablate("complete-order, bought together", &bought_together)
 }
 
 #[derive(Deserialize)]

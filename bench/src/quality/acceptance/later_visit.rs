@@ -35,6 +35,7 @@ pub(super) fn measure_later_visit(
 
     let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;
+    run.ablate("later-visit", &[])?;
     run.train(report, "--algorithm blend")?;
     let blend = run.score_live_version()?;
     report.print_title("A later visit", scores.len());
@@ -75,7 +76,7 @@ pub(super) fn measure_clicks(
     }
     let own_percent = 100.0 * own_item_count as f64 / (lists.len() * K) as f64;
     report.print_line(&format!("  the user's own items take {own_percent:.1} % of the places"));
-    Ok(())
+    run.ablate("clicks", &[])
 }
 
 fn split_protocol(

@@ -60,7 +60,8 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
     run.train(report, &args.train_args)?;
     run.cluster.put_entities("item", &protocol.metadata.items, &cold)?;
     jobs::wait_until_idle(&run.cluster.cluster)?;
-    let lists = run.recommend(&[("filter", json!("cold"))])?;
+    let only_new = [("filter", json!("cold"))];
+    let lists = run.recommend(&only_new)?;
     ensure!(
         lists.iter().flatten().all(|item| cold.contains(item)),
         "an item with training events passed the filter for new items"
@@ -73,7 +74,7 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
         let requirement = QualityRequirement::Keep { recorded, target: None };
         report.compare(metric, ("default", &scores), ("content kNN", &baseline), requirement);
     }
-    Ok(())
+    run.ablate("new-items", &only_new)
 }
 
 /// The baseline: ranks items by the sum of their TF-IDF cosines with a user's items.

@@ -34,7 +34,8 @@ pub(crate) fn diginetica(args: &QualityArgs, report: &mut QualityReport) -> Resu
     let mut protocol = EvaluationProtocol::new(view_events(&sessions), end_ms, cases, K);
     protocol.sample(args, SAMPLE_SIZE);
 
-    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
+    let scores = run.train_and_score(report)?;
     let baseline = NearbyClicks::count(&sessions);
     let baseline_scores = protocol.score_baseline(|clicks| baseline.recommend(clicks));
     report.print_title("The next click", scores.len());
@@ -42,7 +43,7 @@ pub(crate) fn diginetica(args: &QualityArgs, report: &mut QualityReport) -> Resu
         let requirement = QualityRequirement::ClearlyWinWithTarget(target);
         report.compare(metric, ("default", &scores), ("own, nearby", &baseline_scores), requirement);
     }
-    Ok(())
+    run.ablate("next-click", &[])
 }
 
 fn parse_clicks(text: &str) -> Option<Vec<u32>> {

@@ -59,6 +59,10 @@ pub(super) fn measure(
     let month = score_recent_popularity(&protocol, 30 * DAY_MS);
     report.compare(NDCG_20, ("default", &scores), ("last 7 days", &week), requirement);
     report.compare(NDCG_20, ("default", &scores), ("last 30 days", &month), requirement);
+    // The other dates would add little to an ablation.
+    if !report.has_optional_requirements() {
+        run.ablate("next-days", &[])?;
+    }
 
     let gain_over_week = MeanEstimate::paired_difference(NDCG_20, &scores, &week);
     let gain_over_month = MeanEstimate::paired_difference(NDCG_20, &scores, &month);

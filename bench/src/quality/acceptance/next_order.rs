@@ -23,7 +23,8 @@ pub(crate) fn ta_feng(args: &QualityArgs, report: &mut QualityReport) -> Result<
     let mut protocol = hold_out_last_orders(orders, args.validation);
     protocol.sample(args, SAMPLE_SIZE);
 
-    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
+    let scores = run.train_and_score(report)?;
     let best_sellers = most_frequent(protocol.events.iter().map(|event| event.item));
     let baseline = protocol.score_baseline(|purchases| favourites(purchases, &best_sellers));
     report.print_title("The next order", scores.len());
@@ -31,7 +32,7 @@ pub(crate) fn ta_feng(args: &QualityArgs, report: &mut QualityReport) -> Result<
         let requirement = QualityRequirement::ClearlyWinWithTarget(target);
         report.compare(metric, ("default", &scores), ("favourites", &baseline), requirement);
     }
-    Ok(())
+    run.ablate("next-order", &[])
 }
 
 /// Parses the orders. Some published files of this format pad each history with the order `[-1]`, which is dropped.

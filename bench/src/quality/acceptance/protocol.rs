@@ -1,7 +1,7 @@
 //! An evaluation protocol, and its run on a cluster.
 
-use crate::quality::QualityArgs;
 use crate::quality::scoring::{ItemsByUser, QualityReport, ScoresByUser};
+use crate::quality::{QualityArgs, ablation};
 use anyhow::Result;
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
 use docent_chaos::test_cluster::TestCluster;
@@ -77,6 +77,20 @@ impl EvaluationProtocol {
         numbered.sort_by_cached_key(|(number, _)| seeded_random("sample", number));
         numbered.truncate(args.users.map_or(count, |users| users as usize));
         self.cases = numbered.into_iter().map(|(_, case)| case).collect();
+    }
+
+    /// Returns the request of each case, with `options` added.
+    fn requests(&self, options: &[(&str, Value)]) -> Vec<Value> {
+        let mut requests = Vec::new();
+        for case in &self.cases {
+            let mut request = case.request.clone();
+            request["n"] = json!(self.k);
+            for (key, value) in options {
+                request[key] = value.clone();
+            }
+            requests.push(request);
+        }
+        requests
     }
 
     /// Scores one list for each case. The result is keyed by the index of the case.
@@ -170,16 +184,21 @@ impl<'a> ProtocolCluster<'a> {
 
     /// Returns the list of each case. `options` are added to every request.
     pub(super) fn recommend(&self, options: &[(&str, Value)]) -> Result<Vec<Vec<u32>>> {
-        let mut requests = Vec::new();
-        for case in &self.protocol.cases {
-            let mut request = case.request.clone();
-            request["n"] = json!(self.protocol.k);
-            for (key, value) in options {
-                request[key] = value.clone();
+        self.cluster.send_queries(&self.protocol.requests(options))
+    }
+
+    /// Fills a column of the ablation, if one is running. `options` are added to every request.
+    pub(super) fn ablate(&mut self, column: &str, options: &[(&str, Value)]) -> Result<()> {
+        ablation::measure(self.args, column, &mut self.cluster, |cluster, sample_size| {
+            // Sampling has shuffled the cases.
+            let mut requests = self.protocol.requests(options);
+            requests.truncate(sample_size);
+            // Without a fixed time, a stored user's visit could end between two restarts.
+            for request in requests.iter_mut().filter(|request| request.get("user_id").is_some()) {
+                request["at"] = json!(self.end_ms);
             }
-            requests.push(request);
-        }
-        self.cluster.send_queries(&requests)
+            Ok(self.protocol.score(&cluster.send_queries(&requests)?))
+        })
     }
 }
 

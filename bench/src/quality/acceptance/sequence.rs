@@ -17,14 +17,15 @@ const LIKE_INTERVAL_MS: i64 = 3_600_000;
 pub(crate) fn beauty(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let mut protocol = read_beauty(args)?;
     protocol.sample(args, SAMPLE_SIZE);
-    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
+    let scores = run.train_and_score(report)?;
     let popularity = score_popularity(&protocol);
     report.print_title("The next item of a sequence", scores.len());
     for (metric, recorded, target) in [(HR_10, 0.102, 0.112), (NDCG_10, 0.062, 0.068)] {
         let requirement = QualityRequirement::Keep { recorded, target: Some(target) };
         report.compare(metric, ("default", &scores), ("popularity", &popularity), requirement);
     }
-    Ok(())
+    run.ablate("sequence", &[])
 }
 
 /// Measures the sequence model alone, and checks that three nodes train the same model as one.

@@ -4,7 +4,7 @@ use super::simulation::{DAYS, EDITOR_DAYS, FeedPolicy, LIST_LENGTH, SimulatedImp
 use crate::quality::QualityArgs;
 use anyhow::{Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
-use docent_chaos::test_cluster::TestCluster;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,8 +37,12 @@ pub(super) struct DocentPolicy<'a> {
 }
 
 impl<'a> DocentPolicy<'a> {
-    pub(super) fn start(args: &'a QualityArgs, categories: &'a [usize]) -> Result<DocentPolicy<'a>> {
-        let cluster = TestCluster::start(&args.unreplicated_cluster_options(1))?;
+    pub(super) fn start(
+        args: &'a QualityArgs,
+        options: &TestClusterOptions,
+        categories: &'a [usize],
+    ) -> Result<DocentPolicy<'a>> {
+        let cluster = TestCluster::start(options)?;
         let policy = DocentPolicy {
             args,
             categories,

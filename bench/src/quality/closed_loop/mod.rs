@@ -15,9 +15,11 @@ use crate::quality::scoring::QualityReport;
 use anyhow::Result;
 use baselines::{ClickRatePolicy, OraclePolicy};
 use clap::ValueEnum;
+use docent_chaos::test_cluster::TestClusterOptions;
 use docent_policy::DocentPolicy;
 use simulation::{FeedOutcome, simulate};
-use world::{SimulatedWorld, WorldKind};
+use world::SimulatedWorld;
+pub(super) use world::WorldKind;
 
 const REQUIRED_MEAN_RATIO: f64 = 0.95;
 const TARGET_MEAN_RATIO: f64 = 1.15;
@@ -34,6 +36,9 @@ pub(super) struct ClosedLoopArgs {
     /// For closed-loop: the worlds to simulate [default: those whose data is available]
     #[arg(long, value_delimiter = ',')]
     worlds: Vec<WorldKind>,
+    /// For closed-loop: keep only this many users of each world, which is faster but leaves less to learn from
+    #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
+    world_users: Option<u32>,
     /// For closed-loop: send Docent no impressions
     #[arg(long)]
     clicks_only: bool,
@@ -52,8 +57,8 @@ impl ClosedLoopArgs {
 }
 
 /// Docent's results for one world and seed.
-struct RunResult {
-    ratio_to_baseline: f64,
+pub(super) struct RunResult {
+    pub(super) ratio_to_baseline: f64,
     later_arrival_share: f64,
     trained_versions: usize,
     live_versions: usize,
@@ -66,8 +71,7 @@ pub(super) fn measure(args: &QualityArgs, report: &mut QualityReport) -> Result<
     for &kind in &worlds {
         let mut world_runs = Vec::new();
         for &seed in &args.seeds {
-            let seed = if args.validation { seed.wrapping_add(VALIDATION_SEED_OFFSET) } else { seed };
-            world_runs.push(run_policies(args, kind, seed, report)?);
+            world_runs.push(run_policies(args, &args.unreplicated_cluster_options(1), kind, seed, report)?);
         }
         if args.closed_loop.is_standard_protocol() {
             judge_world(kind, &world_runs, report);
@@ -80,7 +84,7 @@ pub(super) fn measure(args: &QualityArgs, report: &mut QualityReport) -> Result<
 }
 
 /// A world whose data set is missing is skipped, unless it was requested by name, in which case the section fails.
-fn select_worlds(args: &QualityArgs, report: &mut QualityReport) -> Vec<WorldKind> {
+pub(super) fn select_worlds(args: &QualityArgs, report: &mut QualityReport) -> Vec<WorldKind> {
     if !args.closed_loop.worlds.is_empty() {
         return args.closed_loop.worlds.clone();
     }
@@ -99,14 +103,25 @@ fn select_worlds(args: &QualityArgs, report: &mut QualityReport) -> Vec<WorldKin
     worlds
 }
 
-fn run_policies(args: &QualityArgs, kind: WorldKind, seed: u64, report: &mut QualityReport) -> Result<RunResult> {
-    let world = SimulatedWorld::new(kind, seed)?;
+/// Runs the baselines, and Docent on a cluster with these `options`.
+pub(super) fn run_policies(
+    args: &QualityArgs,
+    options: &TestClusterOptions,
+    kind: WorldKind,
+    seed: u64,
+    report: &mut QualityReport,
+) -> Result<RunResult> {
+    let seed = if args.validation { seed.wrapping_add(VALIDATION_SEED_OFFSET) } else { seed };
+    let mut world = SimulatedWorld::new(kind, seed)?;
+    if let Some(count) = args.closed_loop.world_users {
+        world.attraction.truncate(count as usize);
+    }
     report.print_heading(&format!("Closed loop; {}, seed {seed}, {} users", kind.name(), world.user_count()));
     let oracle = simulate(&world, seed, &mut OraclePolicy(&world))?;
     print_outcome("oracle", &oracle, report);
     let baseline = simulate(&world, seed, &mut ClickRatePolicy::new(&world, seed))?;
     print_outcome("click rates", &baseline, report);
-    let mut docent = DocentPolicy::start(args, &world.categories)?;
+    let mut docent = DocentPolicy::start(args, options, &world.categories)?;
     let outcome = simulate(&world, seed, &mut docent)?;
     print_outcome("default", &outcome, report);
 

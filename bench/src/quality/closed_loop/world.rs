@@ -28,7 +28,7 @@ impl WorldKind {
         }
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.dataset().unwrap_or("invented")
     }
 }

@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from small_shop import HYBRID_FLAGS, USER_COUNT, SmallCluster, free_addresses, generate_events, generate_items
+from small_shop import HYBRID_FLAGS, USER_COUNT, SmallCluster, generate_events, generate_items
 
 NODE_COUNT = 3
 QUIET_CLIENTS = 12
@@ -62,24 +62,6 @@ class QuietResults:
         return f"{len(self.latencies_ms)} queries, {percentiles}, {len(self.failures)} failed or degraded"
 
 
-def add_nodes(cluster: SmallCluster, stack: contextlib.ExitStack) -> list[str]:
-    """Starts the nodes beyond the cluster's own, and returns the query addresses of all."""
-    cluster.settings["coordinator"] |= {"expect_nodes": NODE_COUNT, "replication": NODE_COUNT}
-    addresses = [cluster.address]
-    for number in range(2, NODE_COUNT + 1):
-        name = f"node-{number}"
-        internal, address = free_addresses(2)
-        cluster.write_file(f"{name}.token", cluster.run("token create --secret-file secret"))
-        settings = cluster.settings["node"] | {"data_dir": name, "token_file": f"{name}.token"}
-        settings |= {"internal_listen": internal, "query_listen": address, "telemetry.log": "error,openraft=off"}
-        cluster.write_file(f"{name}.toml", "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
-        command = [cluster.binary, "node", "--config", f"{name}.toml"]
-        process = stack.enter_context(subprocess.Popen(command, cwd=cluster.directory))
-        stack.callback(process.kill)
-        addresses.append(address)
-    return addresses
-
-
 def create_shop(cluster: SmallCluster, name: str) -> None:
     cluster.call("POST", "/v1/collections", {"name": name})
     cluster.call("PUT", f"/v1/items?collection={name}", {"items": generate_items()})
@@ -101,7 +83,7 @@ def send_quiet_queries(address: str, due_times: list[float], results: QuietResul
             response = connection.getresponse()
             text = response.read()
             results.latencies_ms.append((time.monotonic() - started + overrun) * 1_000)
-            if response.status != 200 or json.loads(text).get("degraded"):
+            if response.status != 200 or json.loads(text)["coverage"]["degraded"]:
                 results.failures.append(text.decode())
 
 
@@ -154,9 +136,10 @@ def main() -> None:
     flooded = QuietResults()
     totals: Counter[str] = Counter()
     with contextlib.ExitStack() as stack:
-        cluster = SmallCluster(arguments.binary, Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        addresses = add_nodes(cluster, stack)
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        cluster = SmallCluster(arguments.binary, directory, NODE_COUNT)
         stack.enter_context(cluster.running())
+        addresses = cluster.nodes
         cluster.write_file("flood.lua", FLOOD_SCRIPT)
         create_shop(cluster, "quiet")
         create_shop(cluster, "flooded")

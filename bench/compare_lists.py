@@ -1,18 +1,26 @@
-"""Checks that two binaries give the same top 20, with the same scores, for every algorithm.
+"""Checks that two binaries give the same top 20s with the same scores, and compares their CPU time for a query.
 
-Each binary trains on the same small shop with the same keys and seed. Use it after a change that must not affect any
-list. It exits with status 1 if a list differs.
+Use it after a change that must not affect any list. It exits with status 1 if a list differs. There are two parts:
 
-    python3 -B bench/compare_lists.py path/to/old/docent target/debug/docent
+- training: each binary trains every algorithm on the same small shop, with the same keys and seed.
+- serving: the old binary trains a hybrid on a feed, and both serve a copy of its files, with and without boosts and
+  formulas. That is repeated with clicks, and with variants. They take turns, so that noise affects both alike.
+
+    python3 -B bench/compare_lists.py path/to/old/docent target/release/docent
 """
 
 import argparse
+import shutil
+import statistics
 import sys
 import tempfile
+import time
 from pathlib import Path
 from typing import Any
 
-from small_shop import END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster, scored_items
+import small_feed
+from local_cluster import wait_until
+from small_shop import DAY_MS, END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster, scored_items
 
 JOBS = {
     "ials": "--algorithm ials --dim 8 --epochs 3",
@@ -26,6 +34,31 @@ JOBS = {
 }
 PATHS = [f"/v1/users/u{user}/recommendations?n=20&at={END_MS}" for user in range(0, USER_COUNT, 5)]
 PATHS += [f"/v1/items/i{item}/similar?n=20" for item in range(0, 100, 5)]
+
+FEED_JOB = "--algorithm hybrid --dim 32 --epochs 3 --sequence-budget 0 --replay-points 256"
+BOOSTS = {"boost": [{"filter": "price < 20", "factor": 3}, {"filter": "price > 80", "factor": 0.5}]}
+FORMULA = {"boost_formula": "sqrt(price)"}
+RULES = {"no rules": {}, "boosts": BOOSTS, "formula": FORMULA, "boosts and formula": BOOSTS | FORMULA}
+SUBJECTS: list[dict[str, Any]] = [{"user_id": f"u{user}"} for user in range(80)]
+SUBJECTS += [{"user_id": f"unknown{user}"} for user in range(10)]
+SUBJECTS += [{"item_ids": [f"i{item}", f"i{item + 100}"]} for item in range(10)]
+TURNS = 40
+QUERIES_PER_TURN = 5
+
+
+def report_differences(name: str, requests: list[Any], old_lists: list[Any], new_lists: list[Any]) -> bool:
+    """Prints how many lists are identical, and one that is not. Returns true if all are."""
+    different = [(request, old, new) for request, old, new in zip(requests, old_lists, new_lists) if old != new]
+    print(f"{name}: {len(requests) - len(different)} of {len(requests)} lists are identical", flush=True)
+    if different:
+        reordered = [(request, old, new) for request, old, new in different if item_ids(old) != item_ids(new)]
+        request, old, new = (reordered or different)[0]
+        print(f"  {len(reordered)} have other items or another order\n  {request}\n    old: {old}\n    new: {new}")
+    return not different
+
+
+def item_ids(rows: list[Any]) -> list[str]:
+    return [row[0] for row in rows]
 
 
 def collect_lists(binary: Path) -> dict[str, list[Any]]:
@@ -46,21 +79,112 @@ def collect_lists(binary: Path) -> dict[str, list[Any]]:
     return lists
 
 
+def compare_training(old_binary: Path, new_binary: Path) -> list[bool]:
+    old_lists = collect_lists(old_binary)
+    new_lists = collect_lists(new_binary)
+    return [report_differences(name, PATHS, old_lists[name], new_lists[name]) for name in JOBS]
+
+
+def fetch_lists(cluster: SmallCluster, subjects: list[Any], options: dict[str, Any]) -> list[Any]:
+    """Returns the id, score and source of each row, for each subject."""
+    lists = []
+    for subject in subjects:
+        request = {"n": 20, "deadline_ms": 30_000, "exclude_ids": small_feed.unique_exclusion()} | subject | options
+        response = cluster.call("POST", "/v1/recommend", request)
+        if not response["items"] or response["coverage"]["degraded"]:
+            raise RuntimeError(f"{cluster.binary} returned an empty or degraded list for {request}: {response}")
+        lists.append([(item["id"], item["score"], item["source"]) for item in response["items"]])
+    return lists
+
+
+def compare_cpu_time(old: SmallCluster, new: SmallCluster, options: dict[str, Any]) -> list[float]:
+    """Prints the nodes' CPU time for a query, and returns the ratio of new to old in each turn."""
+    costs_us: dict[SmallCluster, list[float]] = {old: [], new: []}
+    for turn in range(TURNS):
+        first = turn * QUERIES_PER_TURN % len(SUBJECTS)
+        for cluster in [old, new] if turn % 2 == 0 else [new, old]:
+            [node] = cluster.node_processes
+            before = node.cpu_seconds()
+            fetch_lists(cluster, SUBJECTS[first : first + QUERIES_PER_TURN], options)
+            costs_us[cluster].append((node.cpu_seconds() - before) / QUERIES_PER_TURN * 1e6)
+    ratios = [new_cost / old_cost for old_cost, new_cost in zip(costs_us[old], costs_us[new])]
+    medians = f"old {statistics.median(costs_us[old]):.0f} µs, new {statistics.median(costs_us[new]):.0f} µs"
+    print(f"  CPU time: {medians}, {describe_ratios(ratios)}")
+    return ratios
+
+
+def describe_ratios(ratios: list[float]) -> str:
+    lower, median, upper = statistics.quantiles(ratios)
+    return f"ratio {median:.3f} (quartiles {lower:.2f} to {upper:.2f})"
+
+
+class ServingComparison:
+    """Compares two binaries on copies of stopped clusters, and collects the results."""
+
+    def __init__(self, new_binary: Path) -> None:
+        self.new_binary = new_binary
+        self.verdicts: list[bool] = []
+        self.cpu_ratios: list[float] = []
+
+    def compare(self, name: str, original: SmallCluster, at_ms: int, has_clicks: bool) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            old = copy_cluster(original, original.binary, Path(directory, "old"))
+            new = copy_cluster(original, self.new_binary, Path(directory, "new"))
+            with old.running(), new.running():
+                wait_until("the nodes are idle", lambda: old.is_idle() and new.is_idle())
+                for rules_name, rules in RULES.items():
+                    options = rules | {"at": at_ms}
+                    old_lists = fetch_lists(old, SUBJECTS, options)
+                    new_lists = fetch_lists(new, SUBJECTS, options)
+                    if has_clicks and not any(source == "trial" for rows in old_lists for _, _, source in rows):
+                        raise RuntimeError("no list has a trial, so the click model would not be compared")
+                    self.verdicts.append(report_differences(f"{name}, {rules_name}", SUBJECTS, old_lists, new_lists))
+                    self.cpu_ratios += compare_cpu_time(old, new, options)
+
+
+def copy_cluster(original: SmallCluster, binary: Path, directory: Path) -> SmallCluster:
+    shutil.copytree(original.directory, directory)
+    copy = SmallCluster(binary, directory)
+    copy.settings = original.settings
+    return copy
+
+
+def compare_serving(old_binary: Path, new_binary: Path) -> list[bool]:
+    comparison = ServingComparison(new_binary)
+    now_ms = int(time.time() * 1_000)
+    # A stored list would change its user's next one. Lists for a time before the retention period are not stored.
+    unstored_ms = now_ms - 30 * DAY_MS
+    for catalog, schema in ("items", ""), ("variants", 'product_attribute = "product"\n'):
+        with tempfile.TemporaryDirectory() as directory:
+            cluster = SmallCluster(old_binary, Path(directory))
+            cluster.settings["coordinator"]["item_shards"] = 2
+            for settings in cluster.settings.values():
+                # Segments are allocated in full, and would make the copies slow.
+                settings["journal.segment_bytes_max"] = 8 << 20
+            with cluster.running():
+                cluster.write_file("schema.toml", schema + cluster.run("schema show"))
+                cluster.run("schema apply schema.toml")
+                small_feed.load_likes(cluster, now_ms)
+                cluster.train(FEED_JOB)
+            comparison.compare(catalog, cluster, now_ms, has_clicks=False)
+            with cluster.running():
+                small_feed.show_lists(cluster, now_ms)
+            comparison.compare(f"{catalog} with clicks", cluster, unstored_ms, has_clicks=True)
+    print(f"CPU time over all turns: {describe_ratios(comparison.cpu_ratios)}")
+    return comparison.verdicts
+
+
 def main() -> int:
+    parts = {"training": compare_training, "serving": compare_serving}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("old_binary", type=Path)
     parser.add_argument("new_binary", type=Path)
+    parser.add_argument("--only", choices=parts)
     arguments = parser.parse_args()
-    old_lists = collect_lists(arguments.old_binary)
-    new_lists = collect_lists(arguments.new_binary)
-
-    for name in JOBS:
-        different = [(path, old, new) for path, old, new in zip(PATHS, old_lists[name], new_lists[name]) if old != new]
-        print(f"{name}: {len(PATHS) - len(different)} of {len(PATHS)} lists are identical")
-        if different:
-            path, old, new = different[0]
-            print(f"  {path}\n    old: {old}\n    new: {new}")
-    return 0 if old_lists == new_lists else 1
+    verdicts = []
+    for name in [arguments.only] if arguments.only else parts:
+        verdicts += parts[name](arguments.old_binary, arguments.new_binary)
+    return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":

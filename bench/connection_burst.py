@@ -13,29 +13,16 @@ import multiprocessing
 import resource
 import ssl
 import statistics
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from footprint import LocalCluster
+from local_cluster import start_cluster
 
 REQUEST = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n"
 PROBE_INTERVAL_S = 0.01
 READ_BYTES = 1 << 16
-
-
-def start_with_tls(cluster: LocalCluster) -> Path:
-    """Starts the cluster with TLS, and returns the file with its CA's certificate."""
-    shape = ["--nodes", "1", "--coordinators", "1"]
-    cluster.up_process = cluster.spawn("up", "--secure", *shape, "--base-port", str(cluster.base_port))
-    log = cluster.directory / "commands.log"
-    while "\nready:" not in log.read_text():
-        if cluster.up_process.poll() is not None:
-            raise SystemExit(f"docent up failed:\n{log.read_text()}")
-        time.sleep(0.1)
-    return cluster.directory / "docent-data" / "ca.pem"
 
 
 class Client:
@@ -105,20 +92,16 @@ def main() -> None:
     parser.add_argument("binary", type=Path, help="the docent binary")
     parser.add_argument("--connections", type=int, default=2_000)
     parser.add_argument("--offer-p384", action="store_true", help="send the P-384 key share in the first ClientHello")
-    parser.add_argument("--base-port", type=int, default=18_600, help="as for `docent up`")
     arguments = parser.parse_args()
 
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    with tempfile.TemporaryDirectory(prefix="docent-burst-") as directory:
-        cluster = LocalCluster(arguments.binary.resolve(), Path(directory), arguments.base_port)
-        try:
-            context = ssl.create_default_context(cafile=start_with_tls(cluster))
-            if arguments.offer_p384:
-                context.set_ecdh_curve("secp384r1")
-            measure(arguments.base_port + 1, context, arguments.connections)
-        finally:
-            cluster.stop()
+    with start_cluster(is_secure=True, binary=arguments.binary) as cluster:
+        context = ssl.create_default_context(cafile=cluster.ca_file)
+        if arguments.offer_p384:
+            context.set_ecdh_curve("secp384r1")
+        _, port = cluster.nodes[0].split(":")
+        measure(int(port), context, arguments.connections)
 
 
 if __name__ == "__main__":

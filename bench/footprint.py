@@ -1,6 +1,6 @@
 """Measures the disk space and memory that one replica needs for each item, user and event.
 
-Starts one node with `docent up`, and imports generated items, users and two halves of the events, in that order. After
+Starts one node, and imports generated items, users and two halves of the events, in that order. After
 each step it purges, takes a backup and restarts the node. The growth since the previous step, divided by the number of
 records, is the cost of a record. No model is trained: `docent-bench scale` measures that. docs/sizing.md has results.
 
@@ -15,12 +15,14 @@ import itertools
 import os
 import random
 import string
-import subprocess
 import tempfile
 import time
 import uuid
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from local_cluster import LocalCluster
 
 MIB = 1 << 20
 SECONDS_PER_YEAR = 365 * 86_400
@@ -89,75 +91,43 @@ def disk_usage(path: Path) -> int:
     return total
 
 
-class LocalCluster:
-    """One node and one coordinator with default settings, whose files are under `directory`."""
+class MeasuredCluster(LocalCluster):
+    """One node and one coordinator with default settings."""
 
-    def __init__(self, binary: Path, directory: Path, base_port: int) -> None:
-        self.binary = binary
-        self.directory = directory
-        self.base_port = base_port
-        self.node_dir = directory / "docent-data" / "node-1" / "data"
-        # The empty configuration folder keeps the user's profiles, and thus their clusters, out of reach.
-        self.environment = {"DOCENT_NODES": f"127.0.0.1:{base_port + 1}", "XDG_CONFIG_HOME": str(directory / "config")}
-        self.up_process: subprocess.Popen[bytes] | None = None
-
-    def spawn(self, *arguments: str) -> subprocess.Popen[bytes]:
-        with open(self.directory / "commands.log", "ab") as log:
-            command = [self.binary, *arguments]
-            return subprocess.Popen(command, cwd=self.directory, env=self.environment, stdout=log, stderr=log)
-
-    def wait_for_success(self, process: subprocess.Popen[bytes]) -> None:
-        if process.wait() != 0:
-            raise SystemExit(f"{process.args} failed:\n{(self.directory / 'commands.log').read_text()[-2_000:]}")
-
-    def run(self, *arguments: str) -> None:
-        self.wait_for_success(self.spawn(*arguments))
-
-    def start(self) -> None:
-        shape = ["--nodes", "1", "--coordinators", "1"]
-        self.up_process = self.spawn("up", *shape, "--base-port", str(self.base_port), "--wait-timeout", "600")
-        self.run("status", "--wait", "--wait-timeout", "600")
-
-    def stop(self) -> None:
-        if self.up_process is not None:
-            self.up_process.terminate()
-            self.up_process.wait()
+    @property
+    def node_dir(self) -> Path:
+        return self.directory / "node-1"
 
     def node_memory(self) -> int:
         """Returns the node's resident memory in bytes, without the pages of its binary and other files."""
-        assert self.up_process is not None
-        for children in Path(f"/proc/{self.up_process.pid}/task").glob("*/children"):
-            for pid in children.read_text().split():
-                if Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1] == "node":
-                    status = Path(f"/proc/{pid}/status").read_text()
-                    return int(status.split("RssAnon:")[1].split()[0]) * 1_024
-        raise SystemExit("the node is not running")
+        return self.node_processes[0].memory_bytes("RssAnon")
 
     def import_rows(self, kind: str, rows: Iterable[list[object]]) -> int:
         """Runs `docent import KIND` on the rows, and returns the size of their CSV file in bytes."""
         path = self.directory / "rows.csv"
         with open(path, "w", newline="") as file:
             csv.writer(file).writerows(rows)
-        self.run("import", kind, str(path))
+        self.run_cli("import", kind, str(path))
         return path.stat().st_size
 
     def purge(self) -> int:
         """Runs a purge, and returns the most disk space that the node used meanwhile."""
         # A node whose shards have only accepted events skips the copy of its store, so something has to be erased.
-        self.run("users", "erase", "nobody")
-        purge = self.spawn("purge", "--wait")
+        self.run_cli("users", "erase", "nobody")
         peak = 0
-        while purge.poll() is None:
-            peak = max(peak, disk_usage(self.node_dir))
-            time.sleep(0.05)
-        self.wait_for_success(purge)
+        with ThreadPoolExecutor() as pool:
+            purge = pool.submit(self.run_cli, "purge", "--wait")
+            while not purge.done():
+                peak = max(peak, disk_usage(self.node_dir))
+                time.sleep(0.05)
+            purge.result()
         return peak
 
     def measure(self, backup_name: str) -> Footprint:
         disk_after_import = disk_usage(self.node_dir)
         memory_after_import = self.node_memory()
         disk_peak_during_purge = self.purge()
-        self.run("backup", "create", "backups", "--name", backup_name)
+        self.run_cli("backup", "create", "backups", "--name", backup_name)
         self.stop()
         self.start()
         time.sleep(SETTLE_SECONDS)
@@ -212,7 +182,6 @@ def main() -> None:
     parser.add_argument("--items", type=record_count_argument, default=200_000)
     parser.add_argument("--users", type=record_count_argument, default=200_000)
     parser.add_argument("--events", type=record_count_argument, default=2_000_000)
-    parser.add_argument("--base-port", type=int, default=17_500, help="as for `docent up`")
     arguments = parser.parse_args()
 
     shop = ShopGenerator(arguments.items, arguments.users)
@@ -224,16 +193,13 @@ def main() -> None:
         ("events-2", "csv", half, shop.events(half)),
     ]
     with tempfile.TemporaryDirectory(prefix="docent-footprint-") as directory:
-        cluster = LocalCluster(arguments.binary.resolve(), Path(directory), arguments.base_port)
-        try:
-            cluster.start()
+        cluster = MeasuredCluster(arguments.binary, Path(directory))
+        with cluster.running():
             steps = [Step("empty", 0, 0, cluster.measure("empty"))]
             for name, kind, record_count, rows in imports:
                 print(f"importing {record_count} records: {name}", flush=True)
                 csv_bytes = cluster.import_rows(kind, rows)
                 steps.append(Step(name, record_count, csv_bytes, cluster.measure(name)))
-        finally:
-            cluster.stop()
     print_report(steps)
 
 

@@ -11,7 +11,6 @@ node's CPU time for a query that misses the search cache.
 
 import argparse
 import csv
-import ctypes
 import gzip
 import http.client
 import json
@@ -24,8 +23,9 @@ from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
+from local_cluster import wait_until
 from shop_lists import BATCH_SIZE, TRAINING_END, Json, RetailShop
-from small_shop import DAY_MS, MINUTE_MS, SmallCluster, wait_until
+from small_shop import DAY_MS, MINUTE_MS, SmallCluster
 
 TEN_TERMS = (
     "0.1 * price + 0.5 * margin + log(1 + stock) + min(rating, 4) + max(price - 5, 0) + if(on_sale, 2, 0)"
@@ -129,8 +129,7 @@ def measure_recall(connection: http.client.HTTPConnection, customer: str, formul
 
 def measure_cpu_ratio(cluster: SmallCluster, connection: http.client.HTTPConnection, customers: list[str]) -> float:
     """Asks for each group of customers with and without the formula, in alternating order."""
-    clock = ctypes.c_int()
-    ctypes.CDLL(None).clock_getcpuclockid(cluster.process_ids["node"], ctypes.byref(clock))
+    [node] = cluster.node_processes
     seconds = {None: 0.0, TEN_TERMS: 0.0}
     order = list(seconds)
     for start in range(0, len(customers), QUERIES_PER_TURN):
@@ -138,10 +137,10 @@ def measure_cpu_ratio(cluster: SmallCluster, connection: http.client.HTTPConnect
         for turn, formula in enumerate(order, start=1):
             # Requests whose times differ by more than a minute share no search results.
             at_ms = int(time.time() * 1_000) + turn * 5 * MINUTE_MS
-            before = time.clock_gettime(clock.value)
+            before = node.cpu_seconds()
             for customer in customers[start : start + QUERIES_PER_TURN]:
                 recommend(connection, customer, formula, at=at_ms)
-            seconds[formula] += time.clock_gettime(clock.value) - before
+            seconds[formula] += node.cpu_seconds() - before
     plain_ms, formula_ms = (1_000 * total / len(customers) for total in seconds.values())
     print(f"\nCPU time: {plain_ms:.3f} ms without, {formula_ms:.3f} ms with ten terms ({formula_ms / plain_ms:.2f})")
     return formula_ms / plain_ms
@@ -168,7 +167,7 @@ def main() -> int:
             write_attributes(cluster, shop, sales, has_invented=False)
             print(cluster.run(f"train --wait --force {arguments.train_args}"))
             wait_until("the model serves", lambda: cluster.call("GET", "/v1/popular")["model"]["version"])
-            connection = http.client.HTTPConnection(cluster.address)
+            connection = http.client.HTTPConnection(cluster.nodes[0])
             for customer in customers[: arguments.lists]:
                 print(f"\ncustomer {customer}, without a formula and with `price`")
                 lists = [recommend(connection, customer, formula) for formula in [None, "price"]]

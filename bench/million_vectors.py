@@ -15,7 +15,6 @@ import contextlib
 import json
 import random
 import statistics
-import subprocess
 import sys
 import tempfile
 import threading
@@ -27,9 +26,9 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from compare_cost import unique_exclusion
-from small_feed import recommend
-from small_shop import DAY_MS, SmallCluster, free_addresses, scored_items, wait_until
+from local_cluster import wait_until
+from small_feed import recommend, unique_exclusion
+from small_shop import DAY_MS, SmallCluster, scored_items
 
 MAX_COST_RATIO = 2
 MIN_RECALL = 0.95
@@ -39,60 +38,24 @@ QUERY_COUNT = 100
 JOB_TIMEOUT_S = 900
 
 
-class KillableCluster(SmallCluster):
+class MeasuredCluster(SmallCluster):
     """One coordinator and some nodes, each of which has a replica of all four item shards."""
 
     def __init__(self, binary: Path, directory: Path, node_count: int) -> None:
-        directory.mkdir()
-        super().__init__(binary, directory)
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.settings["coordinator"] |= {"expect_nodes": node_count, "replication": node_count, "item_shards": 4}
-        for number in range(2, node_count + 1):
-            internal, query = free_addresses(2)
-            own = {"data_dir": f"node-{number}", "internal_listen": internal, "query_listen": query}
-            own["token_file"] = f"token-{number}"
-            self.write_file(own["token_file"], self.run("token create --secret-file secret"))
-            self.settings[f"node-{number}"] = self.settings["node"] | own
-
-    def start(self, name: str) -> None:
-        lines = [f"{key} = {json.dumps(value)}\n" for key, value in self.settings[name].items()]
-        self.write_file(f"{name}.toml", "".join(lines))
-        log = "telemetry.log=error,openraft=off,docent_algorithms::channels::vectors::retriever=info"
-        command = [str(self.binary), name.split("-")[0], "--config", f"{name}.toml", "--set", log]
-        self.processes[name] = subprocess.Popen(command, cwd=self.directory)
-
-    def kill(self, name: str) -> None:
-        with self.processes.pop(name) as process:
-            process.kill()
-
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        try:
-            for name in self.settings:
-                self.start(name)
-            wait_until("the node is ready", self.is_ready)
-            yield
-        finally:
-            for name in list(self.processes):
-                self.kill(name)
-
-    def cpu_seconds(self) -> float:
-        return sum(time.clock_gettime((~process.pid << 3) | 2) for process in self.processes.values())
-
-    def is_idle(self) -> bool:
-        before = self.cpu_seconds()
-        time.sleep(1)
-        return self.cpu_seconds() - before < 0.1 * len(self.processes)
+        super().__init__(binary, directory, node_count)
+        self.settings["coordinator"]["item_shards"] = 4
+        log_filter = "error,openraft=off,docent_algorithms::channels::vectors::retriever=info"
+        self.settings["node"]["telemetry.log"] = log_filter
 
     def largest_mib(self, field: str) -> int:
-        statuses = [Path(f"/proc/{process.pid}/status").read_text() for process in self.processes.values()]
-        return max(int(status.split(f"{field}:")[1].split()[0]) for status in statuses) // 1_024
+        return max(member.memory_bytes(field) for member in self.members if member.process) >> 20
 
     @contextlib.contextmanager
     def stage(self, name: str) -> Iterator[None]:
         """Prints the duration of a block, and the memory of the largest member."""
-        for process in self.processes.values():
-            Path(f"/proc/{process.pid}/clear_refs").write_text("5")  # This resets the peak.
+        for member in self.members:
+            if member.process:
+                Path(f"/proc/{member.pid}/clear_refs").write_text("5")  # This resets the peak.
         started = time.monotonic()
         yield
         memory = f"peak {self.largest_mib('VmHWM')} MiB, then {self.largest_mib('VmRSS')} MiB"
@@ -114,7 +77,7 @@ def generate_vectors(kind: str, count: int, dim: int) -> np.ndarray:
     return vectors
 
 
-def load_catalog(cluster: KillableCluster, item_count: int) -> list[list[int]]:
+def load_catalog(cluster: MeasuredCluster, item_count: int) -> list[list[int]]:
     """Imports the items, and users who like three topics each. Returns the histories."""
     generator = random.Random(1)
     items = [json.dumps({"item_id": f"i{item}", "categories": [f"c{item % 20}"]}) for item in range(item_count)]
@@ -133,12 +96,12 @@ def load_catalog(cluster: KillableCluster, item_count: int) -> list[list[int]]:
     return histories
 
 
-def fetch_lists(cluster: KillableCluster, **options: Any) -> list[Any]:
+def fetch_lists(cluster: MeasuredCluster, **options: Any) -> list[Any]:
     users = range(QUERY_COUNT)
     return [scored_items(recommend(cluster, user, exclude_ids=unique_exclusion(), **options)) for user in users]
 
 
-def measure_cpu_ms(cluster: KillableCluster, name: str, **options: Any) -> float:
+def measure_cpu_ms(cluster: MeasuredCluster, name: str, **options: Any) -> float:
     wait_until("the cluster is idle", cluster.is_idle)
     rounds_ms = []
     for _ in range(3):
@@ -150,7 +113,7 @@ def measure_cpu_ms(cluster: KillableCluster, name: str, **options: Any) -> float
 
 
 @contextlib.contextmanager
-def background_queries(cluster: KillableCluster, outcomes: Counter[str]) -> Iterator[None]:
+def background_queries(cluster: MeasuredCluster, outcomes: Counter[str]) -> Iterator[None]:
     stop = threading.Event()
     latencies_ms = [0.0]
 
@@ -175,7 +138,7 @@ def background_queries(cluster: KillableCluster, outcomes: Counter[str]) -> Iter
     print(f"query latency at p50, p99 and p100: {np.percentile(latencies_ms, [50, 99, 100]).round()} ms")
 
 
-def upload(cluster: KillableCluster, vectors: np.ndarray) -> int:
+def upload(cluster: MeasuredCluster, vectors: np.ndarray) -> int:
     """Sends the vectors, and returns the id of the job that imports them."""
     started = cluster.call("POST", "/v1/model-uploads", {"kind": "vectors", "dim": vectors.shape[1]})
     path = f"/v1/model-uploads/{started['id']}"
@@ -199,27 +162,27 @@ def wait_for_state(fetch_record: Callable[[], Any], states: set[str]) -> Any:
     return record
 
 
-def newest_model(cluster: KillableCluster) -> Any:
+def newest_model(cluster: MeasuredCluster) -> Any:
     return max(cluster.call("GET", "/v1/models")["models"], key=lambda model: model["version"])
 
 
-def served_version(cluster: KillableCluster) -> int | None:
+def served_version(cluster: MeasuredCluster) -> int | None:
     with contextlib.suppress(OSError, RuntimeError):
         return (recommend(cluster, 0).get("model") or {}).get("version")
     return None
 
 
-def import_with_a_kill(cluster: KillableCluster, vectors: np.ndarray) -> bool:
+def import_with_a_kill(cluster: MeasuredCluster, vectors: np.ndarray) -> bool:
     """Makes the vectors live. Returns true if every query was answered while a node was there to answer it."""
     outcomes: Counter[str] = Counter()
     with background_queries(cluster, outcomes), cluster.stage("upload"):
         fetch_job = partial(cluster.call, "GET", f"/v1/jobs/{upload(cluster, vectors)}")
     wait_for_state(fetch_job, {"running"})
     time.sleep(len(vectors) / 300_000)
-    victim = list(cluster.processes)[-1]
-    cluster.kill(victim)
-    if victim == "node":
-        cluster.start(victim)
+    victim = cluster.node_processes[-1]
+    victim.kill()
+    if cluster.node_count == 1:
+        victim.start()
         wait_until("the node serves again", lambda: cluster.is_ready() and served_version(cluster))
     with background_queries(cluster, outcomes):
         with cluster.stage("job after the kill"):
@@ -257,7 +220,7 @@ def main() -> int:
     arguments = parser.parse_args()
     vectors = generate_vectors(arguments.vectors, arguments.items, arguments.dim)
     with tempfile.TemporaryDirectory() as directory:
-        cluster = KillableCluster(arguments.binary, Path(directory, "original"), arguments.nodes)
+        cluster = MeasuredCluster(arguments.binary, Path(directory, "original"), arguments.nodes)
         with cluster.running():
             with cluster.stage("catalog and default model"):
                 histories = load_catalog(cluster, arguments.items)
@@ -274,7 +237,7 @@ def main() -> int:
                 return 0 if is_met else 1
             with cluster.stage("backup"):
                 cluster.run("backup create ../backups --name vectors")
-        restored = KillableCluster(arguments.binary, Path(directory, "restored"), 1)
+        restored = MeasuredCluster(arguments.binary, Path(directory, "restored"), 1)
         with restored.running():
             with restored.stage("restore"):
                 restored.run("backup restore ../backups/vectors")

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import lightgbm
-import local_cluster
 import numpy
 import pandas
 import xgboost
@@ -25,8 +24,8 @@ from docent_client import ApiError, Client, Model
 from docent_client._ranker_import import RankerFile, read_ranker
 from implicit.cpu.als import AlternatingLeastSquares
 from implicit.cpu.bpr import BayesianPersonalizedRanking
+from local_cluster import LocalCluster, start_cluster, wait_until
 from scipy.sparse import csr_matrix
-from small_shop import wait_until
 
 LIST_SIZE = 20
 MIN_RECALL = 0.95
@@ -74,13 +73,13 @@ def compare_lists(docent: Client, fitted: Any, matrix: csr_matrix, users: numpy.
     return equal_count, shared_count / expected_items.size
 
 
-def uses_faiss(cluster: local_cluster.LocalCluster) -> bool:
+def uses_faiss(cluster: LocalCluster) -> bool:
     """Returns false if a replica has replaced approximate with exact search, whose recall would prove nothing."""
-    logs = "".join(Path(f"/proc/{pid}/fd/2").read_text() for pid in cluster.member_pids)
+    logs = "".join(path.read_text() for path in cluster.directory.glob("node-*.log"))
     return "uses an IVF index" in logs and "falling back to the exact search engine" not in logs
 
 
-def check_vectors(cluster: local_cluster.LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
+def check_vectors(cluster: LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
     likes = read_likes(arguments.data / "gowalla" / "train.txt")
     print(docent.send_events(likes, type="like"))
     matrix = csr_matrix((numpy.ones(len(likes), "float32"), (likes["user_id"], likes["item_id"])))
@@ -172,7 +171,7 @@ def scores_agree(docent: Client, fitted: Any, rows: pandas.DataFrame) -> bool:
     return accepts_scores(docent, ranker, scores + excess) and accepts_scores(docent, ranker, scores - excess)
 
 
-def check_rankers(cluster: local_cluster.LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
+def check_rankers(cluster: LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
     with tempfile.TemporaryDirectory() as directory:
         sizes = [
             f"--events={arguments.events}",
@@ -211,7 +210,7 @@ def check_rankers(cluster: local_cluster.LocalCluster, docent: Client, arguments
     return results
 
 
-def check_features(cluster: local_cluster.LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
+def check_features(cluster: LocalCluster, docent: Client, arguments: argparse.Namespace) -> list[bool]:
     """Moves each user's last like to the present, exports its example, deletes it, and makes that request."""
     folder = arguments.data / "ml-latest-small"
     movies = pandas.read_csv(folder / "movies.csv").rename(columns={"movieId": "item_id"})
@@ -270,8 +269,7 @@ def main() -> int:
     features.set_defaults(check=check_features)
     arguments = parser.parse_args()
 
-    local_cluster.BINARY = arguments.binary
-    with local_cluster.start_cluster(arguments.nodes) as cluster, Client(cluster.nodes) as docent:
+    with start_cluster(arguments.nodes, binary=arguments.binary) as cluster, Client(cluster.nodes) as docent:
         return 0 if all(arguments.check(cluster, docent, arguments)) else 1
 
 

@@ -23,8 +23,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import xapian
+from local_cluster import wait_until
 from shop_lists import RetailShop
-from small_shop import SmallCluster, wait_until
+from small_shop import SmallCluster
 
 # Settings are chosen on the validation period only.
 PERIODS = {"validation": ("2011-10-11", "2011-11-10"), "test": ("2011-11-10", "2011-12-10")}

@@ -19,7 +19,8 @@ import lightgbm
 import numpy as np
 import pandas as pd
 import xgboost
-from small_shop import SmallCluster, wait_until
+from local_cluster import wait_until
+from small_shop import SmallCluster
 
 FEATURES = ["graph", "popularity", "repeat.count", "content", "repeat.age"]
 GROUP_SIZE = 20

@@ -17,7 +17,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from small_shop import DAY_MS, MINUTE_MS, SmallCluster, wait_until
+from local_cluster import wait_until
+from small_shop import DAY_MS, MINUTE_MS, SmallCluster
 
 MAX_SESSION_EVENTS = 200
 MIN_LIKED_RATING = 3.5

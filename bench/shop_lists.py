@@ -19,7 +19,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from small_shop import SmallCluster, wait_until
+from local_cluster import wait_until
+from small_shop import SmallCluster
 
 TRAINING_END = "2011-11-10 00:00:00"
 POSTAGE = "POST"

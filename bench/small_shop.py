@@ -1,23 +1,15 @@
-"""A small generated shop, and a cluster of one coordinator and one node with fixed keys.
+"""A small generated shop, and a cluster with fixed keys.
 
 `compare_lists.py` and `chaos-tests/fixtures/write_fixtures.py` use them to get lists that depend only on the binary.
 """
 
-import contextlib
-import json
-import os
 import random
-import socket
-import subprocess
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-# The keys of the test clusters in chaos-tests.
-DATA_KEY = "42" * 32
+from local_cluster import LocalCluster, wait_until
+
+# The placement key of the test clusters in chaos-tests.
 PLACEMENT_KEY = "000102030405060708090a0b0c0d0e0f"
 
 MINUTE_MS = 60_000
@@ -66,101 +58,23 @@ def generate_events() -> list[dict[str, Any]]:
     return events
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"timed out waiting until {what}")
-        time.sleep(0.2)
-
-
-def free_addresses(count: int) -> list[str]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
-
-
 def scored_items(response: dict[str, Any]) -> list[list[Any]]:
     return [[item["id"], item["score"]] for item in response["items"]]
 
 
-class SmallCluster:
-    """A cluster in `directory`. All of its paths are relative, so that its files do not name that directory."""
+class SmallCluster(LocalCluster):
+    """A cluster with few shards and a fixed placement, which prints its members' warnings."""
 
-    def __init__(self, binary: Path, directory: Path) -> None:
-        self.binary = binary.resolve()
-        self.directory = directory
-        self.process_ids: dict[str, int] = {}
-        coordinator, internal, self.address = free_addresses(3)
-        self.settings: dict[str, dict[str, Any]] = {
-            "coordinator": {
-                "id": 1,
-                "data_dir": "coordinator-1",
-                "listen": coordinator,
-                "coordinators": [coordinator],
-                "secret_file": "secret",
-                "expect_nodes": 1,
-                "replication": 1,
-                "user_shards": 2,
-                "item_shards": 1,
-                "placement_key": PLACEMENT_KEY,
-                "purge_interval_s": 0,
-            },
-            "node": {
-                "data_dir": "node-1",
-                "data_key_file": "data.key",
-                "internal_listen": internal,
-                "query_listen": self.address,
-                "coordinators": [coordinator],
-                "token_file": "token",
-            },
-        }
-        self.run("secret create secret")
-        self.write_file("token", self.run("token create --secret-file secret"))
-        self.write_file("data.key", DATA_KEY)
+    def __init__(self, binary: Path, directory: Path, node_count: int = 1) -> None:
+        super().__init__(binary, directory, node_count)
+        self.settings["coordinator"] |= {"user_shards": 2, "item_shards": 1}
+        self.settings["coordinator"] |= {"placement_key": PLACEMENT_KEY, "purge_interval_s": 0}
+        self.log_directory = None
+        for settings in self.settings.values():
+            settings["telemetry.log"] = "warn,openraft=off"
 
-    def write_file(self, name: str, text: str) -> None:
-        (self.directory / name).write_text(text)
-        (self.directory / name).chmod(0o600)
-
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        """Starts both members, waits until the node is ready, and stops them at the end."""
-        with contextlib.ExitStack() as stack:
-            for role, settings in self.settings.items():
-                lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
-                self.write_file(f"{role}.toml", "".join(lines))
-                command = [self.binary, role, "--config", f"{role}.toml", "--set", "telemetry.log=warn,openraft=off"]
-                process = stack.enter_context(subprocess.Popen(command, cwd=self.directory))
-                stack.callback(process.terminate)
-                self.process_ids[role] = process.pid
-            wait_until("the node is ready", self.is_ready)
-            yield
-
-    def is_ready(self) -> bool:
-        try:
-            with urllib.request.urlopen(f"http://{self.address}/readyz", timeout=10):
-                return True
-        except OSError:
-            return False
-
-    def run(self, arguments: str) -> str:
-        """Runs a command of the CLI, and returns its output."""
-        command = [self.binary, *arguments.split()]
-        environment = os.environ | {"DOCENT_NODES": self.address}
-        result = subprocess.run(command, cwd=self.directory, env=environment, capture_output=True, text=True)
-        if result.returncode != 0:
-            raise RuntimeError(f"docent {arguments}: {result.stdout}{result.stderr}")
-        return result.stdout
-
-    def call(self, method: str, path: str, body: object = None) -> Any:
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"http://{self.address}{path}", data, method=method)
-        try:
-            with urllib.request.urlopen(request, timeout=60) as response:
-                return json.load(response)
-        except urllib.error.HTTPError as error:
-            raise RuntimeError(f"{method} {path}: {error.read().decode()}") from None
+    def run(self, command_line: str) -> str:
+        return self.run_cli(*command_line.split())
 
     def extend_schema(self, text: str) -> None:
         self.write_file("schema.toml", self.run("schema show") + text)

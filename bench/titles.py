@@ -27,10 +27,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from compare_cost import node_cpu_seconds, unique_exclusion
+from local_cluster import wait_until
 from shop_lists import RetailShop
-from small_feed import recommend
-from small_shop import DAY_MS, SmallCluster, wait_until
+from small_feed import recommend, unique_exclusion
+from small_shop import DAY_MS, SmallCluster
 
 MIN_RECALL = 0.95
 MAX_PERSONAL_LISTS = 5
@@ -115,12 +115,6 @@ def generate_titles(real_titles: list[str], count: int) -> list[str]:
     return titles
 
 
-def is_idle(cluster: SmallCluster) -> bool:
-    before = node_cpu_seconds(cluster)
-    time.sleep(1)
-    return node_cpu_seconds(cluster) - before < 0.1
-
-
 def has_index(cluster: SmallCluster) -> bool:
     try:
         return bool(look_up(cluster, "s"))
@@ -130,16 +124,15 @@ def has_index(cluster: SmallCluster) -> bool:
 
 
 def resident_mib(cluster: SmallCluster) -> int:
-    status = Path(f"/proc/{cluster.process_ids['node']}/status").read_text()
-    return int(status.split("VmRSS:")[1].split()[0]) // 1_024
+    return cluster.node_processes[0].memory_bytes("VmRSS") >> 20
 
 
 def measure_cpu_ms(cluster: SmallCluster, name: str, requests: list[Callable[[], object]]) -> float:
-    wait_until("the node is idle", lambda: is_idle(cluster))
-    before = node_cpu_seconds(cluster)
+    wait_until("the node is idle", cluster.is_idle)
+    before = cluster.node_processes[0].cpu_seconds()
     for request in requests:
         request()
-    cpu_ms = (node_cpu_seconds(cluster) - before) / len(requests) * 1e3
+    cpu_ms = (cluster.node_processes[0].cpu_seconds() - before) / len(requests) * 1e3
     print(f"{name}: {cpu_ms:.2f} CPU-ms; the node has {resident_mib(cluster)} MiB", flush=True)
     return cpu_ms
 
@@ -158,7 +151,7 @@ def check_cost(cluster: SmallCluster, titles: list[str]) -> bool:
     counts = Counter(word for title in titles for word in words_of(title))
     common = [word for word, _ in counts.most_common(20)]
     import_titles(cluster, titles)
-    wait_until("the node is idle", lambda: is_idle(cluster))
+    wait_until("the node is idle", cluster.is_idle)
     print(f"{len(titles)} titles with {len(counts)} distinct words; the node has {resident_mib(cluster)} MiB")
     measure_cpu_ms(cluster, "the first look-up", [lambda: wait_until("the index exists", lambda: has_index(cluster))])
 

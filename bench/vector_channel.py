@@ -16,9 +16,10 @@ from collections import defaultdict
 from pathlib import Path
 
 import numpy as np
+from local_cluster import wait_until
 from scipy.sparse import csr_matrix
 from scipy.sparse.linalg import svds
-from small_shop import SmallCluster, wait_until
+from small_shop import SmallCluster
 
 DIM = 16
 CUTOFF = 20

@@ -16,7 +16,7 @@ import subprocess
 import sys
 import traceback
 
-from cluster import Cluster
+from cluster import MonitoredCluster
 from prometheus import Prometheus
 from rule_cases import check_rule_cases
 from scenarios import SCENARIOS
@@ -65,8 +65,8 @@ def main():
                 continue
             directory = data_directory / scenario_class.name
             directory.mkdir()
-            cluster = Cluster(arguments.docent.resolve(), directory, log_directory)
-            cleanup.callback(cluster.stop)
+            cluster = MonitoredCluster(arguments.docent.resolve(), directory, log_directory)
+            cleanup.callback(cluster.kill)
             scenario = scenario_class(cluster)
             scenario.prepare()
             scenario.report("the cluster is ready")

@@ -10,7 +10,7 @@ import urllib.request
 
 import yaml
 
-from cluster import Member, new_address, wait_until
+from local_cluster import ServerProcess, free_address, wait_until
 
 SHIPPED_FILES = pathlib.Path(__file__).resolve().parents[2] / "cluster/deploy/monitoring"
 
@@ -24,10 +24,10 @@ class Prometheus:
         config_file.write_text(yaml.safe_dump(build_config(clusters)))
         subprocess.run([programs / "promtool", "check", "config", config_file], check=True, stdout=subprocess.DEVNULL)
 
-        address = new_address()
+        address = free_address()
         command = [programs / "prometheus", f"--config.file={config_file}", f"--web.listen-address={address}"]
         command.append(f"--storage.tsdb.path={directory / 'prometheus'}")
-        self.server = Member(command, log_directory / "prometheus.log", address)
+        self.server = ServerProcess(command, directory, log_directory / "prometheus.log", address)
 
     def start(self):
         self.server.start()
@@ -92,10 +92,10 @@ def build_config(clusters):
     config["rule_files"] = [str(SHIPPED_FILES / name) for name in config["rule_files"]]
     example_job = config["scrape_configs"].pop()
     for cluster in clusters:
-        for role, members in [("coordinators", cluster.coordinators), ("nodes", cluster.nodes)]:
+        for role, members in [("coordinators", cluster.coordinator_processes), ("nodes", cluster.node_processes)]:
             job = copy.deepcopy(example_job)
             job["job_name"] = f"{cluster.name}-{role}"
-            job["tls_config"]["ca_file"] = str(cluster.ca_file)
+            job["tls_config"]["ca_file"] = cluster.ca_file
             job["authorization"]["credentials_file"] = str(cluster.metrics_key_file)
             job["static_configs"] = [{"targets": [member.address for member in members]}]
             config["scrape_configs"].append(job)

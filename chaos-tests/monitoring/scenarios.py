@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import time
 
-from cluster import wait_until
+from local_cluster import wait_until
 from prometheus import SHIPPED_FILES
 
 QUIET_SECONDS = 600
@@ -59,20 +59,20 @@ class Scenario:
         print(f"{self.name}: {message}\n", end="", flush=True)
 
     def import_events(self):
-        self.cluster.call("import", "generated", f"--users={USER_COUNT}", f"--items={ITEM_COUNT}", "--events=6000")
+        self.cluster.run_cli("import", "generated", f"--users={USER_COUNT}", f"--items={ITEM_COUNT}", "--events=6000")
 
 
 class DeadNode(Scenario):
     name = "dead-node"
 
     def prepare(self):
-        self.cluster.start(3)
+        self.cluster.create(3)
 
     def run(self):
-        self.cluster.nodes[2].kill()
+        self.cluster.node_processes[2].kill()
         self.expect_alert("DocentMemberDown")
         self.expect_alert("DocentUnderReplicated")
-        self.cluster.nodes[2].start()
+        self.cluster.node_processes[2].start()
 
 
 class LostQuorum(Scenario):
@@ -84,15 +84,15 @@ class LostQuorum(Scenario):
     LEADERLESS_SECONDS = 60
 
     def prepare(self):
-        self.cluster.start(3)
+        self.cluster.create(3)
 
     def run(self):
-        nodes = self.cluster.nodes[1:]
+        nodes = self.cluster.node_processes[1:]
         for node in nodes:
             node.kill()
         self.expect_alert("DocentNoWrites")
 
-        coordinators = self.cluster.coordinators[1:]
+        coordinators = self.cluster.coordinator_processes[1:]
         for coordinator in coordinators:
             coordinator.kill()
         self.expect_alert("DocentCoordinatorsHaveNoLeader")
@@ -111,7 +111,7 @@ class FullDisk(Scenario):
         self.disk = self.cluster.directory / "node-1"
         self.disk.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "tmpfs", self.disk], check=True)
-        self.cluster.start(1)
+        self.cluster.create(1)
 
     def run(self):
         filler = self.disk / "filler"
@@ -134,19 +134,19 @@ class FailedTraining(Scenario):
     TRAIN_COMMAND = ("train", "--algorithm=ials", "--holdout=0")
 
     def prepare(self):
-        self.cluster.start(1, node_settings={"train.memory_bytes_max": 1})
+        self.cluster.create(1, node_settings={"train.memory_bytes_max": 1})
         self.import_events()
 
     def run(self):
-        self.cluster.call(*self.TRAIN_COMMAND)
+        self.cluster.run_cli(*self.TRAIN_COMMAND)
         self.expect_alert("DocentTrainingFailed")
 
-        node = self.cluster.nodes[0]
+        node = self.cluster.node_processes[0]
         node.kill()
         node.command.append("--set=train.memory_bytes_max=0")
         node.start()
-        self.cluster.call("status", "--wait")
-        self.cluster.call(*self.TRAIN_COMMAND, "--wait")
+        self.cluster.run_cli("status", "--wait")
+        self.cluster.run_cli(*self.TRAIN_COMMAND, "--wait")
 
 
 class OverdueBackup(Scenario):
@@ -157,7 +157,7 @@ class OverdueBackup(Scenario):
     def prepare(self):
         self.backup_directory = self.cluster.directory / "backups"
         self.backup_directory.mkdir()
-        self.cluster.start(1, {"backup_interval_s": 20}, {"backup_dir": self.backup_directory})
+        self.cluster.create(1, {"backup_interval_s": 20}, {"backup_dir": self.backup_directory})
         self.import_events()
 
     def run(self):
@@ -179,7 +179,7 @@ class ExpiringCertificate(Scenario):
         self.expiring_file = self.create_certificate(days=7)
         self.serve(self.lasting_file)
         settings = {"gateway.tls_certificate_file": self.served_file, "gateway.tls_key_file": self.served_file}
-        self.cluster.start(1, node_settings=settings)
+        self.cluster.create(1, node_settings=settings)
 
     def run(self):
         self.serve(self.expiring_file)
@@ -196,7 +196,8 @@ class ExpiringCertificate(Scenario):
         subprocess.run(command, check=True, capture_output=True)
 
         certificate = certificate_file.read_text()
-        self.cluster.ca_file.write_text(self.cluster.ca_file.read_text() + certificate)
+        with open(self.cluster.ca_file, "a") as trusted:
+            trusted.write(certificate)
         combined_file = self.cluster.directory / f"{days}-days.pem"
         combined_file.write_text(certificate + key_file.read_text())
         return combined_file
@@ -219,9 +220,9 @@ class QuietTime(Scenario):
     def prepare(self):
         backup_directory = self.cluster.directory / "backups"
         backup_directory.mkdir()
-        self.cluster.start(3, {"backup_interval_s": 180}, {"backup_dir": backup_directory})
+        self.cluster.create(3, {"backup_interval_s": 180}, {"backup_dir": backup_directory})
         self.import_events()
-        self.cluster.call("train", "--wait")
+        self.cluster.run_cli("train", "--wait")
         self.new_views = self.generate_new_views()
 
     def generate_new_views(self):
@@ -229,14 +230,15 @@ class QuietTime(Scenario):
 
         On random clicks no model beats a simple baseline, which has an alert of its own.
         """
-        stored = self.cluster.call("export", "events")
-        generated = self.cluster.call("generate", f"--users={USER_COUNT}", f"--items={ITEM_COUNT}", "--events=20000")
+        stored = self.cluster.run_cli("export", "events")
+        sizes = [f"--users={USER_COUNT}", f"--items={ITEM_COUNT}", "--events=20000"]
+        generated = self.cluster.run_cli("generate", *sizes)
         return sorted(user_item_pairs(generated) - user_item_pairs(stored))
 
     def run(self):
-        self.cluster.call("schedule", "set", "routine", "--every=4m")
+        self.cluster.run_cli("schedule", "set", "routine", "--every=4m")
         self.send_traffic(QUIET_SECONDS / 2)
-        self.cluster.call("purge")
+        self.cluster.run_cli("purge")
         self.send_traffic(QUIET_SECONDS / 2)
         # Training yields to other processes, so on a busy machine the quiet time is extended until a job has finished.
         wait_until("the schedule has trained a model", self.serve_and_look_for_new_model, ALERT_TIMEOUT_SECONDS)
@@ -253,10 +255,11 @@ class QuietTime(Scenario):
     def send_traffic(self, seconds):
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
-            node = random.choice(self.cluster.nodes)
+            node = random.randrange(self.cluster.node_count)
             user, item = self.new_views.pop(random.randrange(len(self.new_views)))
-            self.cluster.post(node, "/v1/events", {"events": [{"user_id": user, "item_id": item, "type": "view"}]})
-            self.cluster.post(node, "/v1/recommend", {"user_id": user})
+            event = {"user_id": user, "item_id": item, "type": "view"}
+            self.cluster.call("POST", "/v1/events", {"events": [event]}, node)
+            self.cluster.call("POST", "/v1/recommend", {"user_id": user}, node)
             time.sleep(0.5)
 
     def check_board(self):

@@ -11,13 +11,15 @@ import copy
 import itertools
 import json
 import math
+import pathlib
 import sys
 import urllib.parse
 
 import jsonschema_rs
 
 from allowances import find_allowance
-from local_cluster import running_cluster
+from local_cluster import start_cluster
+from node_client import NodeClient
 
 VALUES_OF_EVERY_TYPE = [None, True, 0, -1, 1.0, 1.5, 2**64, "", "x", "X y", [], [""], {}, {"": "x"}]
 
@@ -374,7 +376,8 @@ def readings_of(text):
 
 
 def main():
-    with running_cluster(sys.argv[1], is_secure=False) as client:
+    with start_cluster(binary=pathlib.Path(sys.argv[1])) as cluster:
+        client = NodeClient(cluster.url())
         client.call("PUT", "/v1/scenarios/home", {})
         checker = AgreementChecker(client)
         checker.check_training_settings()

@@ -14,7 +14,8 @@ import sys
 import tempfile
 
 import shop
-from local_cluster import running_cluster
+from local_cluster import start_cluster
+from node_client import NodeClient
 
 # About half of all requests are meant to be invalid.
 MIN_SUCCESS_SHARE = 0.2
@@ -79,7 +80,8 @@ def main():
     parser.add_argument("--seconds", type=int, default=600, help="how long Schemathesis runs")
     arguments, further_arguments = parser.parse_known_args()
 
-    with running_cluster(arguments.binary, is_secure=True) as client:
+    with start_cluster(is_secure=True, binary=pathlib.Path(arguments.binary)) as cluster:
+        client = NodeClient(cluster.url(), cluster.key, cluster.ca_file)
         shop.create(client)
         paths = client.call("GET", "/v1/openapi.json")["paths"]
         operation_ids = [operation["operationId"] for methods in paths.values() for operation in methods.values()]

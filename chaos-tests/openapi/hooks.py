@@ -22,7 +22,7 @@ from schemathesis.openapi.checks import EnsureResourceAvailability, RejectedPosi
 
 import shop
 from allowances import find_allowance
-from local_cluster import NodeClient
+from node_client import NodeClient
 
 # The share of valid requests that are pointed at things that exist.
 REALISTIC_SHARE = 0.7

@@ -5,7 +5,6 @@ the sender plus that of all members, and depends less than the elapsed time on w
 """
 
 import argparse
-import os
 import resource
 import statistics
 import tempfile
@@ -52,24 +51,15 @@ def sender_cpu_s() -> float:
     return sum(usage.ru_utime + usage.ru_stime for usage in usages)
 
 
-def members_cpu_s(cluster: LocalCluster) -> float:
-    """Adds up the fields 14 and 15 of /proc/PID/stat."""
-    ticks = 0
-    for pid in cluster.member_pids:
-        fields_after_name = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields_after_name[11]) + int(fields_after_name[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
-
-
 def measure(send: Callable[[LocalCluster], None], node_count: int) -> Measurement:
     with start_cluster(node_count) as cluster:
-        members_before_s = members_cpu_s(cluster)
+        members_before_s = cluster.cpu_seconds()
         sender_before_s = sender_cpu_s()
         started = time.perf_counter()
         send(cluster)
         elapsed_s = time.perf_counter() - started
         sender_s = sender_cpu_s() - sender_before_s
-        return Measurement(elapsed_s, sender_s, sender_s + members_cpu_s(cluster) - members_before_s)
+        return Measurement(elapsed_s, sender_s, sender_s + cluster.cpu_seconds() - members_before_s)
 
 
 def import_file(cluster: LocalCluster, path: Path) -> None:

@@ -29,7 +29,7 @@ for await (const _ of client.imports.upload(new File([readFileSync(path)], path)
 
 
 def command(cluster: LocalCluster, path: str) -> None:
-    cluster.run_cli("import", path)
+    cluster.run_cli("import", str(Path(path).resolve()))
 
 
 def upload(cluster: LocalCluster, path: str) -> None:

@@ -77,7 +77,7 @@ def test_only_loopback_and_explicit_http_are_plaintext(cluster):
 
 
 def test_a_profile_of_the_command_line_gives_its_key_only_to_its_own_nodes(cluster, tmp_path):
-    os.environ["XDG_CONFIG_HOME"] = str(tmp_path)
+    os.environ["XDG_CONFIG_HOME"] = cluster.environment()["XDG_CONFIG_HOME"]
     key_file = tmp_path / "key"
     key_file.write_text(cluster.key)
     flags = ["--node", cluster.nodes[0], "--ca-file", cluster.ca_file, "--key-file", str(key_file)]

@@ -1,7 +1,13 @@
 //! Measures a cluster's CPU time by process, and the machine's unrelated load.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use docent_chaos::load::send_on_schedule;
 use docent_chaos::test_cluster::{TestCluster, cpu_seconds};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+/// The number of closed-loop clients, each of which sends its next query as soon as it has a response.
+const CLIENTS: usize = 2;
 
 /// The CPU time that each process has used since it started.
 #[derive(Clone, Debug, PartialEq)]
@@ -73,6 +79,25 @@ pub(crate) fn min_and_max(values: &[f64]) -> (f64, f64) {
     let min = values.iter().copied().fold(f64::INFINITY, f64::min);
     let max = values.iter().copied().fold(0.0, f64::max);
     (min, max)
+}
+
+/// Returns the CPU milliseconds per query, summed over all members, under closed-loop load.
+pub(crate) fn measure_cpu_ms(
+    cluster: &TestCluster,
+    duration: Duration,
+    send_query: impl Fn(usize) -> Result<()> + Sync,
+) -> Result<f64> {
+    let before = CpuUsage::measure(cluster)?;
+    let end = Instant::now() + duration;
+    let next_number = AtomicUsize::new(0);
+    let next_request = || {
+        let now = Instant::now();
+        (now < end).then(|| (next_number.fetch_add(1, Ordering::Relaxed), now))
+    };
+    let load = send_on_schedule(CLIENTS, next_request, send_query)?;
+    let cpu_seconds = CpuUsage::measure(cluster)?.since(&before).member_seconds();
+    ensure!(load.failures.is_empty(), "a query failed: {}", load.failures[0]);
+    Ok(cpu_seconds / load.latencies.len() as f64 * 1e3)
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 //! Each round starts a new cluster, imports the data, trains, and then sends each kind of traffic in turn. With
 //! `--against`, two builds take turns, and the ratios of their costs are printed.
 
-use crate::cpu_usage::{CpuUsage, load_average, median, min_and_max};
+use crate::cpu_usage::{CpuUsage, load_average, measure_cpu_ms, median, min_and_max};
 use crate::failover::etcd;
 use crate::memory_usage;
-use crate::queries::compare_builds::{measure_cpu_ms, run_cli};
 use crate::queries::query_and_validate;
 use crate::soak::resource_usage::allocated_bytes;
 use crate::traffic::{self, FILTER_ATTRIBUTE, RowFigures, TrafficKind};
@@ -220,7 +219,7 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
     let user_for = |number: usize| &data.users[number % data.users.len()];
     let mut figures = RoundFigures::new();
 
-    let import_seconds = measure_cpu_seconds(&cluster, || import(&cluster, program, data))?;
+    let import_seconds = measure_cpu_seconds(&cluster, || import(&cluster, data))?;
     record(&mut figures, "import, CPU-us per event", import_seconds / data.event_count as f64 * 1e6);
     std::thread::sleep(Duration::from_secs(args.rest_seconds));
     record(&mut figures, "import, MiB on a node's disk", allocated_bytes(&cluster.nodes[0].data_dir) as f64 / MIB);
@@ -236,7 +235,7 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
                 ensure!(problems == 0, "degraded: {}", response["coverage"]);
                 Ok(())
             };
-            load = Some(train_under_load(&cluster, program, args, job, send_query)?);
+            load = Some(train_under_load(&cluster, args, job, send_query)?);
             Ok(())
         })?;
         let mib_at_peak = memory_usage::node_peaks(&cluster)?;
@@ -344,10 +343,10 @@ fn record(figures: &mut RoundFigures, name: &str, value: f64) {
     figures.push((name.to_owned(), value));
 }
 
-fn import(cluster: &TestCluster, program: &Path, data: &GeneratedData) -> Result<()> {
+fn import(cluster: &TestCluster, data: &GeneratedData) -> Result<()> {
     for (kind, file) in [("items", "items.jsonl"), ("csv", "events.csv")] {
         let path = data.dir.join(file);
-        run_cli(cluster, program, &["import", kind, path.to_str().context("the path is not UTF-8")?])?;
+        cluster.run_cli(&["import", kind, path.to_str().context("the path is not UTF-8")?])?;
     }
     Ok(())
 }
@@ -376,7 +375,6 @@ fn add_filter_attribute(cluster: &TestCluster, data: &GeneratedData) -> Result<(
 /// Trains the default model and makes it live, while `send_query` is called at `--rate-during-training`.
 fn train_under_load(
     cluster: &TestCluster,
-    program: &Path,
     args: &ScaleArgs,
     job: u64,
     send_query: impl Fn(usize) -> Result<()> + Sync,
@@ -395,7 +393,7 @@ fn train_under_load(
         let send_query = &send_query;
         let load =
             scope.spawn(move || open_loop_while(rate.max(1.0), MAX_QUERIES_DURING_TRAINING, should_send, send_query));
-        let trained = run_cli(cluster, program, &command);
+        let trained = cluster.run_cli(&command);
         is_training.store(false, Ordering::Relaxed);
         let load = load.join().ok().context("the query load panicked")?;
         trained.and(load)

@@ -5,10 +5,10 @@
 //! schema without dislikes and under one with them.
 
 use crate::dataset_dir;
-use crate::quality::path_str;
 use anyhow::{Context, Result};
 use docent_chaos::client::NodeClient;
 use docent_chaos::item_lists::{self, ItemLists};
+use docent_chaos::test_cluster::host_tools::path_str;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

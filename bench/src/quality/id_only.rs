@@ -1,7 +1,7 @@
 //! Section `ids`: evaluates each algorithm on ID-only data.
 //!
-//! Each dataset is imported into a three-node cluster, and each algorithm is trained with settings that were chosen on
-//! held-out *training* data (see [`search`]). Every user's top 20 items are exported and scored by both Docent's
+//! Each dataset is imported into a three-node cluster, and each algorithm is trained with the settings of its
+//! [`ModelSpec`]. Every user's top 20 items are exported and scored by both Docent's
 //! evaluator and the reference evaluator. The section fails if the two disagree within six decimals, or if the results
 //! on gowalla are below the acceptance thresholds.
 
@@ -9,28 +9,29 @@ use crate::cpu_usage::load_average;
 use crate::dataset_dir;
 use crate::datasets::{DatasetSplit, KNOWN_DATASETS};
 use crate::evaluators::{self, EvaluatorMetrics};
-use crate::quality::search::{ModelSearchSpec, SearchCache, TrainFlags, format_flags};
-use crate::quality::{QualityArgs, datasets, golden_hashes};
+use crate::quality::model_specs::ModelSpec;
+use crate::quality::{QualityArgs, datasets};
 use anyhow::{Context, Result, bail, ensure};
 use docent_chaos::test_cluster::TestCluster;
+use docent_chaos::test_cluster::host_tools::path_str;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
 
 /// The top-k cut-off of the evaluation protocol.
-pub(crate) const K: usize = 20;
+const K: usize = 20;
 
 pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
     ensure!(!args.seeds.is_empty(), "--seeds needs at least one value");
     let mut models = Vec::new();
     for algorithm in &args.algorithms {
         match algorithm.as_str() {
-            "ials" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::ials(*dim))),
-            "graph" => models.push(ModelSearchSpec::graph()),
-            "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
-            "blend" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::blend(*dim))),
-            "transitions" => models.push(ModelSearchSpec::transitions()),
-            "hybrid" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::hybrid(*dim))),
+            "ials" => models.extend(args.dims.iter().map(|dim| ModelSpec::ials(*dim))),
+            "graph" => models.push(ModelSpec::graph()),
+            "softmax" => models.extend(args.dims.iter().map(|dim| ModelSpec::softmax(*dim))),
+            "blend" => models.extend(args.dims.iter().map(|dim| ModelSpec::blend(*dim))),
+            "transitions" => models.push(ModelSpec::transitions()),
+            "hybrid" => models.extend(args.dims.iter().map(|dim| ModelSpec::hybrid(*dim))),
             other => {
                 bail!("unknown algorithm {other:?}; expected ials, graph, softmax, blend, transitions or hybrid")
             }
@@ -40,10 +41,6 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
     if names.is_empty() {
         let available = KNOWN_DATASETS.iter().filter(|name| dataset_dir::find_path(name).is_some());
         names.extend(available.map(ToString::to_string));
-    }
-    if let Some(file) = &args.record {
-        ensure!(!names.is_empty(), "no data set was found; set DOCENT_DATASETS or pass --data");
-        return golden_hashes::run(file, &names);
     }
     let mut problems = Vec::new();
     if args.generated || names.is_empty() {
@@ -62,7 +59,7 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
 /// Evaluates the models on one dataset, in a new cluster.
 fn measure(
     args: &QualityArgs,
-    models: &[ModelSearchSpec],
+    models: &[ModelSpec],
     split: impl FnOnce(&Path) -> Result<DatasetSplit>,
     problems: &mut Vec<String>,
 ) -> Result<()> {
@@ -74,11 +71,10 @@ fn measure(
     println!(
         "  algorithm      seed train_s export_s   Recall@{K} evaluate.py     NDCG@{K} evaluate.py       HR@{K}    MRR@{K}  equal"
     );
-    let mut search_cache = SearchCache::new();
     for model in models {
-        let flags =
-            model.choose_flags(&cluster, split.holdout_split, args.search || !split.is_gowalla, &mut search_cache)?;
-        println!("  docent train --wait --force {}", format_flags(&flags));
+        let mut flags = model.train_flags(&split);
+        flags.extend(args.train_args.split_whitespace());
+        println!("  docent train --wait --force {}", flags.join(" "));
         let seeds = if model.is_random { &args.seeds[..] } else { &args.seeds[..1] };
         let runs = seeds.iter().map(|&seed| train_and_evaluate(&cluster, &split, items, model, &flags, seed, problems));
         let runs: Vec<EvaluatorMetrics> = runs.collect::<Result<_>>()?;
@@ -98,7 +94,7 @@ fn measure(
     Ok(())
 }
 
-pub(crate) fn import(cluster: &TestCluster, split: &DatasetSplit) -> Result<()> {
+fn import(cluster: &TestCluster, split: &DatasetSplit) -> Result<()> {
     let start = Instant::now();
     let mut command = vec!["--output", "json", "import"];
     command.extend(split.import_args.iter().map(String::as_str));
@@ -118,15 +114,15 @@ fn train_and_evaluate(
     cluster: &TestCluster,
     split: &DatasetSplit,
     items: usize,
-    model: &ModelSearchSpec,
-    flags: &TrainFlags,
+    model: &ModelSpec,
+    flags: &[&str],
     seed: u64,
     problems: &mut Vec<String>,
 ) -> Result<EvaluatorMetrics> {
     let start = Instant::now();
     let seed = seed.to_string();
     let mut command = vec!["train", "--wait", "--force", "--seed", &seed];
-    command.extend(flags.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
+    command.extend(flags);
     cluster.run_cli(&command)?;
     let train_s = start.elapsed().as_secs_f64();
     let start = Instant::now();
@@ -156,8 +152,4 @@ fn train_and_evaluate(
         problems.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {reference:?}", model.name));
     }
     Ok(ours)
-}
-
-pub(crate) fn path_str(path: &Path) -> Result<&str> {
-    path.to_str().context("path is not UTF-8")
 }

@@ -12,13 +12,12 @@ mod context;
 mod datasets;
 mod dislikes;
 mod experiment;
-mod golden_hashes;
 mod id_only;
+mod model_specs;
 mod new_users;
 mod next_item;
 mod rerank;
 mod scoring;
-mod search;
 
 use crate::dataset_dir;
 use acceptance::{
@@ -29,7 +28,6 @@ use datasets::{
     AMAZON, BEAUTY, CITEULIKE, DIGINETICA, FOURSQUARE, FRAPPE, GENERATED, GOWALLA, MOVIELENS, ONLINE_RETAIL, TA_FENG,
 };
 use docent_chaos::test_cluster::TestClusterOptions;
-use id_only::{K, import, path_str};
 use parking_lot::Mutex;
 use scoring::QualityReport;
 use std::path::{Path, PathBuf};
@@ -116,16 +114,16 @@ const EXTRA_STEPS: &[DatasetMeasurement] = &[
 #[derive(Debug, clap::Args)]
 pub(crate) struct QualityArgs {
     /// Sections to run [default: those from later-visit to closed-loop]
-    #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record"])]
+    #[arg(long, value_delimiter = ',', conflicts_with = "dislikes")]
     only: Vec<QualitySection>,
     /// Evaluate on a validation split of the training data, for choosing settings
-    #[arg(long, conflicts_with_all = ["dislikes", "record"])]
+    #[arg(long, conflicts_with = "dislikes")]
     validation: bool,
     /// Additional flags for training the model under test; baselines do not get them
     #[arg(long, default_value = "", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: String,
     /// The `docent` binary to measure [default: the one beside this program]
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["dislikes", "record"])]
+    #[arg(long, value_name = "FILE", conflicts_with = "dislikes")]
     binary: Option<PathBuf>,
     /// How many of the default sections to run at a time, each on its own cluster
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=16))]
@@ -156,19 +154,12 @@ pub(crate) struct QualityArgs {
     /// Seeds with which to train each randomized algorithm, and of the worlds of closed-loop
     #[arg(long, value_delimiter = ',', default_value = "1")]
     seeds: Vec<u64>,
-    /// Also search for gowalla's settings instead of using the recorded ones; other datasets are always searched
-    #[arg(long)]
-    search: bool,
     /// Use only generated data; the acceptance thresholds do not apply to it
-    #[arg(long, conflicts_with_all = ["data", "dislikes", "record"])]
+    #[arg(long, conflicts_with_all = ["data", "dislikes"])]
     generated: bool,
     /// Only measure how dislikes change the recommendations
     #[arg(long)]
     dislikes: bool,
-    /// Only compare hashes of the models and lists with those that an earlier run wrote to this file, to verify a
-    /// refactoring
-    #[arg(long, value_name = "FILE", conflicts_with = "dislikes")]
-    record: Option<PathBuf>,
     #[command(flatten)]
     closed_loop: closed_loop::ClosedLoopArgs,
     /// Set if the sections run as a part of `docent-bench ablation`.
@@ -227,9 +218,6 @@ impl QualityArgs {
 pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     if args.dislikes {
         return dislikes::measure();
-    }
-    if args.record.is_some() {
-        return id_only::run_section(&args);
     }
     args.validate()?;
     let default_steps = select_default_steps(&args);

@@ -3,9 +3,9 @@
 //! Two clusters hold the same data and are queried alternately. Timestamps and metadata are synthetic and unrelated to
 //! user preferences, so only the cost of a query is measured.
 
-use crate::cpu_usage::{load_average, median};
+use crate::cpu_usage::{self, load_average, median};
 use crate::datasets::DatasetSplit;
-use crate::queries::{QueryBenchArgs, compare_builds};
+use crate::queries::QueryBenchArgs;
 use anyhow::{Result, ensure};
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
 use docent_chaos::load::open_loop;
@@ -108,7 +108,7 @@ fn compare_cpu(args: &QueryBenchArgs, ials: &CorpusCluster, hybrid: &CorpusClust
     for _ in 0..args.repeats {
         let mut costs = Vec::new();
         for (_, corpus, send_query, request) in cases {
-            costs.push(compare_builds::measure_cpu_ms(&corpus.cluster, SAMPLE_DURATION, |_| send_query(request))?);
+            costs.push(cpu_usage::measure_cpu_ms(&corpus.cluster, SAMPLE_DURATION, |_| send_query(request))?);
         }
         rounds.push(costs);
     }

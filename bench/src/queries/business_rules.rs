@@ -1,13 +1,17 @@
 //! `--rules`: compares the CPU time of queries with and without business rules, interleaved on one cluster.
 
-use crate::cpu_usage::{load_average, median};
-use crate::queries::{COMPACTION_WAIT, QueryBenchArgs, compare_builds};
+use crate::cpu_usage::{self, load_average, median};
+use crate::datasets::DatasetSplit;
+use crate::queries::catalog_size::GeneratedCatalog;
+use crate::queries::{COMPACTION_WAIT, QueryBenchArgs};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::NodeClient;
+use docent_chaos::item_lists;
 use docent_chaos::jobs;
 use docent_chaos::percentiles::Percentiles;
-use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -33,7 +37,7 @@ const CASES: [(&str, RulesFactory); 6] = [
 
 pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
     let cluster = TestCluster::start(&TestClusterOptions::default())?;
-    let users = compare_builds::import_dataset(args, dir, &[(&cluster, test_cluster::docent_binary()?)])?;
+    let users = import_dataset(args, dir, &cluster)?;
     add_item_attributes(&cluster)?;
     cluster.run_cli(&["train", "--wait", "--algorithm", "ials", "--dim", "64", "--epochs", "2", "--holdout", "0"])?;
     // Compaction is not part of the queries' cost, and nothing signals when it has finished.
@@ -42,7 +46,7 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
 
     let sender =
         QuerySender { clients: [0, 1, 2].map(|node| cluster.client(node)), users, request_count: AtomicUsize::new(0) };
-    let measure_cpu_ms = |rules| compare_builds::measure_cpu_ms(&cluster, SAMPLE_DURATION, |_| sender.send(rules));
+    let measure_cpu_ms = |rules| cpu_usage::measure_cpu_ms(&cluster, SAMPLE_DURATION, |_| sender.send(rules));
     println!("CPU-ms per query over all members; {} rounds, medians (min to max)", args.repeats);
     // Warm up the nodes' caches.
     for _ in 0..USERS * sender.clients.len() {
@@ -133,4 +137,27 @@ fn add_item_attributes(cluster: &TestCluster) -> Result<()> {
         ensure!(status == 200, "cannot set the items' attributes: {body}");
     }
     Ok(())
+}
+
+/// Imports the data and returns the users who have a history.
+fn import_dataset(args: &QueryBenchArgs, dir: &Path, cluster: &TestCluster) -> Result<Vec<String>> {
+    let Some(items) = args.items else {
+        let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
+        println!("{}; three coordinators and three nodes, RF 3", split.name);
+        let file = split.train.to_str().context("path is not UTF-8")?;
+        cluster.run_cli(&["import", "adjacency", file])?;
+        return Ok(item_lists::read(&split.train)?.into_keys().collect());
+    };
+    println!("{items} generated items; three coordinators and three nodes, RF 3");
+    let out = GeneratedCatalog::generate(dir, items)?.dir.display().to_string();
+    cluster.run_cli(&["import", "items", &format!("{out}/items.jsonl")])?;
+    cluster.run_cli(&["import", "jsonl", &format!("{out}/events.jsonl")])?;
+    let events = std::fs::read_to_string(format!("{out}/events.jsonl"))?;
+    let users: BTreeSet<String> = events.lines().filter_map(parse_user_id).collect();
+    Ok(users.into_iter().collect())
+}
+
+fn parse_user_id(event_json: &str) -> Option<String> {
+    let event: Value = serde_json::from_str(event_json).ok()?;
+    event["user_id"].as_str().map(str::to_owned)
 }

@@ -5,14 +5,12 @@
 //! queries. These flags select other benchmarks instead:
 //!
 //! - `--catalog` compares the cost of an event across catalog sizes.
-//! - `--against` compares the cost of a query with another build.
 //! - `--rules` measures the overhead of filters, boosts and caps.
 //! - `--everything` measures the overhead of the hybrid model, context and re-ranking.
 
 mod all_features;
 mod business_rules;
 mod catalog_size;
-pub(crate) mod compare_builds;
 
 use crate::cpu_usage::{CpuUsage, load_average, median};
 use crate::datasets::DatasetSplit;
@@ -22,7 +20,7 @@ use docent_chaos::item_lists;
 use docent_chaos::load::open_loop;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The limit on CPU microseconds per event, summed over all members and the client.
@@ -51,29 +49,23 @@ pub(crate) struct QueryBenchArgs {
     #[arg(long)]
     generated: bool,
     /// Send the load to a new collection of this name, instead of the default one
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["catalog", "queries", "everything"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["catalog", "rules", "everything"])]
     collection: Option<String>,
     /// Only compare the cost of an event across these catalog sizes, relative to the first, such as 41000,1000000
     #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
     catalog: Vec<u64>,
-    /// Only compare the cost of a query between this build and another docent binary
-    #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalog")]
-    against: Option<PathBuf>,
     /// Only compare the CPU time of queries with filters, boosts and caps with that of plain queries
-    #[arg(long, group = "queries", conflicts_with = "catalog")]
+    #[arg(long, conflicts_with = "catalog")]
     rules: bool,
     /// Only compare the hybrid model, using context and all re-ranking options, with plain ials
-    #[arg(long, conflicts_with_all = ["catalog", "queries"])]
+    #[arg(long, conflicts_with_all = ["catalog", "rules"])]
     everything: bool,
     /// With --everything: additional flags for training the hybrid model
     #[arg(long, requires = "everything", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: Option<String>,
-    /// With --against or --rules: use generated data with this many items
-    #[arg(long, requires = "queries")]
+    /// With --rules: use generated data with this many items
+    #[arg(long, requires = "rules")]
     items: Option<u64>,
-    /// With --against: the models to compare, out of "ials 64", "ials 256", "graph" and "blend" [default: all]
-    #[arg(long, requires = "against", value_delimiter = ',')]
-    models: Vec<String>,
 }
 
 /// Runs the benchmark and prints its results.
@@ -88,9 +80,6 @@ pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
     }
     if args.rules {
         return business_rules::run(&args, dir.path());
-    }
-    if let Some(other) = &args.against {
-        return compare_builds::run(&args, other, dir.path());
     }
     let split = DatasetSplit::gowalla_or_generated(dir.path(), args.generated)?;
     println!("{}: three coordinators, three nodes, RF 3, all on this machine", split.name);

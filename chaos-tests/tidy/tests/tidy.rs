@@ -424,6 +424,27 @@ fn training_serving_and_the_gateway_name_no_algorithm() {
 }
 
 #[test]
+fn a_decision_record_links_to_the_later_ones_that_change_it() {
+    let mut status_by_record = BTreeMap::new();
+    for entry in std::fs::read_dir(root().join("docs/decisions")).unwrap().map(Result::unwrap) {
+        let text = std::fs::read_to_string(entry.path()).unwrap();
+        let status = text.split("\n\n").nth(1).expect("a paragraph should follow the title");
+        status_by_record.insert(entry.file_name().into_string().unwrap(), status.to_owned());
+    }
+    for (earlier, earlier_status) in &status_by_record {
+        for (later, later_status) in &status_by_record {
+            if earlier < later && later_status.contains(earlier) {
+                assert!(
+                    earlier_status.contains(later),
+                    "the first paragraph of {earlier} must link to [{}]({later})",
+                    &later[..4]
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn no_file_in_the_repository_is_large() {
     let listed = std::process::Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output().unwrap();
     let names = String::from_utf8(listed.stdout).unwrap();

@@ -20,7 +20,7 @@ from typing import Any
 
 import small_feed
 from local_cluster import wait_until
-from small_shop import DAY_MS, END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster, scored_items
+from small_shop import END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster, scored_items
 
 JOBS = {
     "ials": "--algorithm ials --dim 8 --epochs 3",
@@ -39,6 +39,7 @@ FEED_JOB = "--algorithm hybrid --dim 32 --epochs 3 --sequence-budget 0 --replay-
 BOOSTS = {"boost": [{"filter": "price < 20", "factor": 3}, {"filter": "price > 80", "factor": 0.5}]}
 FORMULA = {"boost_formula": "sqrt(price)"}
 RULES = {"no rules": {}, "boosts": BOOSTS, "formula": FORMULA, "boosts and formula": BOOSTS | FORMULA}
+# Served lists do not count as shown to users who send impressions, as these do, so one request cannot change the next.
 SUBJECTS: list[dict[str, Any]] = [{"user_id": f"u{user}"} for user in range(80)]
 SUBJECTS += [{"user_id": f"unknown{user}"} for user in range(10)]
 SUBJECTS += [{"item_ids": [f"i{item}", f"i{item + 100}"]} for item in range(10)]
@@ -152,8 +153,6 @@ def copy_cluster(original: SmallCluster, binary: Path, directory: Path) -> Small
 def compare_serving(old_binary: Path, new_binary: Path) -> list[bool]:
     comparison = ServingComparison(new_binary)
     now_ms = int(time.time() * 1_000)
-    # A stored list would change its user's next one. Lists for a time before the retention period are not stored.
-    unstored_ms = now_ms - 30 * DAY_MS
     for catalog, schema in ("items", ""), ("variants", 'product_attribute = "product"\n'):
         with tempfile.TemporaryDirectory() as directory:
             cluster = SmallCluster(old_binary, Path(directory))
@@ -169,7 +168,7 @@ def compare_serving(old_binary: Path, new_binary: Path) -> list[bool]:
             comparison.compare(catalog, cluster, now_ms, has_clicks=False)
             with cluster.running():
                 small_feed.show_lists(cluster, now_ms)
-            comparison.compare(f"{catalog} with clicks", cluster, unstored_ms, has_clicks=True)
+            comparison.compare(f"{catalog} with clicks", cluster, now_ms, has_clicks=True)
     print(f"CPU time over all turns: {describe_ratios(comparison.cpu_ratios)}")
     return comparison.verdicts
 

@@ -40,7 +40,7 @@ NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 # npm writes this file at the end of an installation.
 NPM_PACKAGES := node_modules/.package-lock.json
 
-.PHONY: help setup build programs demo test-unit test quality bench bench-scale bench-training bench-failover bench-drain soak test-upgrade check
+.PHONY: help setup build programs demo test-unit test quality bench soak test-upgrade check
 
 EVERYDAY_TARGETS := demo test-unit check test test-long build dist quality bench chaos-smoke
 help: ## List the targets
@@ -190,26 +190,13 @@ typescript-types: setup-web test-binary ## Generate the TypeScript client's type
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
 	echo "The console's bundle is built from these types too: run \`make console\`."
 
-.PHONY: test-clients python-types bench-frames bench-own-models
+.PHONY: test-clients python-types
 test-clients: setup-web test-binary ## The Python and TypeScript clients send 100,000 events each while nodes restart and crash; mypy, Jupyter
 	cargo test --locked $(TEST_PACKAGES) --tests --quiet -- _client:: --ignored --nocapture --test-threads 1
 
 python-types: test-binary ## Generate the Python client's types from the OpenAPI document
 	python_path=$$(.ci/python-client slow target/python-client)
 	PYTHONPATH="$$python_path" python3 clients/python/scripts/generate_types.py
-
-bench-frames: programs ## A frame of a million events from Python, beside `docent import` of the same events. ARGS=--help
-	python_path=$$(.ci/python-client slow target/python-client)
-	PYTHONPATH="$$python_path" DOCENT_BINARY=target/release/docent python3 clients/python/scripts/benchmark_frames.py $(ARGS)
-
-bench-own-models: $(if $(DOCENT_BINARY),,programs) ## Imported vectors and rankers beside implicit, LightGBM and XGBoost. DATA=DIR of the data sets
-	data="$(or $(DATA),$(DOCENT_DATASETS),$(error set DATA to the folder that contains gowalla and ml-latest-small))"
-	python_path=$$(.ci/python-client slow target/python-client)
-	export PYTHONPATH="$$python_path:clients/python/scripts" OPENBLAS_NUM_THREADS=1
-	compare=(python3 -B bench/own_models.py "$${DOCENT_BINARY:-target/release/docent}")
-	"$${compare[@]}" rankers
-	"$${compare[@]}" features "$$data"
-	for nodes in 1 3; do "$${compare[@]}" --nodes "$$nodes" vectors "$$data"; done
 
 OPENAPI_SECONDS ?= 600
 JSONSCHEMA_RS := jsonschema-rs==0.60.3
@@ -229,21 +216,8 @@ quality: programs ## The default model on the questions of a shop, beside simple
 ablation: programs ## What quality loses without each scoring term and optional channel; takes hours in full. ARGS=--help
 	target/release/docent-bench ablation $(ARGS)
 
-bench: programs ## Import, idle and query figures of a three-node cluster
-	target/release/docent-bench queries $(ARGS)
-
-bench-scale: programs ## CPU time and memory of the default model on generated data. ARGS="--nodes 3 --rows uncached,overload --against BINARY"
-	command -v etcd >/dev/null || .ci/etcd target/etcd || true
-	ulimit -Sn hard
-	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-bench scale $(ARGS)
-
-bench-training: programs ## Gowalla trained on one node, on three, and with implicit from PyPI, side by side
-	.ci/implicit target/implicit
-	target/release/docent-bench training $(ARGS)
-
-bench-failover: programs ## 30 rounds of kill -9 of the node that leads most shards, under load, beside Debian's etcd
-	command -v etcd >/dev/null || .ci/etcd target/etcd
-	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-bench failover $(ARGS)
+bench: ## List the benchmarks, which `bench/run NAME` runs
+	@bench/run $(ARGS)
 
 soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, charted and checked for growth. ARGS="--minutes 5"
 	target/release/docent-bench soak $(ARGS)
@@ -255,15 +229,9 @@ test-upgrade: test-binary ## Upgrade a cluster of the last release to this tree 
 	[ -n "$$previous" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
 	DOCENT_PREVIOUS=$$(realpath "$$previous") cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
 
-bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
-	target/release/docent-bench failover --drain $(ARGS)
-
-.PHONY: test-kafka bench-kafka
+.PHONY: test-kafka
 test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
 	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1
-
-bench-kafka: programs ## The Kafka connector's rate beside that of `docent import`. DOCENT_EVENTS=N, DOCENT_ROUNDS=N
-	cargo test --release --locked --workspace --test kafka -- rate:: --ignored --nocapture
 
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every scenario on real processes: at most an hour on two cores. ARGS="--help"

@@ -4,7 +4,7 @@ The two cases take turns, so that a noisy machine affects both alike. No limits 
 `wrk`, which must be installed and needs little processor time. The quiet queries follow a fixed schedule, so that a
 slow one does not hide the next. The run takes about two minutes.
 
-    python3 -B bench/collection_fairness.py path/to/docent
+    bench/run collection-fairness
 """
 
 import argparse

@@ -6,7 +6,7 @@ Use it after a change that must not affect any list. It exits with status 1 if a
 - serving: the old binary trains a hybrid on a feed, and both serve a copy of its files, with and without boosts and
   formulas. That is repeated with clicks, and with variants. They take turns, so that noise affects both alike.
 
-    python3 -B bench/compare_lists.py path/to/old/docent target/release/docent
+    bench/run compare-lists OLD_BINARY
 """
 
 import argparse

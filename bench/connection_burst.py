@@ -2,7 +2,7 @@
 
 It reports how many were answered and when, and the latency of a connection that was already open meanwhile.
 
-    python3 -B bench/connection_burst.py target/release/docent --connections 2000
+    bench/run connection-burst --connections 2000
 """
 
 import argparse

@@ -4,7 +4,7 @@ Starts one node, and imports generated items, users and two halves of the events
 each step it purges, takes a backup and restarts the node. The growth since the previous step, divided by the number of
 records, is the cost of a record. No model is trained: `docent-bench scale` measures that. docs/sizing.md has results.
 
-    python3 bench/footprint.py target/release/docent
+    bench/run footprint
 """
 
 import argparse

@@ -6,7 +6,7 @@ invoiced, and at one unit each. The two differ much, because these customers buy
 is 1 unless `price` clearly raises the value at one unit each, or if a formula of ten terms adds more than 20 % to the
 node's CPU time for a query that misses the search cache.
 
-    bench/formulas.py target/release/docent DATA_FOLDER
+    bench/run formulas DATA_FOLDER
 """
 
 import argparse

@@ -5,7 +5,7 @@ members. It then freezes, and later kills, the node that leads the default colle
 until every collection has taken a write. Both clusters get the same number of writes, so that the client's own work does
 not count as failover. A collection has one user shard and one item shard.
 
-    python3 bench/idle_collections.py target/release/docent --collections 50
+    bench/run idle-collections --collections 50
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Imports many vectors while queries run, kills a node during the job, and restores the result from a backup.
 
-    python3 -B bench/million_vectors.py target/release/docent [--items 1000000] [--dim 256] [--nodes 3] [--no-restore]
+    bench/run million-vectors [--items 1000000] [--dim 256] [--nodes 3] [--no-restore]
 
 It prints the time and the peak memory of each stage, the recall, and the CPU time of a query beside that of the default
 model on the same catalog. The exit status is 1 if a target is missed. It needs numpy.

@@ -5,7 +5,9 @@
 `rankers` fits LightGBM and XGBoost on the examples of a generated shop, and compares the scores of exported rows.
 `features` compares the served features with the exported ones, on the likes and dislikes of ml-latest-small.
 
-    make bench-own-models DATA=DATA_FOLDER
+    bench/run own-models rankers
+    bench/run own-models features DATA_FOLDER
+    bench/run own-models [--nodes 3] vectors DATA_FOLDER
 """
 
 import argparse

@@ -6,7 +6,7 @@ product that a known customer bought in that period. Xapian returns the 100 best
 A hit is relevant if the customer bought it in the period and its title has all of the words. The exit status is 1 unless
 the default beats both other orders. It needs Debian's python3-xapian.
 
-    bench/personal_search.py target/release/docent DATA_FOLDER
+    bench/run personal-search DATA_FOLDER
 """
 
 import argparse

@@ -4,7 +4,7 @@
 An import is accepted only if every sample row gets the library's score. This script needs numpy, pandas, lightgbm and
 xgboost. The exit status is 1 if a check fails.
 
-    bench/ranker_files.py target/release/docent
+    bench/run ranker-files
 """
 
 import argparse

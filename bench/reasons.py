@@ -1,6 +1,6 @@
 """Measures on MovieLens whether the items that reasons name really raised their rows.
 
-    python3 -B bench/reasons.py target/debug/docent path/to/ml-latest-small
+    bench/run reasons path/to/ml-latest-small
 
 Each sampled user gets a list of ten, half of them within their last visit and half a day later. Each named film is then
 removed from the history, and so is a random other liked film. The exit status is 1 unless the named film lowers the

@@ -4,7 +4,7 @@
 It loads online-retail as `make quality` does, but with titles and countries, and trains with default settings. The exit
 status is 1 if a check fails.
 
-    bench/shop_lists.py target/release/docent DATA_FOLDER
+    bench/run shop-lists DATA_FOLDER
 """
 
 import argparse

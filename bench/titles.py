@@ -1,7 +1,7 @@
 """Measures the look-up of items by title on one node with four item shards. The exit status is 1 if a target is missed.
 
-    python3 -B bench/titles.py recall target/release/docent DATA_FOLDER
-    python3 -B bench/titles.py cost target/release/docent DATA_FOLDER [--items 1000000]
+    bench/run titles recall DATA_FOLDER
+    bench/run titles cost DATA_FOLDER [--items 1000000]
 
 `recall` looks up words of online-retail's titles. A title is relevant if it has all the intended words, and Recall@10
 is the number of relevant results over the lesser of 10 and the number of relevant titles.
@@ -176,8 +176,8 @@ def check_cost(cluster: SmallCluster, titles: list[str]) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("figure", choices=["recall", "cost"])
     parser.add_argument("binary", type=Path)
+    parser.add_argument("figure", choices=["recall", "cost"])
     parser.add_argument("data", type=Path)
     parser.add_argument("--items", type=int, default=1_000_000)
     arguments = parser.parse_args()

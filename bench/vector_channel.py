@@ -4,7 +4,7 @@
 The likes of ml-latest-small are split by each user's time. The oldest 80 % train both Docent and a truncated SVD, whose
 vectors have therefore seen Docent's own holdout. The lists are judged on the rest. It needs numpy and scipy.
 
-    bench/vector_channel.py target/release/docent DATA_FOLDER
+    bench/run vector-channel DATA_FOLDER
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """implicit's ALS on lines `user item item ...`: fits, writes everybody's best items, prints one line of JSON with what it took.
 
-Run by `docent-bench training` (`make bench-training`). With --hold-out SEED a random tenth of the training pairs is kept out and measured with,
+Run by `bench/run training`. With --hold-out SEED a random tenth of the training pairs is kept out and measured with,
 which is how the settings in `bench_training.rs` were chosen; the test part is not read then.
 """
 import argparse

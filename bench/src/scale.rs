@@ -106,7 +106,7 @@ impl ScaleArgs {
         let mut rows = TrafficKind::value_variants().to_vec();
         rows.retain(|row| self.rows.is_empty() || self.rows.contains(row));
         if rows.contains(&TrafficKind::Etcd) && etcd::version().is_err() {
-            println!("etcd is not installed, so its row is left out; `make bench-scale` fetches it");
+            println!("etcd is not installed, so its row is left out; `bench/run scale` fetches it");
             rows.retain(|row| *row != TrafficKind::Etcd);
         }
         rows

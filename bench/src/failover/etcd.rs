@@ -34,7 +34,7 @@ pub(crate) struct EtcdCluster {
 /// Fails if etcd is not installed.
 pub(crate) fn version() -> Result<String> {
     let output = Command::new("etcd").arg("--version").output();
-    let output = output.context("etcd is not installed: `make bench-failover` fetches it, or use --without-etcd")?;
+    let output = output.context("etcd is not installed: `bench/run failover` fetches it, or use --without-etcd")?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
 }
 

@@ -1,10 +1,10 @@
 //! Benchmarks for unplanned and planned leader changes under load.
 //!
-//! `make bench-failover` repeatedly sends SIGKILL to the node that leads the most shards, and kills etcd's leader in
+//! `bench/run failover` repeatedly sends SIGKILL to the node that leads the most shards, and kills etcd's leader in
 //! the same run for comparison. It fails if a query through an alive node fails, if an acknowledged event is lost or
 //! duplicated, or if Docent's median write outage is longer than etcd's.
 //!
-//! `make bench-drain` (`--drain`) repeatedly drains that node and resumes it. It fails if a query or the first attempt
+//! `bench/run failover --drain` repeatedly drains that node and resumes it. It fails if a query or the first attempt
 //! of a write fails, if an acknowledged event is lost or duplicated, or if the p99 time that a shard spends without a
 //! leader or without an acknowledged write is too long.
 

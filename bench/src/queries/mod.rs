@@ -1,4 +1,4 @@
-//! `docent-bench queries` (`make bench`): measures the import, idle and query cost of a three-node cluster, and prints
+//! `bench/run queries`: measures the import, idle and query cost of a three-node cluster, and prints
 //! the commands it ran.
 //!
 //! The run fails if it misses an acceptance threshold: 100 us of CPU per event, 15 % of a core when idle, and no failed

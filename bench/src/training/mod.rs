@@ -1,4 +1,4 @@
-//! `docent-bench training` (`make bench-training`): compares iALS training time on one and three local nodes with ALS
+//! `bench/run training`: compares iALS training time on one and three local nodes with ALS
 //! from PyPI's `implicit`, and the matrix products of sampled softmax with OpenBLAS.
 //!
 //! These flags select other benchmarks instead:

@@ -89,14 +89,14 @@ const SKIPPED: &[(&str, &str)] = &[
     ),
     ("make chaos", "uses all cores for half an hour; smoke.rs runs a few of its scenarios"),
     ("make quality", "uses all cores for up to half an hour"),
-    ("make bench", "uses all cores for several minutes"),
-    ("make bench-training", "takes several minutes and needs packages from PyPI"),
-    ("make bench-training ARGS=--live", "takes several minutes"),
-    ("make bench-training ARGS='--scaling --repeats 6'", "takes several minutes"),
-    ("make bench-training ARGS=--kills", "takes half an hour"),
-    ("make bench-training ARGS='--size --dims 64'", "takes half an hour and needs gigabytes of disk space"),
-    ("make bench-failover", "uses all cores for several minutes"),
-    ("make bench-drain", "uses all cores for several minutes"),
+    ("bench/run queries", "uses all cores for several minutes"),
+    ("bench/run training", "takes several minutes and needs packages from PyPI"),
+    ("bench/run training --live", "takes several minutes"),
+    ("bench/run training --scaling --repeats 6", "takes several minutes"),
+    ("bench/run training --kills", "takes half an hour"),
+    ("bench/run training --size --dims 64", "takes half an hour and needs gigabytes of disk space"),
+    ("bench/run failover", "uses all cores for several minutes"),
+    ("bench/run failover --drain", "uses all cores for several minutes"),
     ("make soak", "uses all cores for half an hour"),
     ("make test-upgrade", "builds the last release, and then runs the rolling upgrade test in upgrade.rs"),
     (
@@ -229,6 +229,10 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
             makefile.lines().any(|line| line.starts_with(&format!("{target}:"))),
             "the Makefile has no target {target}"
         );
+    }
+    let benchmarks = printed(&Command::new(workspace_root().join("bench/run")).output().unwrap());
+    for name in skipped.iter().filter_map(|command| command.strip_prefix("bench/run ")?.split(' ').next()) {
+        assert!(benchmarks.contains(&format!("\n  {name} ")), "bench/run has no benchmark {name}");
     }
 }
 

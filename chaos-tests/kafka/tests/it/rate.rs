@@ -1,4 +1,4 @@
-//! The benchmark of `make bench-kafka`: the connector beside `docent import jsonl`, on the same events and in turns.
+//! The benchmark of `bench/run kafka`: the connector beside `docent import jsonl`, on the same events and in turns.
 //!
 //! It is a test because only tests may link the mock brokers. It checks the counts, and only prints the times.
 
@@ -76,7 +76,7 @@ fn print_ratio(label: &str, pairs: &[(RunCost, RunCost)], seconds: fn(&RunCost) 
 }
 
 #[test]
-#[ignore = "a benchmark; run `make bench-kafka`"]
+#[ignore = "a benchmark; run `bench/run kafka`"]
 fn the_connector_beside_an_import() {
     let event_count = setting("DOCENT_EVENTS", 2_000_000);
     let partition_count = event_count.div_ceil(EVENTS_PER_PARTITION).max(6);

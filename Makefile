@@ -27,8 +27,11 @@ endif
 # Lets rustc's allocator use huge pages and keep freed memory, which spares it most page faults (decision 0099).
 export MALLOC_CONF ?= thp:always,metadata_thp:always,dirty_decay_ms:-1,narenas:1
 
-# The packages that only `make test-long` tests: those that need librdkafka, the simulation, and other tools for testing.
-LONG_TEST_PACKAGES := docent-kafka docent-kafka-tests docent-sim docent-checker docent-fuzz docent-bench
+# Returns the entries of the section $(1) in the list of long tests.
+long-tests = $(shell awk '/^\[/ { section = $$0 } section == "[$(1)]" && /^[a-z]/' .config/long-tests.txt)
+SLOW_TESTS := $(call long-tests,test)
+LONG_TESTS := $(call long-tests,test-long)
+LONG_TEST_PACKAGES := $(call long-tests,test-long packages)
 # Cargo unifies features over the selected packages. The layout test checks that these share one build with --workspace.
 TEST_PACKAGES := --workspace $(addprefix --exclude ,$(LONG_TEST_PACKAGES)) --no-default-features --features docent/faiss
 UNIT_TEST_PACKAGES := $(TEST_PACKAGES) --exclude docent-chaos
@@ -90,17 +93,7 @@ else
 run-tests = cargo test --locked $(1) $(or $(5),--tests) --no-fail-fast -- --test-threads $(2) $(3)
 endif
 
-LONG_TESTS := $(shell grep '^[a-z]' .config/long-tests.txt)
 LONG_TEST_FILTERSET := $(foreach name,$(LONG_TEST_PACKAGES),package($(name)) or) none()
-# In-process tests that take several seconds each. They are left to `make test`.
-SLOW_TESTS := \
-  a_new_cluster_is_stable \
-  an_isolated_leader_rejects_new_reads \
-  concurrent_requests_never_deadlock \
-  exported_recommendations_equal_those_of_online_queries \
-  our_stores_pass_the_suite_of_openraft \
-  reducing_along_the_tree_equals \
-  replanning_after_any_prefix
 
 # More threads than cores, because many of these tests wait for timers.
 test-unit: setup ## Unit tests, quick in-process tests and the layout test; no cluster of processes

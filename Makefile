@@ -18,8 +18,9 @@ PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
 # An incremental build splits each crate into 256 units, between which small functions stay calls. Building crates as
 # a whole gives faster tests (decision 0053), but slow rebuilds. So `make test-unit` and `make check` are incremental,
-# and so is every target once they or a plain cargo command have left incremental state behind.
-ifeq ($(filter test-unit check,$(MAKECMDGOALS))$(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/*),)
+# and other targets only with INCREMENTAL=1.
+export INCREMENTAL ?= $(if $(filter test-unit check,$(MAKECMDGOALS)),1,0)
+ifeq ($(INCREMENTAL),0)
 export CARGO_PROFILE_DEV_INCREMENTAL := false
 export CARGO_PROFILE_DEV_CODEGEN_UNITS := 1
 endif

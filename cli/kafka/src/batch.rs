@@ -1,7 +1,7 @@
 //! A batch: the Kafka records that are stored and then committed together.
 
 use super::dead_letters::RecordCopy;
-use docent_commands::import::pipeline::NumberedRecords;
+use docent_ingest::batch::NumberedRecords;
 use docent_ingest::row::{ImportRecord, MAX_BATCH_BYTES, RejectReason};
 use docent_ingest::stream::{StreamMessage, StreamReader};
 use rdkafka::Message;

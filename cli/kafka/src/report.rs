@@ -5,8 +5,8 @@
 use super::dead_letters::{DeadLetter, DeadLetterSink};
 use super::offsets::PartitionId;
 use docent_api::imports::ImportCounts;
-use docent_commands::import::pipeline::SendOutcome;
 use docent_commands::output::{self, OutputFormat, format_count, pluralize};
+use docent_ingest::batch::SendOutcome;
 use docent_ingest::warnings::ImportWarnings;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;

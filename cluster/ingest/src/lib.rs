@@ -10,6 +10,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`row`] | the source trait, rows, rejection reasons and record validation |
+//! | [`batch`] | grouping records into requests, and classifying and counting their outcomes |
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
@@ -52,6 +53,7 @@
 //! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
 
 pub mod attributes;
+pub mod batch;
 pub mod cells;
 mod change_records;
 pub mod columns;

@@ -8,8 +8,8 @@
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`generated`] | synthetic datasets as import sources |
-//! | [`pipeline`] | batching, concurrency, retries and progress |
-//! | [`sender`] | sending one batch and classifying the outcome of each record |
+//! | [`pipeline`] | reading ahead, concurrency, retries and progress |
+//! | [`sender`] | sending one batch over gRPC |
 //! | [`registry`] | the cluster's import registry |
 //! | [`undo`] | undoing an import by its number |
 //! | [`visitor_merges`] | merging the visitors of an analytics export into their accounts |

@@ -3,10 +3,11 @@
 
 use crate::error::{CliError, Result, is_transient};
 use crate::import::report::{ImportReport, SourceSummary};
-use crate::import::sender::{BatchResult, BatchSender, RecordOutcome};
+use crate::import::sender::BatchSender;
 use crate::output::{self, ProgressReporter};
 use docent_api::imports::ImportCounts;
-use docent_ingest::row::{ImportRecord, ImportSource, MAX_BATCH_BYTES, RejectReason, SourceRow};
+use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome};
+use docent_ingest::row::{ImportRecord, ImportSource, SourceRow};
 use docent_types::limits::MAX_BATCH_SIZE;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::HashSet;
@@ -40,78 +41,27 @@ impl Default for PipelineOptions {
     }
 }
 
-/// The records of one request, each with the number by which its rejection is reported.
-pub struct NumberedRecords<T> {
-    numbers: Vec<u64>,
-    records: Vec<T>,
-    bytes: usize,
-}
-
-impl<T> Default for NumberedRecords<T> {
-    fn default() -> Self {
-        NumberedRecords { numbers: Vec::new(), records: Vec::new(), bytes: 0 }
-    }
-}
-
-impl<T: ImportRecord> NumberedRecords<T> {
-    pub fn push(&mut self, number: u64, record: T) {
-        self.bytes += record.size_bytes();
-        self.numbers.push(number);
-        self.records.push(record);
-    }
-
-    /// Returns true if there are `batch_size` records, or a further one might not fit into the request.
-    pub fn is_full(&self, batch_size: usize) -> bool {
-        self.records.len() >= batch_size || self.bytes >= MAX_BATCH_BYTES
-    }
-}
-
-/// The final outcomes of the records that [`send_with_retries`] has sent.
-#[derive(Debug, Default)]
-pub struct SendOutcome {
-    pub counts: ImportCounts,
-    /// The records that the cluster rejected, by their numbers.
-    pub rejected: Vec<(u64, RejectReason)>,
-    /// The cluster's warnings, each with a record count.
-    pub warnings: Vec<(String, u64)>,
-}
-
-/// Parsed records and rejected lines, as passed on by the reader.
-struct RecordBatch<T> {
-    /// The records, numbered by their lines.
+/// Consecutive rows of a source, on their way from the reader to the report.
+struct SourceBatch<T> {
+    /// The records that have not been sent yet, numbered by their lines.
     records: NumberedRecords<T>,
-    /// The lines that the reader rejected, by line number.
-    rejected: Vec<(u64, RejectReason)>,
+    /// The outcomes of all other rows. Before sending, these are the lines that the reader rejected.
+    outcome: SendOutcome,
     /// How far the source had been read at the end of this batch, for the progress bar.
     position: u64,
     /// Hashes of the records' ordering keys.
     ordering_keys: HashSet<u64>,
 }
 
-impl<T> Default for RecordBatch<T> {
+impl<T> Default for SourceBatch<T> {
     fn default() -> Self {
-        RecordBatch {
+        SourceBatch {
             records: NumberedRecords::default(),
-            rejected: Vec::new(),
+            outcome: SendOutcome::default(),
             position: 0,
             ordering_keys: HashSet::new(),
         }
     }
-}
-
-impl<T: ImportRecord> RecordBatch<T> {
-    fn is_full(&self, batch_size: usize) -> bool {
-        self.records.is_full(batch_size) || self.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
-    }
-}
-
-/// The result of delivering a batch.
-struct CompletedBatch {
-    counts: ImportCounts,
-    rejected: Vec<(u64, RejectReason)>,
-    warnings: Vec<(String, u64)>,
-    position: u64,
-    ordering_keys: HashSet<u64>,
 }
 
 /// Imports a whole source and adds its summary to `report`. `kind` is `events`, `items` or `users`.
@@ -156,7 +106,7 @@ async fn run_boxed<T: ImportRecord>(
     // Batches are spread over the nodes in turn.
     let mut next_node = 0;
     // A batch waits while an earlier one with the same item or user is in flight, so that the last line wins.
-    let mut waiting: Option<RecordBatch<T>> = None;
+    let mut waiting: Option<SourceBatch<T>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
         // There is no rate to report until the first batch is complete.
@@ -175,15 +125,15 @@ async fn run_boxed<T: ImportRecord>(
                 waiting = batch;
             }
             Some(completed) = in_flight.next(), if !in_flight.is_empty() => {
-                let completed: CompletedBatch = completed?;
+                let completed: SourceBatch<T> = completed?;
                 keys_in_flight.retain(|key| !completed.ordering_keys.contains(key));
-                for (line, reason) in &completed.rejected {
+                for (line, reason) in &completed.outcome.rejected {
                     if let Some(text) = report.record_rejection(&name, *line, reason)? {
                         progress.print_note(text);
                     }
                 }
-                counts.add(completed.counts);
-                warnings.record_all(completed.warnings);
+                counts.add(completed.outcome.counts);
+                warnings.record_all(completed.outcome.warnings);
                 position = position.max(completed.position);
                 check_not_all_rejected(&name, &counts)?;
             }
@@ -222,9 +172,9 @@ fn format_rate(counts: &ImportCounts, elapsed: Duration) -> String {
 fn read_batches<S: ImportSource>(
     mut source: S,
     batch_size: usize,
-    sender: &mpsc::Sender<RecordBatch<S::Record>>,
+    sender: &mpsc::Sender<SourceBatch<S::Record>>,
 ) -> Result<()> {
-    let mut batch = RecordBatch::default();
+    let mut batch = SourceBatch::default();
     let hasher = RandomState::new();
     while let Some(SourceRow { line, record }) = source.next_row()? {
         match record {
@@ -232,9 +182,9 @@ fn read_batches<S: ImportSource>(
                 batch.ordering_keys.extend(record.ordering_key().map(|key| hasher.hash_one(key)));
                 batch.records.push(line, record);
             }
-            Err(reason) => batch.rejected.push((line, reason)),
+            Err(reason) => batch.outcome.reject(line, reason),
         }
-        if batch.is_full(batch_size) {
+        if batch.records.is_full(batch_size) || batch.outcome.counts.rejected >= MAX_INITIAL_REJECTIONS {
             batch.position = source.position();
             if sender.blocking_send(std::mem::take(&mut batch)).is_err() {
                 return Ok(());
@@ -247,18 +197,17 @@ fn read_batches<S: ImportSource>(
     Ok(())
 }
 
-/// Sends a batch's records, and adds the lines that the reader rejected to their outcomes.
+/// Sends a batch's records, and returns the batch with their outcomes.
 async fn complete_batch<T, D: BatchSender<T>>(
     sender: &D,
     node: usize,
-    batch: RecordBatch<T>,
+    mut batch: SourceBatch<T>,
     retry_timeout: Duration,
-) -> Result<CompletedBatch> {
-    let RecordBatch { records, mut rejected, position, ordering_keys } = batch;
-    let mut sent = send_with_retries(sender, node, records, retry_timeout).await.map_err(with_resume_hint)?;
-    sent.counts.rejected += rejected.len() as u64;
-    rejected.extend(sent.rejected);
-    Ok(CompletedBatch { counts: sent.counts, rejected, warnings: sent.warnings, position, ordering_keys })
+) -> Result<SourceBatch<T>> {
+    let records = std::mem::take(&mut batch.records);
+    let sent = send_with_retries(sender, node, records, retry_timeout).await.map_err(with_resume_hint)?;
+    batch.outcome.add(sent);
+    Ok(batch)
 }
 
 /// Sends records, starting at the node with index `node`, and resends the unresolved ones until each has a final
@@ -304,16 +253,6 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
         let mut longest_delay: Option<(Duration, String)> = None;
         for ((line, record), outcome) in lines.drain(..).zip(records.drain(..)).zip(outcomes) {
             match outcome {
-                RecordOutcome::Accepted => completed.counts.accepted += 1,
-                RecordOutcome::Duplicate if may_be_applied => completed.counts.accepted += 1,
-                RecordOutcome::Duplicate => completed.counts.duplicate += 1,
-                RecordOutcome::NotCollected => completed.counts.not_collected += 1,
-                RecordOutcome::Deleted => completed.counts.deleted += 1,
-                RecordOutcome::Expired => completed.counts.expired += 1,
-                RecordOutcome::Rejected(reason) => {
-                    completed.counts.rejected += 1;
-                    completed.rejected.push((line, reason));
-                }
                 RecordOutcome::Retry { after, reason } => {
                     let delay = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
                     if longest_delay.as_ref().is_none_or(|(longest, _)| delay > *longest) {
@@ -321,6 +260,8 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
                     }
                     unresolved.push((line, record));
                 }
+                RecordOutcome::Duplicate if may_be_applied => completed.count(line, RecordOutcome::Accepted),
+                outcome => completed.count(line, outcome),
             }
         }
         let Some((delay, reason)) = longest_delay else { return Ok(completed) };

@@ -1,7 +1,8 @@
-//! Sends one batch to the cluster, and classifies the outcome of each record.
+//! Sends one batch to the cluster over gRPC.
 
 use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
 use docent_ingest::row::{EntityUpdate, RejectReason};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -9,45 +10,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// The result of sending one record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecordOutcome {
-    /// Stored durably.
-    Accepted,
-    /// Already stored.
-    Duplicate,
-    /// The user does not allow collection.
-    NotCollected,
-    /// Skipped because the item was deleted or the user erased.
-    Deleted,
-    /// Skipped because the event is older than its type's retention period.
-    Expired,
-    /// Invalid, so a retry cannot succeed.
-    Rejected(RejectReason),
-    /// The record was not applied, or its outcome is unknown. Sending it again under the same id is safe.
-    Retry {
-        /// The retry delay, if the cluster gave one.
-        after: Option<Duration>,
-        /// The cause, reported if retries time out.
-        reason: String,
-    },
-}
-
-/// The result of sending a batch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BatchResult {
-    /// One outcome per record, in the order of the batch.
-    pub outcomes: Vec<RecordOutcome>,
-    /// The cluster's warnings about accepted records, each with a record count.
-    pub warnings: Vec<(String, u64)>,
-}
-
-impl From<Vec<RecordOutcome>> for BatchResult {
-    fn from(outcomes: Vec<RecordOutcome>) -> BatchResult {
-        BatchResult { outcomes, warnings: Vec::new() }
-    }
-}
 
 /// Sends batches of one kind of record.
 pub trait BatchSender<T>: Send + Sync {
@@ -106,24 +68,10 @@ impl<'a> ImportTarget<'a> {
         response: Result<v1::ImportUpdatesResponse, Error>,
         count: usize,
     ) -> Result<BatchResult, Error> {
-        let response = match response {
-            Ok(response) => response,
-            Err(error) => return reject_invalid_record(error, "updates", count),
-        };
-        let mut outcomes = vec![RecordOutcome::Accepted; count];
-        for index in response.left_out {
-            set_outcome(&mut outcomes, index as usize, RecordOutcome::Deleted)?;
+        match response {
+            Ok(response) => BatchResult::for_updates(response, count, self.replace),
+            Err(error) => reject_invalid_record(error, "updates", count),
         }
-        for update in response.rejected {
-            let error = Error::from(update.error.unwrap_or_default());
-            set_outcome(&mut outcomes, update.index as usize, RecordOutcome::Rejected(error.into()))?;
-        }
-        let mut warnings = Vec::new();
-        if response.removals > 0 {
-            let cause = if self.replace { "--replace" } else { "an empty cell or a null" };
-            warnings.push((format!("{cause} removed stored values"), u64::from(response.removals)));
-        }
-        Ok(BatchResult { outcomes, warnings })
     }
 
     /// Deletes the events of a batch. The cluster returns only the number deleted for each user, so the first that many
@@ -174,16 +122,6 @@ impl<'a> ImportTarget<'a> {
     }
 }
 
-/// Sets the outcome at an index that the cluster returned, and fails if the batch has no such index.
-fn set_outcome(outcomes: &mut [RecordOutcome], index: usize, outcome: RecordOutcome) -> Result<(), Error> {
-    if index >= outcomes.len() {
-        let message = format!("the cluster returned a result for update {index} of a batch of {}", outcomes.len());
-        return Err(Error::new(ErrorKind::Internal, message));
-    }
-    outcomes[index] = outcome;
-    Ok(())
-}
-
 impl BatchSender<v1::Event> for ImportTarget<'_> {
     fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
@@ -217,31 +155,7 @@ fn to_event_batch_result(response: v1::IngestEventsResponse, event_count: usize)
 }
 
 pub fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
-    let error = result.error.unwrap_or_default();
-    let kind = ErrorKind::from_name(&error.kind);
-    let is_transient = kind.is_retryable() || matches!(kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded);
-    // A failing shard says nothing about the event, which must not be reported as bad.
-    let is_cluster_fault = matches!(kind, ErrorKind::Internal | ErrorKind::Corrupt | ErrorKind::Unsupported);
-    match result.outcome.as_str() {
-        "accepted" => RecordOutcome::Accepted,
-        "duplicate" => RecordOutcome::Duplicate,
-        "not_collected" => RecordOutcome::NotCollected,
-        "expired" => RecordOutcome::Expired,
-        "erased" => RecordOutcome::Deleted,
-        "rejected" if !is_transient && !is_cluster_fault => {
-            // The event's index in the request means nothing to the user.
-            let field = match parse_record_path(&error.field, "events") {
-                Some((_, field)) => field,
-                None => (!error.field.is_empty()).then_some(error.field),
-            };
-            RecordOutcome::Rejected(RejectReason { field, message: error.message })
-        }
-        // This covers `unknown`, transient rejections, and outcomes of a newer server. The event id makes a retry safe.
-        _ => {
-            let after = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
-            RecordOutcome::Retry { after, reason: error.message }
-        }
-    }
+    RecordOutcome::for_event(&result.outcome, result.error.map(Error::from))
 }
 
 /// Derives outcomes from the response to a batch of items or users, which lists only the ids that were skipped.
@@ -274,12 +188,6 @@ fn reject_invalid_record(error: Error, list_field: &str, record_count: usize) ->
         vec![RecordOutcome::Retry { after: Some(Duration::ZERO), reason: error.message.clone() }; record_count];
     outcomes[index] = RecordOutcome::Rejected(RejectReason { field, message: error.message });
     Ok(outcomes.into())
-}
-
-/// Splits a path such as `items[3].title` into the record's index and its field.
-fn parse_record_path(path: &str, list_field: &str) -> Option<(usize, Option<String>)> {
-    let (index, rest) = path.strip_prefix(list_field)?.strip_prefix('[')?.split_once(']')?;
-    Some((index.parse().ok()?, rest.strip_prefix('.').map(str::to_owned)))
 }
 
 impl BatchSender<v1::Item> for ImportTarget<'_> {

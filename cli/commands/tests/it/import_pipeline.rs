@@ -3,8 +3,9 @@
 use docent_commands::error::Result;
 use docent_commands::import::pipeline::{PipelineOptions, run};
 use docent_commands::import::report::ImportReport;
-use docent_commands::import::sender::{BatchResult, BatchSender, RecordOutcome};
+use docent_commands::import::sender::BatchSender;
 use docent_commands::output;
+use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::{ImportRecord, ImportSource, MAX_BATCH_BYTES, RejectReason, SourceRow};
 use docent_types::{Error, ErrorKind};
 use futures::FutureExt;

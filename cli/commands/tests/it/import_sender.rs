@@ -1,6 +1,7 @@
 //! The unit tests of `src/import/sender.rs`.
 
-use docent_commands::import::sender::{RecordOutcome, to_entity_batch_result, to_record_outcome};
+use docent_commands::import::sender::{to_entity_batch_result, to_record_outcome};
+use docent_ingest::batch::RecordOutcome;
 use docent_proto::v1;
 use docent_types::Error;
 use std::time::Duration;

@@ -14,11 +14,12 @@ use docent_api::uploads::{
     ImportKind, ImportPreview, ImportWarning, NextChunk, RejectedLine, UploadChunkRequest, UploadProgress,
     UploadRequest,
 };
-use docent_gateway::data::events::{EventIngester, EventInput, IngestOutcome};
+use docent_gateway::data::events::{EventIngester, EventInput};
 use docent_gateway::data::list_cursor::ListCursorCodec;
+use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome};
 use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
 use docent_ingest::rating_scale::ScaleDeclaration;
-use docent_ingest::row::{EntityUpdate, ImportRecord, MAX_BATCH_BYTES, RejectReason, SourceRow};
+use docent_ingest::row::{EntityUpdate, ImportRecord, SourceRow};
 use docent_ingest::upload::{
     InspectedUpload, MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, UploadReader, UploadRows, inspect_upload,
     is_compressed,
@@ -26,7 +27,7 @@ use docent_ingest::upload::{
 use docent_ingest::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_runtime::threads::block_in_place_if;
-use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
+use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UserUpdate};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::EventType;
 use docent_types::{Error, ErrorKind, Result};
@@ -52,59 +53,6 @@ struct UploadCursor {
     counts: ImportCounts,
     /// The number of rows for each warning.
     warnings: BTreeMap<String, u64>,
-}
-
-/// The outcomes of the rows of one chunk.
-#[derive(Default)]
-struct ChunkOutcome {
-    counts: ImportCounts,
-    rejected: Vec<RejectedLine>,
-    warnings: ImportWarnings,
-}
-
-/// The records of a chunk that are ready to be stored.
-struct RecordBatch<T> {
-    records: Vec<T>,
-    /// The line number of each record.
-    lines: Vec<u64>,
-}
-
-impl ChunkOutcome {
-    fn reject(&mut self, line: u64, reason: impl Into<RejectReason>) {
-        self.counts.rejected += 1;
-        self.rejected.push(reason.into().at_line(line));
-    }
-
-    /// Converts the rows' records, and rejects the rows that could not be read or converted.
-    fn collect_batch<T, U>(
-        &mut self,
-        rows: Vec<SourceRow<T>>,
-        mut convert: impl FnMut(T) -> Result<U>,
-    ) -> RecordBatch<U> {
-        let mut batch = RecordBatch { records: Vec::new(), lines: Vec::new() };
-        for SourceRow { line, record } in rows {
-            match record.and_then(|record| Ok(convert(record)?)) {
-                Ok(record) => {
-                    batch.records.push(record);
-                    batch.lines.push(line);
-                }
-                Err(reason) => self.reject(line, reason),
-            }
-        }
-        batch
-    }
-
-    /// Counts the outcome of a batch of updates, which came from `lines`.
-    fn add_updates(&mut self, lines: &[u64], outcome: UpdateOutcome) {
-        self.counts.deleted += outcome.skipped.len() as u64;
-        self.counts.accepted += lines.len().saturating_sub(outcome.skipped.len() + outcome.rejected.len()) as u64;
-        for rejected in outcome.rejected {
-            self.reject(lines.get(rejected.index as usize).copied().unwrap_or_default(), rejected.error);
-        }
-        if outcome.removals > 0 {
-            self.warnings.record_many("an empty cell or a null removed stored values", outcome.removals.into());
-        }
-    }
 }
 
 impl<'a> ImportHandlers<'a> {
@@ -161,20 +109,22 @@ impl<'a> ImportHandlers<'a> {
     /// which the same request can be sent again.
     pub fn upload_chunk(self, request: UploadChunkRequest) -> BoxFuture<'a, Result<UploadProgress>> {
         Box::pin(async move {
-            let mut outcome = ChunkOutcome::default();
+            let warnings = ImportWarnings::default();
             // Storing is admitted by itself, so that a request never holds two permits.
             let (mut cursor, rows) =
-                self.gateway.admit(Operation::UploadChunk, self.read_chunk(request, &outcome.warnings)).await?;
+                self.gateway.admit(Operation::UploadChunk, self.read_chunk(request, &warnings)).await?;
             let import_number = cursor.import.as_ref().map(|import| import.number);
-            match rows {
-                UploadRows::Events(rows) => self.store_events(rows, import_number, &mut outcome).await?,
-                UploadRows::Orders(rows) => self.store_orders(rows, import_number, &mut outcome).await?,
-                UploadRows::Items(rows) => self.store_items(rows, import_number, &mut outcome).await?,
-                UploadRows::Users(rows) => self.store_users(rows, &mut outcome).await?,
-            }
+            let mut outcome = match rows {
+                UploadRows::Events(rows) => self.store_events(rows, import_number).await?,
+                UploadRows::Orders(rows) => self.store_orders(rows, import_number, &warnings).await?,
+                UploadRows::Items(rows) => self.store_items(rows, import_number).await?,
+                UploadRows::Users(rows) => self.store_users(rows).await?,
+            };
             cursor.counts.add(outcome.counts);
-            cursor.warnings = outcome.warnings.counts();
-            outcome.rejected.sort_by_key(|rejected| rejected.line);
+            warnings.record_all(outcome.warnings);
+            cursor.warnings = warnings.counts();
+            outcome.rejected.sort_by_key(|(line, _)| *line);
+            let rejected_lines = outcome.rejected.into_iter().map(|(line, reason)| reason.at_line(line)).collect();
 
             let mut notes = Vec::new();
             if cursor.reader.next_chunk().is_none()
@@ -187,7 +137,7 @@ impl<'a> ImportHandlers<'a> {
                     notes.push(format!("the import is complete, but will be listed as unfinished: {}", error.message));
                 }
             }
-            Ok(self.describe_progress(cursor, outcome.rejected, notes))
+            Ok(self.describe_progress(cursor, rejected_lines, notes))
         })
     }
 
@@ -254,51 +204,36 @@ impl<'a> ImportHandlers<'a> {
         Ok(self.gateway.admit(Operation::ApplySchema, work).await?.revision)
     }
 
-    async fn store_events(
-        self,
-        rows: Vec<SourceRow<v1::Event>>,
-        import: Option<u32>,
-        outcome: &mut ChunkOutcome,
-    ) -> Result<()> {
-        let batch = outcome.collect_batch(rows, |event| Ok(EventInput { import, ..event.into() }));
-        if batch.records.is_empty() {
-            return Ok(());
+    async fn store_events(self, rows: Vec<SourceRow<v1::Event>>, import: Option<u32>) -> Result<SendOutcome> {
+        store_rows(rows, |_| Ok(()), |events| self.write_events(events, import)).await
+    }
+
+    async fn write_events(self, events: Vec<v1::Event>, import: Option<u32>) -> Result<BatchResult> {
+        let events = events.into_iter().map(|event| EventInput { import, ..event.into() }).collect();
+        let response = EventIngester::new(self.gateway).ingest_events(events, true).await?;
+        let mut outcomes = Vec::new();
+        for result in response.results {
+            outcomes.push(RecordOutcome::for_event(result.outcome.name(), result.outcome.error().cloned()));
         }
-        let response = EventIngester::new(self.gateway).ingest_events(batch.records, true).await?;
-        for (line, result) in batch.lines.into_iter().zip(response.results) {
-            match result.outcome {
-                IngestOutcome::Accepted => outcome.counts.accepted += 1,
-                IngestOutcome::Duplicate => outcome.counts.duplicate += 1,
-                IngestOutcome::NotCollected => outcome.counts.not_collected += 1,
-                IngestOutcome::Erased => outcome.counts.deleted += 1,
-                IngestOutcome::Expired => outcome.counts.expired += 1,
-                IngestOutcome::Rejected(error) if !is_transient(&error) => outcome.reject(line, error),
-                IngestOutcome::Rejected(error) | IngestOutcome::Unknown(error) => {
-                    let message = format!("the chunk is not stored completely; send it again: {}", error.message);
-                    return Err(Error::new(ErrorKind::Unknown, message));
-                }
-            }
-        }
-        outcome
-            .warnings
-            .record_all(response.warnings.into_iter().map(|warning| (warning.message, warning.event_count)));
-        Ok(())
+        let warnings = response.warnings.into_iter().map(|warning| (warning.message, warning.event_count)).collect();
+        Ok(BatchResult { outcomes, warnings })
     }
 
     /// Stores the titles that order lines give to items without one, and then the lines' events.
-    async fn store_orders(self, rows: Vec<OrderRow>, import: Option<u32>, outcome: &mut ChunkOutcome) -> Result<()> {
-        let warnings = outcome.warnings.clone();
+    async fn store_orders(
+        self,
+        rows: Vec<OrderRow>,
+        import: Option<u32>,
+        warnings: &ImportWarnings,
+    ) -> Result<SendOutcome> {
         let matcher = self.match_with_catalog(&rows).await?;
         match &matcher {
-            Some(matcher) => self.store_titles(matcher.title_updates(&warnings), import, &warnings).await?,
+            Some(matcher) => self.store_titles(matcher.title_updates(warnings), import, warnings).await?,
             None => warnings.record_many(missing_role_note(), rows.len() as u64),
         }
         let matcher = matcher.unwrap_or_default();
-        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)).collect();
-        for batch in split_into_batches(events) {
-            self.store_events(batch, import, outcome).await?;
-        }
-        Ok(())
+        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, warnings)).collect();
+        self.store_events(events, import).await
     }
 
     /// The outcome is reported in the warnings, because the counts are those of the lines' events.
@@ -312,15 +247,12 @@ impl<'a> ImportHandlers<'a> {
             warnings.record_many(TITLES_NOT_STORED, rows.len() as u64);
             return Ok(());
         }
-        let mut titles = ChunkOutcome::default();
-        for batch in split_into_batches(rows) {
-            self.store_items(batch, import, &mut titles).await?;
-        }
+        let titles = self.store_items(rows, import).await?;
         if titles.counts.accepted > 0 {
             warnings.record_many("the line gave its title to an item that had none", titles.counts.accepted);
         }
-        for rejected in titles.rejected {
-            warnings.record(format!("the item gets no title: {}", rejected.message));
+        for (_, reason) in titles.rejected {
+            warnings.record(format!("the item gets no title: {}", reason.message));
         }
         Ok(())
     }
@@ -329,38 +261,38 @@ impl<'a> ImportHandlers<'a> {
         self,
         rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
         import: Option<u32>,
-        outcome: &mut ChunkOutcome,
-    ) -> Result<()> {
+    ) -> Result<SendOutcome> {
         let schema = self.gateway.current_schema();
         let mut ids = self.gateway.id_translator();
-        let batch = outcome.collect_batch(rows, |update| {
-            let update = ItemUpdate::try_from(v1::ItemUpdate::from(update))?;
-            // A bad user id would fail the whole batch, so it is looked for first.
-            ids.pseudonymize_item_change(&mut update.change.clone(), &schema.attributes.items)?;
-            Ok(update)
-        });
-        if !batch.records.is_empty() {
-            let stored = self.import_item_updates(batch.records, UpdateOptions::default(), import).await?;
-            outcome.add_updates(&batch.lines, stored);
-        }
-        Ok(())
+        let check = |update: &EntityUpdate<v1::Item>| {
+            let mut change = to_item_update(update.clone())?.change;
+            ids.pseudonymize_item_change(&mut change, &schema.attributes.items)
+        };
+        store_rows(rows, check, |updates| self.write_items(updates, import)).await
     }
 
-    async fn store_users(self, rows: Vec<SourceRow<EntityUpdate<v1::User>>>, outcome: &mut ChunkOutcome) -> Result<()> {
+    async fn write_items(self, updates: Vec<EntityUpdate<v1::Item>>, import: Option<u32>) -> Result<BatchResult> {
+        let count = updates.len();
+        let updates = updates.into_iter().map(to_item_update).collect::<Result<_>>()?;
+        let stored = self.import_item_updates(updates, UpdateOptions::default(), import).await?;
+        BatchResult::for_updates(stored.into(), count, false)
+    }
+
+    async fn store_users(self, rows: Vec<SourceRow<EntityUpdate<v1::User>>>) -> Result<SendOutcome> {
         let mut ids = self.gateway.id_translator();
-        let batch = outcome.collect_batch(rows, |update| {
-            let update = UserUpdate::try_from(v1::UserUpdate::from(update))?;
-            // An invalid user would fail the whole batch, so it is looked for first.
-            let mut user = update.user.clone();
+        let check = |update: &EntityUpdate<v1::User>| {
+            let mut user = to_user_update(update.clone())?.user;
             ids.identify_imported_user(&mut user)?;
-            user.validate()?;
-            Ok(update)
-        });
-        if !batch.records.is_empty() {
-            let stored = self.import_user_updates(batch.records, UpdateOptions::default()).await?;
-            outcome.add_updates(&batch.lines, stored);
-        }
-        Ok(())
+            user.validate()
+        };
+        store_rows(rows, check, |updates| self.write_users(updates)).await
+    }
+
+    async fn write_users(self, updates: Vec<EntityUpdate<v1::User>>) -> Result<BatchResult> {
+        let count = updates.len();
+        let updates = updates.into_iter().map(to_user_update).collect::<Result<_>>()?;
+        let stored = self.import_user_updates(updates, UpdateOptions::default()).await?;
+        BatchResult::for_updates(stored.into(), count, false)
     }
 
     fn upload_cursors(self) -> ListCursorCodec {
@@ -391,21 +323,49 @@ impl<'a> ImportHandlers<'a> {
     }
 }
 
-/// Divides rows into batches that one write can store.
-fn split_into_batches<T: ImportRecord>(rows: Vec<SourceRow<T>>) -> Vec<Vec<SourceRow<T>>> {
-    let mut batches = Vec::new();
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    for row in rows {
-        if batch.len() == MAX_BATCH_SIZE || bytes >= MAX_BATCH_BYTES {
-            batches.push(std::mem::take(&mut batch));
-            bytes = 0;
+/// Writes rows in batches. `check` rejects the records that would fail a whole batch. Nothing is retried here, because
+/// the client repeats a chunk that fails.
+async fn store_rows<T: ImportRecord, F: Future<Output = Result<BatchResult>>>(
+    rows: Vec<SourceRow<T>>,
+    mut check: impl FnMut(&T) -> Result<()>,
+    write: impl Fn(Vec<T>) -> F,
+) -> Result<SendOutcome> {
+    let mut total = SendOutcome::default();
+    let mut rows = rows.into_iter();
+    loop {
+        let mut batch = NumberedRecords::default();
+        while !batch.is_full(MAX_BATCH_SIZE)
+            && let Some(SourceRow { line, record }) = rows.next()
+        {
+            match record {
+                Ok(record) => match check(&record) {
+                    Ok(()) => batch.push(line, record),
+                    Err(error) => total.reject(line, error.into()),
+                },
+                Err(reason) => total.reject(line, reason),
+            }
         }
-        bytes += row.record.as_ref().map_or(0, T::size_bytes);
-        batch.push(row);
+        if batch.records.is_empty() {
+            return Ok(total);
+        }
+        let result = write(batch.records).await?;
+        total.warnings.extend(result.warnings);
+        for (line, outcome) in batch.numbers.into_iter().zip(result.outcomes) {
+            if let RecordOutcome::Retry { reason, .. } = outcome {
+                let message = format!("the chunk is not stored completely; send it again: {reason}");
+                return Err(Error::new(ErrorKind::Unknown, message));
+            }
+            total.count(line, outcome);
+        }
     }
-    batches.push(batch);
-    batches
+}
+
+fn to_item_update(update: EntityUpdate<v1::Item>) -> Result<ItemUpdate> {
+    v1::ItemUpdate::from(update).try_into()
+}
+
+fn to_user_update(update: EntityUpdate<v1::User>) -> Result<UserUpdate> {
+    v1::UserUpdate::from(update).try_into()
 }
 
 fn missing_role_note() -> String {
@@ -423,9 +383,4 @@ fn storing_operation(kind: ImportKind) -> Operation {
 
 fn decode_data(data: &str) -> Result<Vec<u8>> {
     STANDARD.decode(data).map_err(|_| Error::invalid("data", "data is not standard Base64 with padding"))
-}
-
-/// Returns true if an event that failed with this error may be stored when it is sent again.
-fn is_transient(error: &Error) -> bool {
-    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
 }

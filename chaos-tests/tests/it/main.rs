@@ -86,6 +86,7 @@ mod readme;
 mod reasons;
 mod recovery;
 mod released_data;
+mod replayed_lists;
 mod reported_problems;
 mod reranking;
 mod restored_service;

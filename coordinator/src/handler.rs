@@ -528,6 +528,7 @@ impl CoordinatorHandler {
     }
 
     async fn propose(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<CommandOutput> {
+        let command = self.leader_view.with_state(|state| command.with_size_limit(state.metadata()));
         self.proposer.propose(&command.in_collection(self.collection), deadline.remaining()).await
     }
 

@@ -43,7 +43,7 @@ impl CoordinatorState {
             let scopes = kept.iter().map(|key| &key.scope).chain([&new.scope]);
             let limit = if kept.len() >= max_keys {
                 format!("{max_keys} keys")
-            } else if scopes.map(codec::encoded_len).sum::<usize>() > max_bytes {
+            } else if scopes.map(|scope| codec::encode_numbered(scope).len()).sum::<usize>() > max_bytes {
                 format!("{max_bytes} bytes of origins, scenarios, attributes and event types in its keys")
             } else {
                 return Ok(displaced);

@@ -240,6 +240,8 @@ pub enum CoordinatorCommand {
     SetReachedStoredBytes { id: CollectionId, reached: Option<u64> },
     /// Changes the uploads of vectors and rankers at this time, by the proposer's clock.
     ChangeModelUploads { change: ModelUploadChange, now_ms: i64 },
+    /// Applies a command about one collection, unless it makes that collection's metadata grow beyond `max_bytes`.
+    WithSizeLimit { max_bytes: u64, command: Box<CoordinatorCommand> },
 }
 
 impl CoordinatorCommand {

@@ -7,6 +7,7 @@
 //! | `bookkeeping` | counters and failure reasons |
 //! | `collections` | the lifecycle of a collection |
 //! | `editor` | applying a command within one collection |
+//! | `size_limit` | the bound on one collection's metadata |
 //! | `members` | bootstrap, joins, liveness and the initial placement |
 //! | `admission` | join tokens, and the certificate authorities of rotations |
 //! | `upgrades` | the members' binaries and the cluster's format |
@@ -49,6 +50,7 @@ mod restore;
 mod scenarios;
 mod schedules;
 mod schema;
+mod size_limit;
 mod splits;
 mod studies;
 mod upgrades;

@@ -37,7 +37,7 @@ impl CollectionEditor<'_> {
 }
 
 /// Removes earlier schemas that no unfinished job uses.
-fn remove_unused_schemas(collection: &mut CollectionState) {
+pub(super) fn remove_unused_schemas(collection: &mut CollectionState) {
     let is_unfinished = |job: &&TrainingJob| !job.state.is_finished();
     let used: BTreeSet<u64> = collection.jobs.values().filter(is_unfinished).map(|job| job.schema_revision).collect();
     collection.earlier_schemas.retain(|revision, _| used.contains(revision));

@@ -63,3 +63,19 @@ fn requests_and_models_beyond_a_collections_limits_are_refused() {
         must(shop.get("/v1/collections/shop"));
     }
 }
+
+#[test]
+fn large_scenarios_of_one_collection_do_not_stop_a_revocation() {
+    let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
+    let tenant = create_collection(&cluster, "tenant");
+    let leaked = must(tenant.post("/v1/keys", &json!({ "roles": ["admin"] })));
+    let scenario = json!({ "window": "0".repeat(3_000_000) + "1d" });
+    must(tenant.put("/v1/scenarios/first", &scenario));
+
+    let (status, body) = tenant.put("/v1/scenarios/second", &scenario).unwrap();
+    assert_eq!(status, 409);
+    assert!(body.to_string().contains("bytes of metadata"), "{body}");
+
+    must(tenant.delete(&format!("/v1/keys/{}", leaked["key"]["id"].as_str().unwrap())));
+    assert_eq!(tenant.with_key(leaked["secret"].as_str()).get("/v1/users").unwrap().0, 401);
+}

@@ -216,12 +216,14 @@ bench: ## List the benchmarks, which `bench/run NAME` runs
 soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, charted and checked for growth. ARGS="--minutes 5"
 	target/release/docent-bench soak $(ARGS)
 
-# The changelog names the commit of each release, newest first.
-PREV ?= $(shell sed -n 's/^Released from commit `\([0-9a-f]*\)`.*/\1/p' CHANGELOG.md | head -n 1)
-test-upgrade: test-binary ## Upgrade a cluster of the last release to this tree under load, go back, and finalize. PREV=REF or PREV_BINARY=PATH
+test-upgrade: test-binary ## Upgrade this tree under load to HEAD with a raised format, go back, and finalize. From a release: PREV=REF or PREV_BINARY=PATH
+	current="$${CARGO_TARGET_DIR:-target}/debug/docent"
 	previous="$(PREV_BINARY)"
-	[ -n "$$previous" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
-	DOCENT_PREVIOUS=$$(realpath "$$previous") cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
+	next="$$current"
+	[ -z "$(PREV)" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
+	[ -n "$$previous" ] || next=$$(.ci/build-commit HEAD target/next --raise-format)
+	export DOCENT_PREVIOUS=$$(realpath "$${previous:-$$current}") DOCENT_NEXT=$$(realpath "$$next")
+	cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
 
 .PHONY: test-kafka
 test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances

@@ -426,7 +426,7 @@ impl CoordinatorHandler {
             Ok(commands)
         })?;
         self.record_heartbeat(heartbeat.node);
-        let reports = heartbeat.all_collection_reports().into_iter();
+        let reports = heartbeat.collection_reports.into_iter();
         let undeclared_types = reports.map(|(collection, report)| (collection, report.undeclared_types)).collect();
         self.leader_view.with_liveness(|liveness| {
             if let Some(status) = heartbeat.certificate {
@@ -665,8 +665,8 @@ fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, 
 
 /// Returns commands for the facts in a heartbeat that the state does not have yet. Unknown versions are ignored.
 fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<Vec<CoordinatorCommand>> {
-    let reports = heartbeat.all_collection_reports();
-    check_heartbeat_size(heartbeat, &reports)?;
+    let reports = &heartbeat.collection_reports;
+    check_heartbeat_size(heartbeat, reports)?;
     let node = heartbeat.node;
     let metadata = state.metadata();
     let mut commands = Vec::new();
@@ -845,7 +845,14 @@ mod tests {
         let beat = Heartbeat {
             node: NodeId(101),
             staged_versions: vec![(version, shards), (99, vec![])],
-            failed_versions: vec![(version, "\u{e9}".repeat(5_000)), (99, String::new())],
+            collection_reports: [(
+                CollectionId::DEFAULT,
+                CollectionReport {
+                    failed_versions: vec![(version, "\u{e9}".repeat(5_000)), (99, String::new())],
+                    ..CollectionReport::default()
+                },
+            )]
+            .into(),
             ..Heartbeat::default()
         };
         let first = heartbeat_changes(&log.state, &beat).unwrap();
@@ -876,7 +883,7 @@ mod tests {
         let shards = vec![ShardId { collection: CollectionId(1), keyspace: Keyspace::Items, index: 0 }];
         let mut beat = Heartbeat { node, staged_versions: vec![(1, shards.clone())], ..Heartbeat::default() };
         let report = CollectionReport { failed_versions: vec![(1, String::new())], ..CollectionReport::default() };
-        beat.set_collection_report(CollectionId(2), report);
+        beat.collection_reports.insert(CollectionId(2), report);
         let expected = [
             CoordinatorCommand::MarkStaged { node, version: 1, shards }.in_collection(CollectionId(1)),
             CoordinatorCommand::RejectVersion { node, version: 1, error: String::new() }.in_collection(CollectionId(2)),

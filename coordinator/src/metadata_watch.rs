@@ -57,14 +57,19 @@ fn metadata_stream(metadata: watch::Receiver<Arc<ClusterMetadata>>, after_index:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_proto::internal::metadata_stream::MetadataChunk;
 
     fn metadata_at(index: u64) -> Arc<ClusterMetadata> {
         Arc::new(ClusterMetadata { index, ..ClusterMetadata::default() })
     }
 
     async fn next(chunks: &mut ChunkStream) -> Option<u64> {
-        let chunk = chunks.next().await?.unwrap();
-        Some(codec::decode::<ClusterMetadata>("a catalog", &chunk).unwrap().index)
+        loop {
+            let chunk = chunks.next().await?.unwrap();
+            if let MetadataChunk::End { index, .. } = codec::decode("a chunk", &chunk).unwrap() {
+                return Some(index);
+            }
+        }
     }
 
     #[tokio::test]

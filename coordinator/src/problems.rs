@@ -5,8 +5,7 @@ use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits::split_advice;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState};
+use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -70,7 +69,7 @@ fn collection_problems(
     if collection.dropped.is_some() {
         return problems;
     }
-    problems.extend(empty_catalog_problem(policy, metadata, liveness.time_with_empty_catalog(collection.id, now)));
+    problems.extend(empty_catalog_problem(policy, liveness.time_with_empty_catalog(collection.id, now)));
     problems.extend(model_problems(state, collection));
     problems.extend(crate::storage_limits::full_collection_problem(collection));
     problems.extend(undeclared_types_problem(collection, liveness));
@@ -86,9 +85,7 @@ fn name_collection(
     metadata: &ClusterMetadata,
     collection: &CollectionState,
 ) -> HealthProblem {
-    if metadata.format() >= COLLECTIONS_FORMAT {
-        problem.collection = Some(collection.id);
-    }
+    problem.collection = Some(collection.id);
     if !metadata.collections.has_only_default() {
         let name = &collection.name;
         let mut message = problem.message;
@@ -343,13 +340,8 @@ fn node_down_problem(
 }
 
 /// Reports a catalog that stays empty. The delay lets the item shards report what the first events or import created.
-fn empty_catalog_problem(
-    policy: &PlannerPolicy,
-    metadata: &ClusterMetadata,
-    empty_for: Duration,
-) -> Option<HealthProblem> {
-    // A node of the previous release could not decode a report with this kind.
-    if metadata.format() < NUMBERED_FIELDS_FORMAT || empty_for <= policy.node_timeout {
+fn empty_catalog_problem(policy: &PlannerPolicy, empty_for: Duration) -> Option<HealthProblem> {
+    if empty_for <= policy.node_timeout {
         return None;
     }
     let message = "the catalog is empty, and so is every list: all items are missing, deleted, hidden or expired";

@@ -3,9 +3,7 @@
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome};
 use docent_raft::{ProposeError, RaftGroup, RaftMember};
 use docent_runtime::{Clock, Deadline, entropy};
-use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::metadata::{ClusterMetadata, MetadataPosition, outdated_metadata_error};
-use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -54,8 +52,7 @@ impl CommandProposer {
     async fn begin_timeline_if_new_leader(&self, timeout: Duration) -> Result<()> {
         let term = Some(self.group.status().term);
         let has_begun = *self.timeline_term.lock() == term;
-        let format = self.metadata.borrow().format();
-        if has_begun || format < codec::NUMBERED_FIELDS_FORMAT {
+        if has_begun {
             return Ok(());
         }
         let command = CoordinatorCommand::BeginTimeline { id: draw_timeline_id()?, now_ms: self.clock.now_ms() };
@@ -67,13 +64,6 @@ impl CommandProposer {
     async fn commit(&self, command: &CoordinatorCommand, timeout: Duration) -> Result<CommandOutput> {
         let payload = codec::encode(command);
         self.metadata.borrow().require_format_of(&payload)?;
-        // A coordinator of 0.1.0 could not even decode these, so they must not reach the log.
-        if matches!(command, CoordinatorCommand::InCollection { .. } | CoordinatorCommand::ChangeCollections { .. }) {
-            self.metadata.borrow().require_format(COLLECTIONS_FORMAT, "a change of collections")?;
-        }
-        if matches!(command, CoordinatorCommand::ChangeModelUploads { .. }) {
-            self.metadata.borrow().require_format(MODEL_IMPORT_FORMAT, "an imported model")?;
-        }
         let outcome = match self.group.propose(payload, timeout).await {
             Ok(committed) => codec::decode::<CoordinatorOutcome>("a command outcome", &committed.response)
                 .and_then(|outcome| outcome),

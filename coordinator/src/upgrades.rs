@@ -9,14 +9,14 @@ use docent_types::{NodeId, Result};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Returns the commands with which the leader gives a new cluster its own format, and records its own binary.
+/// Returns the commands with which the leader initializes the cluster's format, and records its own binary.
 pub(crate) fn leader_commands(
     metadata: &ClusterMetadata,
     leader: NodeId,
     build: &BuildInfo,
 ) -> Vec<CoordinatorCommand> {
     let mut commands = Vec::new();
-    if metadata.upgrade.finalized_format.is_none() {
+    if !metadata.is_format_initialized() {
         commands.push(CoordinatorCommand::InitializeFormat(build.format));
     }
     commands.extend(build_change(metadata, leader, build));

@@ -648,12 +648,7 @@ impl NodeDependencies {
         }
         let staleness = StalenessLimits { stale_after_ms: STALE_AFTER_MS, refuse_after_ms: serving.refuse_after_ms };
         let threads = self.platform.threads;
-        let popularity_counter = PopularityCounter::new(
-            shared.hasher,
-            shared.cluster_metadata.clone(),
-            threads,
-            self.platform.clock.clone(),
-        );
+        let popularity_counter = PopularityCounter::new(shared.hasher, threads, self.platform.clock.clone());
         let shard_service = ShardService::new(
             shared.replicas.clone(),
             user_queries.clone(),

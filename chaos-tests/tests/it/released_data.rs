@@ -3,7 +3,7 @@
 use crate::support::{eventually, must};
 use docent_chaos::disk_faults::files_with_suffix;
 use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
-use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
+use docent_types::codec::FORMAT_VERSION;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -87,10 +87,7 @@ fn assert_same_responses(cluster: &TestCluster, file: &str, stage: &str) {
     }
 }
 
-fn assert_serves_as_recorded(cluster: &TestCluster, format: u8, stage: &str) {
-    eventually(&format!("the cluster reports format {format}"), || {
-        cluster.client(0).get("/v1/cluster").unwrap().1["format"] == format
-    });
+fn assert_serves_as_recorded(cluster: &TestCluster, stage: &str) {
     assert_same_lists(cluster, "lists.jsonl", stage);
     assert_same_lists(cluster, "previews.jsonl", stage);
     assert_same_responses(cluster, "records.jsonl", stage);
@@ -98,7 +95,7 @@ fn assert_serves_as_recorded(cluster: &TestCluster, format: u8, stage: &str) {
 }
 
 #[test]
-fn the_data_directories_of_the_first_release_serve_the_same_before_and_after_finalizing() {
+fn the_data_directories_of_the_first_release_serve_the_same_also_after_a_restart() {
     let options = TestClusterOptions { node_settings: "raft.snapshot_entries = 1".to_owned(), ..fixture_options() };
     let mut cluster = TestCluster::create(&options).unwrap();
     for archive in ["coordinator.tar.gz", "node.tar.gz", "node-parts.tar.gz"] {
@@ -106,24 +103,20 @@ fn the_data_directories_of_the_first_release_serve_the_same_before_and_after_fin
     }
     cluster.members().try_for_each(MemberProcess::start).unwrap();
     cluster.wait_ready(WAIT_TIMEOUT).unwrap();
-    assert_serves_as_recorded(&cluster, BASE_FORMAT, "upgraded");
+    assert_serves_as_recorded(&cluster, "upgraded");
 
     let snapshot_dir = cluster.nodes[0].data_dir.join("snapshots");
     let snapshots = || files_with_suffix(&snapshot_dir, ".snap").unwrap_or_default();
     eventually("every shard has a Raft snapshot", || snapshots().len() >= 3);
-    for path in snapshots() {
-        assert!(std::fs::read(&path).unwrap().starts_with(b"docentsn\x01"), "0.1.0 could not read {path:?}");
-    }
 
     eventually("both members have reported their new binary", || {
         let status = must(cluster.client(0).get("/v1/cluster"));
         ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
     });
-    eventually("the upgrade is finalized", || cluster.run_cli(&["upgrade", "finalize"]).is_ok());
-    assert_serves_as_recorded(&cluster, FORMAT_VERSION, "finalized");
+    assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("nothing to finalize"));
 
     cluster.kill_all_and_restart().unwrap();
-    assert_serves_as_recorded(&cluster, FORMAT_VERSION, "restarted");
+    assert_serves_as_recorded(&cluster, "restarted");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests a rolling restart, and a rolling upgrade from the last release. Each member in turn is stopped with SIGTERM and
+//! Tests a rolling restart, and a rolling upgrade to a newer format. Each member in turn is stopped with SIGTERM and
 //! restarted under load. No query or event may fail, and no acknowledged write may be lost.
 
 use crate::backup::digests;
@@ -9,7 +9,7 @@ use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::grpc::BlockingClient;
 use docent_chaos::leaders::{self, GaugesByGroup};
 use docent_chaos::load::{LoadResult, open_loop_while};
-use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions, docent_binary};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use docent_types::codec::FORMAT_VERSION;
 use serde_json::{Value, json};
@@ -307,24 +307,11 @@ fn take_down_new_item(cluster: &TestCluster, node_index: usize, item_id: &str) -
     item
 }
 
-/// Writes through every node what format 34 stores differently, and asserts that the old layout is still used and that
-/// all replicas have the same bytes.
+/// Writes through every node, and asserts that all replicas have the same bytes. Each new format adds here what it
+/// stores differently.
 fn assert_old_format_is_written(cluster: &TestCluster, stage: &str) {
     for index in 0..cluster.nodes.len() {
-        let item = take_down_new_item(cluster, index, &format!("{stage}-{index}"));
-        assert_eq!(item.get("taken_down_at"), None, "{item}");
-        // An old node does not know the parameter, and a new one says what to do.
-        let (status, body) = cluster.client(index).get("/v1/items?title=recalled").unwrap();
-        assert!(status == 400 || body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
-        let row = json!({ "store_code": "north", "attributes": { "price": 1 } });
-        let (status, body) = cluster.client(index).patch("/v1/items/before", &row).unwrap();
-        assert!(status == 400 || body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
-        let (status, body) = cluster.client(index).post("/v1/collections", &json!({ "name": "outlet" })).unwrap();
-        if cluster.nodes[index].binary == docent_binary().unwrap() {
-            assert!(body.to_string().contains("docent upgrade finalize"), "{status}: {body}");
-        } else {
-            assert_eq!(status, 404, "{body}");
-        }
+        take_down_new_item(cluster, index, &format!("{stage}-{index}"));
     }
     let shard_count = digests(cluster).unwrap().len();
     println!("{stage}: the replicas of all {shard_count} shards have equal digests");
@@ -362,8 +349,8 @@ fn assert_cannot_go_back(member: &mut MemberProcess, old_binary: &Path) {
 /// Upgrades a cluster of the old binary, takes it back, upgrades it again and finalizes, all under load.
 fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, new_binary: &Path) {
     let old_format = cluster_status(cluster)["format"].as_u64().unwrap();
-    let new_format = u64::from(FORMAT_VERSION);
-    assert!(old_format < new_format, "both binaries have format {new_format}; choose an earlier release with PREV");
+    // Each release raises the format by at most one.
+    let new_format = old_format + 1;
 
     under_load(cluster, "upgrade", |cluster, traffic, gateways| {
         let mut lists = basket_lists(cluster);
@@ -413,10 +400,10 @@ fn assert_old_data_is_in_default_collection(cluster: &TestCluster, old_key: &str
 }
 
 #[test]
-#[ignore = "needs the binary of the last release in DOCENT_PREVIOUS; run `make test-upgrade`"]
-fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restored() {
+#[ignore = "needs binaries of two formats in DOCENT_PREVIOUS and DOCENT_NEXT; run `make test-upgrade`"]
+fn a_cluster_is_upgraded_to_the_next_format_under_load_and_its_backup_is_restored() {
     let old_binary = PathBuf::from(std::env::var_os("DOCENT_PREVIOUS").expect("DOCENT_PREVIOUS is not set"));
-    let new_binary = docent_binary().unwrap();
+    let new_binary = PathBuf::from(std::env::var_os("DOCENT_NEXT").expect("DOCENT_NEXT is not set"));
     let options = TestClusterOptions { binary: Some(old_binary.clone()), ..TestClusterOptions::default() };
     let mut cluster = TestCluster::start(&options).unwrap();
     seed_items(&cluster);
@@ -448,8 +435,12 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
     digests(&cluster).unwrap();
     drop(cluster);
 
-    let restored =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let restored = TestCluster::start(&TestClusterOptions {
+        coordinators: 1,
+        binary: Some(new_binary),
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     restored.run_cli(&["backup", "restore", backups.path().join("old").to_str().unwrap()]).unwrap();
     assert_eq!(digests(&restored).unwrap(), digests_at_backup);
     assert_eq!(sample_lists(&restored), lists_at_backup);

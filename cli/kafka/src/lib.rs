@@ -43,9 +43,9 @@ use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader}
 use docent_proto::v1;
 use docent_runtime::Supervisor;
 use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
+use docent_types::Error;
 use docent_types::collection::DEFAULT_COLLECTION_NAME;
 use docent_types::schema::AttributeSchema;
-use docent_types::{Error, ErrorKind};
 use group_member::GroupMember;
 use monitor::LagMonitor;
 use offsets::OffsetClient;
@@ -185,12 +185,8 @@ async fn prepare_topics(
 /// Returns the name of the collection that the flags or the key select, or `None` for the default one.
 async fn fetch_collection(cluster: &ClusterClient) -> Result<Option<String>, Error> {
     let request = v1::GetCollectionRequest { name: String::new(), without_usage: true };
-    match cluster.call_idempotent(GrpcClient::get_collection, request).await {
-        Ok(collection) => Ok(Some(collection.name).filter(|name| name != DEFAULT_COLLECTION_NAME)),
-        // Release 0.1.0 has no other collection.
-        Err(error) if error.kind == ErrorKind::Unsupported && cluster.collection().is_none() => Ok(None),
-        Err(error) => Err(error),
-    }
+    let collection = cluster.call_idempotent(GrpcClient::get_collection, request).await?;
+    Ok(Some(collection.name).filter(|name| name != DEFAULT_COLLECTION_NAME))
 }
 
 /// Repeats a call until the cluster responds.

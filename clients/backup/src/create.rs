@@ -19,7 +19,6 @@ use docent_storage::Location;
 use docent_storage::collection_folders::{COLLECTIONS_FOLDER, collection_folder};
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::BASE_FORMAT;
-use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::{Error, ErrorKind};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -78,7 +77,8 @@ async fn write_backup(
     let imports = imports.into_iter().map(Into::into).collect();
     // An upgrade may have been finalized during the download, and no record has a newer format than this.
     let format = fetch_format(cluster).await?;
-    let knows_collections = format >= u32::from(COLLECTIONS_FORMAT) && !placement.is_collection_key;
+    // A backup of a cluster of release 0.1.0 is the only way back to it, so that release must read the manifest.
+    let knows_collections = format > u32::from(BASE_FORMAT) && !placement.is_collection_key;
     let manifest = BackupManifest {
         format,
         id,

@@ -183,8 +183,7 @@ pub trait SnapshotSource: Send {
     /// Returns the next chunk, or `None` at the end. A chunk has about `max_bytes` bytes and must not be empty.
     fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StateMachineError>;
 
-    /// Returns true if the snapshot's file is compressed. The file is sent to other replicas as it is, and release
-    /// 0.1.0 cannot read a compressed one, so this must be false while a member may run that release.
+    /// Returns true if the snapshot's file is compressed. The file is sent to other replicas as it is.
     fn should_compress(&self) -> bool {
         false
     }

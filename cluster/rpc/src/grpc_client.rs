@@ -15,7 +15,7 @@ use docent_proto::transport::Envelope;
 use docent_proto::transport::internal_client::InternalClient;
 use docent_runtime::net::NetworkProvider;
 use docent_runtime::{BackgroundRuntime, Deadline};
-use docent_security::member_tls::{ConnectionKind, ExpectedPeer, MemberStream};
+use docent_security::member_tls::{ConnectionKind, ExpectedPeer, MemberStream, OTHER_PROTOCOL_REFUSAL};
 use docent_types::admission::CaFingerprint;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind, NodeId, Result};
@@ -161,7 +161,7 @@ impl GrpcPeerClient {
     ///
     /// # Errors
     /// `Unauthenticated` with the field `coordinators` if the peer is not a coordinator of this cluster, in which case
-    /// nothing was sent to it. Otherwise those of [`PeerClient::call`].
+    /// nothing was sent to it. `Unsupported` if it runs release 0.1.0. Otherwise those of [`PeerClient::call`].
     pub fn call_to_join<'a>(
         &'a self,
         addr: &'a str,
@@ -306,6 +306,9 @@ fn join_error(addr: &str, status: &tonic::Status) -> Error {
             None => error,
         };
     };
+    if reason.to_string() == OTHER_PROTOCOL_REFUSAL {
+        return Error::new(ErrorKind::Unsupported, format!("cannot join the coordinator at {addr}: {reason}"));
+    }
     let message = format!("{addr} is not a coordinator that this node trusts: {reason}");
     Error { field: Some("coordinators".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
 }

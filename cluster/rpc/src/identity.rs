@@ -34,7 +34,7 @@ impl ProcessIdentity {
             cluster: OnceLock::new(),
             node: OnceLock::new(),
             addresses: RwLock::default(),
-            cluster_format: AtomicU32::new(codec::BASE_FORMAT.into()),
+            cluster_format: AtomicU32::new(codec::MIN_CLUSTER_FORMAT.into()),
             last_rejected_format: AtomicU32::default(),
         }
     }
@@ -104,8 +104,8 @@ impl ProcessIdentity {
         let cluster_format = self.cluster_format.load(Ordering::Relaxed);
         if format < cluster_format {
             let message = format!(
-                "rejected a call from a member whose binary has format {format}, because the cluster has been \
-                 finalized at format {cluster_format}: run a newer docent on that member (docs/upgrades.md)"
+                "rejected a call from a member whose binary has format {format}, because the cluster is \
+                 at format {cluster_format}: run a newer docent on that member (docs/upgrades.md)"
             );
             if self.last_rejected_format.swap(format, Ordering::Relaxed) != format {
                 tracing::warn!("{message}");
@@ -149,14 +149,14 @@ mod tests {
         let identity = ProcessIdentity::new(Arc::new(SystemClock::default()));
         identity.set_cluster(ClusterId(7)).unwrap();
         let cluster_id = 7u128.to_be_bytes();
-        let old_format = u32::from(codec::BASE_FORMAT);
+        let old_format = u32::from(codec::MIN_CLUSTER_FORMAT);
         let new_format = old_format + 1;
         assert!(identity.check_caller(&cluster_id, old_format - 1, false).is_err());
         assert!(identity.check_caller(&cluster_id, old_format, false).is_ok());
         assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
 
-        identity.raise_cluster_format(codec::BASE_FORMAT + 1);
-        identity.raise_cluster_format(codec::BASE_FORMAT);
+        identity.raise_cluster_format(codec::MIN_CLUSTER_FORMAT + 1);
+        identity.raise_cluster_format(codec::MIN_CLUSTER_FORMAT);
 
         assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
         for allow_joining in [false, true] {

@@ -16,7 +16,7 @@ mod stream;
 mod tests;
 mod verifier;
 
-pub use handshake::{ConnectionKind, IncomingConnection};
+pub use handshake::{ConnectionKind, IncomingConnection, OTHER_PROTOCOL_REFUSAL};
 pub use stream::MemberStream;
 pub use verifier::ExpectedPeer;
 

@@ -4,12 +4,9 @@
 //! The logarithm of an item's click rate is a weighted sum of its [`ClickFeature`]s. Item shards compute that sum, stored
 //! recommendations keep its terms, and the clicks on them fit the next weights.
 
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use serde::{Deserialize, Serialize};
 use std::ops::{Index, IndexMut};
 
-/// The format from which a cluster counts exposure and ranks by it.
-pub const EXPOSURE_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// The number of days, including today (UTC), for which an impression or a served list counts.
 pub const EXPOSURE_DAYS: u32 = 28;
 

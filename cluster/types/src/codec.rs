@@ -28,10 +28,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The newest format that this binary reads and writes.
-pub const FORMAT_VERSION: u8 = NUMBERED_FIELDS_FORMAT;
+pub const FORMAT_VERSION: u8 = 34;
+
+/// The oldest format of a running cluster and of its members. Older data is only read (decision 0135).
+pub const MIN_CLUSTER_FORMAT: u8 = 34;
 
 /// The first format with field numbers.
-pub const NUMBERED_FIELDS_FORMAT: u8 = 34;
+const NUMBERED_FIELDS_FORMAT: u8 = 34;
 
 /// The format of the first release, and the oldest that this binary reads.
 ///

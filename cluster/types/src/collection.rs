@@ -2,7 +2,6 @@
 
 use crate::api_key::MAX_RATE_LIMIT;
 use crate::backup::RestoreState;
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
@@ -21,8 +20,6 @@ use std::sync::Arc;
 
 pub use crate::id::CollectionName;
 
-/// The format from which a cluster can have more than the default collection.
-pub const COLLECTIONS_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// The most collections in a cluster, including the default one and dropped ones that are not deleted yet.
 pub const MAX_COLLECTIONS: usize = 1_024;
 /// The most shards in all collections together. Each is a Raft group, and an entry in its nodes' heartbeats.

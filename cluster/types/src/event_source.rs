@@ -4,12 +4,9 @@
 //! empty. No release accepts that key from a client, so no logged event has the mark by accident. Clients see the entry
 //! as `docent.source = browser`, and an import of an export turns that into the mark again.
 
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use crate::event::Event;
 use crate::schema::Schema;
 
-/// The first format in which events are marked.
-pub const EVENT_SOURCE_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// The key of the mark in a stored context. It sorts before all other keys.
 pub const BROWSER_MARK_KEY: &str = "";
 /// The value of the mark if the event was a dislike when it was sent. A shard cannot read the schema while it applies a

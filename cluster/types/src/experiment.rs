@@ -5,7 +5,7 @@
 pub mod outliers;
 pub mod results;
 
-use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
+use crate::codec::FieldSince34;
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
@@ -245,14 +245,13 @@ impl ExperimentState {
         self.end.is_none()
     }
 
-    /// Returns what a shard must know to count the experiment in a cluster of this format.
-    pub fn count_request(&self, format: u8) -> CountRequest {
+    /// Returns what a shard must know to count the experiment.
+    pub fn count_request(&self) -> CountRequest {
         CountRequest {
             id: self.id,
             arm_count: self.arms.len(),
             attribution: self.definition.attribution.clone(),
             has_ended: !self.is_running(),
-            wants_details: format >= NUMBERED_FIELDS_FORMAT,
         }
     }
 }
@@ -265,9 +264,6 @@ pub struct CountRequest {
     pub attribution: AttributionRules,
     /// If true, a count that was cached while the experiment ran is too old.
     pub has_ended: bool,
-    /// Whether the response may have more than the sums of the arms, which is all that the first release reads.
-    #[serde(with = "FieldSince34::<5>")]
-    pub wants_details: bool,
 }
 
 /// A change of the experiments in the cluster metadata. Times are by the proposer's clock.

@@ -202,8 +202,7 @@ pub struct HealthProblem {
     pub member: Option<NodeId>,
     /// A description of the problem and its consequences, for the operator.
     pub message: String,
-    /// The affected collection, or `None` for a problem of the whole cluster. It is always `None` until the upgrade from
-    /// 0.1.0 is finalized.
+    /// The affected collection, or `None` for a problem of the whole cluster.
     #[serde(with = "FieldSince34::<5>")]
     pub collection: Option<CollectionId>,
 }

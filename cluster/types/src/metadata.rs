@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-// `layout` implements the traits, and calls the derived code once the upgrade from 0.1.0 is finalized.
+// `layout` implements the traits, because it also reads the layout of release 0.1.0.
 #[serde(remote = "Self")]
 pub struct ClusterMetadata {
     /// The index of the last coordinator log entry that was applied to this state.

@@ -7,7 +7,6 @@ mod vector_chunk;
 
 pub use vector_chunk::{VectorRow, encode_vector_chunk, vector_rows};
 
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::MAX_BATCH_SIZE;
@@ -18,8 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The format from which models can be imported.
-pub const MODEL_IMPORT_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// The most numbers in an imported vector.
 pub const MAX_IMPORTED_DIM: u16 = 1_024;
 /// The largest magnitude of such a number. Sums of their products then stay finite in `f32`.

@@ -1,11 +1,8 @@
 //! The age of a write, by which a shard keeps one that has waited from replacing a newer one (decision 0111).
 
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use crate::error::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
-/// The format from which shards are told of late writes, mark deleted events and record what imports confirm.
-pub const LATE_WRITES_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// A write that has waited this long is *late*. All replicas must use the same value.
 pub const MIN_LATE_DELAY_MS: i64 = 200;
 /// A write that has waited this long is *very late*. A busy node can cause any shorter delay. All replicas must use the

@@ -8,8 +8,8 @@ use super::{
 use docent_placement::initial::{CandidateNode, place_in_collection, place_shards, slot_ranges};
 use docent_placement::moves::ShardAssignment;
 use docent_types::collection::{
-    COLLECTIONS_FORMAT, CollectionChange, CollectionLimits, CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS,
-    MAX_DROP_KEEP_MS, PendingDrop,
+    CollectionChange, CollectionLimits, CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS, MAX_DROP_KEEP_MS,
+    PendingDrop,
 };
 use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -24,7 +24,6 @@ const COLLECTIONS_WITH_FULL_HISTORY: usize = 50;
 
 impl CoordinatorState {
     pub(super) fn change_collections(&mut self, index: u64, change: CollectionChange, now_ms: i64) -> ApplyResult {
-        self.metadata.require_format(COLLECTIONS_FORMAT, "a change of collections")?;
         match change {
             CollectionChange::Create { name, pseudonym_scope, limits, user_shards, item_shards } => {
                 let new = CollectionState { name, pseudonym_scope, limits, created_ms: now_ms, ..Default::default() };

@@ -37,7 +37,7 @@ pub enum CoordinatorCommand {
     Join(JoinCommand),
     /// Records the binary that a member runs.
     RecordBuild { member: NodeId, build: BuildInfo },
-    /// Sets the format of a new cluster. Has no effect once the cluster has one.
+    /// Sets the format of a new cluster, or of one that release 0.1.0 has left. Has no effect on any other.
     InitializeFormat(u8),
     /// Raises the cluster's format to the newest one among the members, provided that all of them support it.
     FinalizeUpgrade,
@@ -227,7 +227,7 @@ pub enum CoordinatorCommand {
     AbandonSplit { parent: ShardId, split: SplitId },
     /// Applies one record of a backup's serving state.
     RestoreServingRecord(ServingRecord),
-    /// Begins a timeline with a random id. From format 34 on, it is each leader's first command.
+    /// Begins a timeline with a random id. It is each leader's first command.
     BeginTimeline { id: u64, now_ms: i64 },
     /// Applies a command within one collection. A command that is not wrapped acts in the collection of the shard or
     /// key that it names, and otherwise in the default one.
@@ -245,7 +245,7 @@ pub enum CoordinatorCommand {
 }
 
 impl CoordinatorCommand {
-    /// Makes a command about one collection act in `collection`. For the default one it keeps the bytes of 0.1.0.
+    /// Makes a command about one collection act in `collection`. The default one needs no wrapper.
     pub fn in_collection(self, collection: CollectionId) -> CoordinatorCommand {
         if collection.is_default() {
             return self;

@@ -10,7 +10,6 @@ use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{JobState, ModelActivation, ModelState, RegisteredModel, reloading_error};
-use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::{Error, NodeId, ShardId};
 
 impl CollectionEditor<'_> {
@@ -60,7 +59,7 @@ impl CollectionEditor<'_> {
         let schedule = self.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
         if let Some(scheduled) = schedule {
             self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
-            model.is_scheduled = self.cluster.format() >= MODEL_IMPORT_FORMAT;
+            model.is_scheduled = self.cluster.is_format_initialized();
         }
         if let Some(upload) = model.settings.upload_id() {
             self.collection_mut().model_uploads.remove(&upload);

@@ -3,7 +3,7 @@
 use super::*;
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionChange, CollectionName, CollectionState};
+use docent_types::collection::{CollectionChange, CollectionName, CollectionState};
 use docent_types::metadata::*;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::study::{SearchDimension, SearchRange, Study};
@@ -96,7 +96,7 @@ impl MetadataFixture {
     /// Like `with_nodes`, but with `count` more collections, named `c1`, `c2` and so on after their ids.
     pub(crate) fn with_collections(nodes: u64, count: u32) -> MetadataFixture {
         let mut log = MetadataFixture::with_nodes(nodes);
-        log.expect_ok(CoordinatorCommand::InitializeFormat(COLLECTIONS_FORMAT));
+        log.expect_ok(CoordinatorCommand::InitializeFormat(codec::FORMAT_VERSION));
         for number in 1..=count {
             log.expect_ok(create_command(&format!("c{number}")));
         }
@@ -367,7 +367,7 @@ fn with_large_rollback_target() -> MetadataFixture {
     }
     let collection = log.state.metadata_mut().collections.default_collection_mut();
     collection.models.get_mut(&1).unwrap().parts[0].bytes = 1 << 30;
-    log.state.metadata_mut().upgrade.finalized_format = Some(docent_types::codec::NUMBERED_FIELDS_FORMAT);
+    log.state.metadata_mut().upgrade.finalized_format = Some(codec::FORMAT_VERSION);
     log
 }
 
@@ -717,7 +717,6 @@ proptest! {
             prop_assert_eq!(whole.apply(index, command), resumed.apply(index, decoded));
         }
         prop_assert_eq!(&whole, &resumed);
-        prop_assert_eq!(codec::format_of(&codec::encode(&whole)), codec::BASE_FORMAT);
         prop_assert_eq!(codec::encode(&whole), codec::encode(&resumed));
         prop_assert_eq!(codec::decode("state", &codec::encode_numbered(&whole)), Ok(resumed));
     }

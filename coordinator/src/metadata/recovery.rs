@@ -2,7 +2,7 @@
 
 use super::bookkeeping::CollectionBookkeeping;
 use super::{Bookkeeping, CommandEffect, CommandOutput, CoordinatorState};
-use docent_types::codec::{self, NUMBERED_FIELDS_FORMAT};
+use docent_types::codec;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, GENERATION_SHIFT};
 use docent_types::{NodeId, Result};
@@ -22,10 +22,8 @@ impl CoordinatorState {
 
     /// Copies the bookkeeping into the metadata, so that every node stores it.
     pub(super) fn publish_bookkeeping(&mut self) {
-        if self.metadata.format() >= NUMBERED_FIELDS_FORMAT {
-            let encoded = codec::encode(&self.bookkeeping).to_vec();
-            self.metadata_mut().bookkeeping = encoded;
-        }
+        let encoded = codec::encode(&self.bookkeeping).to_vec();
+        self.metadata_mut().bookkeeping = encoded;
     }
 
     /// Returns the first state of `generation`, which continues `metadata`.
@@ -55,9 +53,7 @@ impl CoordinatorState {
         }
         bookkeeping.skip_numbers(&metadata);
 
-        if metadata.format() >= NUMBERED_FIELDS_FORMAT {
-            metadata.begin_timeline(timeline, now_ms);
-        }
+        metadata.begin_timeline(timeline, now_ms);
         metadata.index = generation << GENERATION_SHIFT;
         let mut state = CoordinatorState { metadata: Arc::new(metadata), bookkeeping };
         state.publish_bookkeeping();
@@ -73,10 +69,7 @@ impl Bookkeeping {
         self.last_node_id = node_ids.fold(self.last_node_id, u64::max).saturating_add(skipped);
         let job_ids = metadata.jobs().map(|(_, job)| job.id);
         self.last_job_id = job_ids.fold(self.last_job_id, u64::max).saturating_add(skipped);
-        // The counter must stay unset while the cluster may have the format of 0.1.0.
-        if self.last_collection_id > 0 {
-            self.last_collection_id = self.last_collection_id.saturating_add(SKIPPED_NUMBERS);
-        }
+        self.last_collection_id = self.last_collection_id.saturating_add(SKIPPED_NUMBERS);
         for collection in metadata.collections.iter() {
             self.collection_mut(collection.id).skip_numbers(collection);
         }
@@ -112,20 +105,23 @@ mod tests {
     #[test]
     fn a_recovered_state_keeps_its_format_and_its_nodes_and_reuses_no_number() {
         let import = ImportEntry { source: "csv f".to_owned(), ..ImportEntry::default() };
-        for format in [codec::BASE_FORMAT, NUMBERED_FIELDS_FORMAT] {
+        for format in [codec::BASE_FORMAT, codec::FORMAT_VERSION] {
             let mut lost = MetadataFixture::with_nodes(2);
             lost.expect_ok(CoordinatorCommand::InitializeFormat(format));
             lost.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
-            let on_node = ClusterMetadata::clone(lost.state.metadata());
+            let mut on_node = ClusterMetadata::clone(lost.state.metadata());
+            if format == codec::BASE_FORMAT {
+                on_node.bookkeeping.clear();
+            }
             let position = on_node.position();
             let lost_version = lost.train(TrainSettings::default());
 
             let state = CoordinatorState::default().recovered(on_node, &[(NodeId(101), 1)], 1, 7, 0).unwrap();
 
-            assert_eq!(codec::format_of(&codec::encode(&state)), format);
+            assert_eq!(state.metadata().upgrade.finalized_format, Some(format));
             assert!(state.metadata().includes(position));
             assert!(state.authenticate_node(NodeId(101), 1).is_ok());
-            assert_eq!(state.authenticate_node(NodeId(102), 2).is_ok(), format == NUMBERED_FIELDS_FORMAT);
+            assert_eq!(state.authenticate_node(NodeId(102), 2).is_ok(), format == codec::FORMAT_VERSION);
             let mut recovered = MetadataFixture { index: state.metadata().index, state };
             assert!(recovered.train(TrainSettings::default()) > lost_version);
             let next_import = recovered.expect_ok(CoordinatorCommand::RecordImport(import.clone()));

@@ -56,10 +56,7 @@ fn desired_moves(log: &MetadataFixture) -> Vec<moves::DesiredMove> {
 }
 
 #[test]
-fn a_collection_needs_a_finalized_upgrade_and_a_majority_of_its_nodes() {
-    let error = MetadataFixture::with_nodes(3).apply(create_command("shop")).unwrap_err();
-    assert!(error.message.contains("upgrade finalize"), "{error}");
-
+fn a_collection_needs_a_majority_of_its_nodes() {
     let mut log = MetadataFixture::with_collections(3, 0);
     log.expect_ok(SetAlive(vec![(NodeId(101), false)]));
     log.expect_ok(create_command("shop"));

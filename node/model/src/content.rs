@@ -159,17 +159,14 @@ struct ItemWeights {
 
 impl Vocabulary {
     /// Builds the vocabulary of a catalog from the `counts` of all its terms and from a random `sample` of its
-    /// `trained_count` trained items. Each term gets about `max_champions` champions at most. If `untrained` is `None`,
-    /// the vocabulary is that of 0.1.0, without an extension.
+    /// `trained_count` trained items. Each term gets about `max_champions` champions at most.
     pub fn fit(
         counts: TermCounts,
         trained_count: usize,
         sample: &[SampledItem<'_>],
-        untrained: Option<UntrainedItems<'_>>,
+        untrained: UntrainedItems<'_>,
         max_champions: u32,
     ) -> Vocabulary {
-        let is_extended = untrained.is_some();
-        let untrained = untrained.unwrap_or_default();
         let item_count = trained_count + untrained.count;
         // The larger exponent suits content that complements other channels. Alone, it does better with the usual one.
         let idf_exponent = if trained_count == 0 { 1.0 } else { 1.5 };
@@ -181,14 +178,11 @@ impl Vocabulary {
         let term_limit = item_count.clamp(MIN_TERM_LIMIT, MAX_TERM_LIMIT);
         let dropped_term_count = counts.len().saturating_sub(term_limit) as u64;
         counts.truncate(term_limit);
-        let mut extension = None;
-        if is_extended {
-            counts.sort_by_key(|(hash, _)| hash & FRAGMENT_BIT);
-            extension = Some(VocabularyExtension {
-                whole_term_count: counts.partition_point(|(hash, _)| hash & FRAGMENT_BIT == 0) as u32,
-                unknown_idf: idf(power((item_count + 1) as f64, 1.0 / 3.0)),
-            });
-        }
+        counts.sort_by_key(|(hash, _)| hash & FRAGMENT_BIT);
+        let extension = Some(VocabularyExtension {
+            whole_term_count: counts.partition_point(|(hash, _)| hash & FRAGMENT_BIT == 0) as u32,
+            unknown_idf: idf(power((item_count + 1) as f64, 1.0 / 3.0)),
+        });
 
         let mut terms = Vec::with_capacity(counts.len());
         for (number, (hash, count)) in (0..).zip(&counts) {
@@ -431,14 +425,20 @@ mod tests {
             let popularity_factor = popularity_factor(item as u32, 0);
             sample.push(SampledItem { terms, row: rows[item % 2], popularity_factor });
         }
-        Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), terms.len(), &sample, None, max_champions)
+        Vocabulary::fit(
+            TermCounts::from_items(terms.iter(), 1.0),
+            terms.len(),
+            &sample,
+            UntrainedItems::default(),
+            max_champions,
+        )
     }
 
     #[test]
     fn unknown_terms_match_each_other_and_do_not_drown_the_known_ones() {
         let terms: Vec<TermFrequencies> = (0..20).map(|item| vec![(item % 4, 1.0), (FRAGMENT_BIT, 1.0)]).collect();
         let untrained = UntrainedItems { count: terms.len(), sample: &terms };
-        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], Some(untrained), u32::MAX);
+        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], untrained, u32::MAX);
         assert!(vocabulary.is_valid(64));
         assert_eq!((vocabulary.whole_term_count(), vocabulary.term_count()), (4, 5));
 
@@ -468,8 +468,14 @@ mod tests {
     #[test]
     fn terms_beyond_the_limit_are_counted() {
         let counts = TermCounts((0..MIN_TERM_LIMIT as u64 + 5).map(|hash| (hash, 2)).collect());
-        assert_eq!(Vocabulary::fit(counts.clone(), 10, &[], None, u32::MAX).dropped_term_count(), 5);
-        assert_eq!(Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], None, u32::MAX).dropped_term_count(), 0);
+        assert_eq!(
+            Vocabulary::fit(counts.clone(), 10, &[], UntrainedItems::default(), u32::MAX).dropped_term_count(),
+            5
+        );
+        assert_eq!(
+            Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], UntrainedItems::default(), u32::MAX).dropped_term_count(),
+            0
+        );
     }
 
     #[test]

@@ -12,11 +12,9 @@ use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::experiment::ExperimentState;
 use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
-use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
@@ -124,9 +122,6 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let collection = backend.collection();
 
         docent_types::context::validate(&request.context)?;
-        if request.user_vector.is_some() {
-            metadata.require_format(MODEL_IMPORT_FORMAT, "user_vector")?;
-        }
         let scenario_names = scenario_names(request, assignment);
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
@@ -136,10 +131,8 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             return Err(error.with_field_prefix("store"));
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
-        rules.check_cluster_format(metadata)?;
         if let Some(scores) = &request.candidate_scores {
             validate_candidate_scores(request, scores)?;
-            metadata.require_format(NUMBERED_FIELDS_FORMAT, "candidate_scores")?;
         } else if request.rules.personalization.is_some() {
             rules.warnings.push("personalization has no effect without candidate_scores".to_owned());
         }

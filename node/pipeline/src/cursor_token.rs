@@ -2,12 +2,11 @@
 //!
 //! The counts of caps name attribute values that the client may not be allowed to see. It could test its guesses by
 //! reading a token or by writing one, so a token with counts is encrypted and authenticated. Any other token holds only
-//! what the client has received. Nodes of 0.1.0 read only plain tokens, so this begins when the upgrade is finalized.
+//! what the client has received.
 //! Outside the default collection every token is sealed, which binds it to its collection.
 
 use crate::backend::PipelineBackend;
 use docent_rules::cursor::PageCursor;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::{Error, Result};
 
 /// Returns the token of a cursor, or `None` if it would be too long.
@@ -39,6 +38,5 @@ pub(crate) fn decode(backend: &impl PipelineBackend, token: &str, warnings: &mut
 }
 
 fn must_be_sealed(backend: &impl PipelineBackend, cursor: &PageCursor) -> bool {
-    !backend.collection().id.is_default()
-        || (cursor.has_cap_counts() && backend.metadata().format() >= NUMBERED_FIELDS_FORMAT)
+    !backend.collection().id.is_default() || cursor.has_cap_counts()
 }

@@ -9,7 +9,7 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::RetrievalSource;
 use docent_scoring::terms::clicks::ClickEvidence;
 use docent_types::ItemId;
-use docent_types::click_model::{ClickPrediction, ClickVector, EXPOSURE_FORMAT};
+use docent_types::click_model::{ClickPrediction, ClickVector};
 use docent_types::query::{FeatureContribution, QuerySubject, RecommendedItem};
 
 /// A user's random choices stay the same for this long, so that a reload shows the same items.
@@ -24,9 +24,6 @@ pub(crate) fn click_search(
     first_channel: &CandidateChannel,
     user_exposure: Option<EncodedQuery>,
 ) -> Option<ClickSearch> {
-    if context.backend.metadata().format() < EXPOSURE_FORMAT {
-        return None;
-    }
     let subject = match &context.request.subject {
         QuerySubject::User(user_id) | QuerySubject::Basket(_, Some(user_id)) => user_id.as_str(),
         QuerySubject::Basket(events, None) => events.last().map_or("", |event| event.item_id.as_str()),

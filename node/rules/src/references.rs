@@ -10,10 +10,8 @@ use crate::filter::{FilterClause, ItemFilter, Predicate, ReferenceComparison};
 use crate::formula::BoostFormula;
 use crate::rules::CompiledRules;
 use crate::value_kinds::ValueKind;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::Item;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{Error, ErrorKind, Result};
@@ -86,22 +84,6 @@ impl CompiledRules {
     pub fn names_viewed_field(&self, name: &str) -> bool {
         let field_name = name.strip_prefix(VIEWED_ITEM_PREFIX);
         field_name.is_some_and(|field_name| self.references().contains(&RuleReference::ViewedItem(field_name)))
-    }
-
-    /// Checks that every member of the cluster can parse and evaluate these rules.
-    ///
-    /// # Errors
-    /// `Conflict`, naming the field, if they have syntax that 0.1.0 lacks and the upgrade is not finalized.
-    pub fn check_cluster_format(&self, metadata: &ClusterMetadata) -> Result<()> {
-        if self.formula.is_some() {
-            let support = metadata.require_format(NUMBERED_FIELDS_FORMAT, "a boost formula");
-            support.map_err(|error| error.with_field_prefix("boost_formula"))?;
-        }
-        if !self.all_clauses().any(needs_format_34) {
-            return Ok(());
-        }
-        let feature = "a filter with item.NAME, history, all(...), `under` or a text before `in`";
-        metadata.require_format(NUMBERED_FIELDS_FORMAT, feature).map_err(|error| error.with_field_prefix("filter"))
     }
 
     /// Returns these rules with values in place of the references. Their `warnings` are only those that this causes.
@@ -190,17 +172,6 @@ impl CompiledRules {
         let reserves = self.reserves.iter().map(|(filter, _)| filter);
         let filters = boosts.chain(reserves).chain([&self.scan_filter.filter]);
         filters.flat_map(ItemFilter::clauses).chain(self.formula.iter().flat_map(BoostFormula::clauses))
-    }
-}
-
-/// Returns true if 0.1.0 cannot parse the clause. On the left side, it reads a plain `item.NAME` as an attribute.
-fn needs_format_34(clause: &FilterClause) -> bool {
-    match (&clause.operand.field, &clause.predicate) {
-        (_, Predicate::ViewedItem(..) | Predicate::History(..) | Predicate::Under(_)) => true,
-        (_, Predicate::OnlyTextIn(_) | Predicate::User(_, ReferenceComparison::OnlyTextIn)) => true,
-        (ItemField::Literal(_), _) => true,
-        (ItemField::ViewedItem(name), _) => name.starts_with('`'),
-        _ => false,
     }
 }
 
@@ -448,19 +419,6 @@ mod tests {
         let request = BusinessRules { boost, ..BusinessRules::default() };
         let context = ParseContext { attribute_types: &AttributeTypes::new(), now_ms: 0 };
         CompiledRules::new(&request, &BusinessRules::default(), context)
-    }
-
-    #[test]
-    fn only_syntax_that_the_first_release_lacks_waits_for_the_finalization() {
-        let mut metadata = ClusterMetadata::default();
-        metadata.upgrade.finalized_format = None;
-        for text in ["a < item.a", "id in history", "all(a) in ['b']", "all(a) in user.a", "'a' in user.a", "item.`a`"]
-        {
-            let error = compile_boost(text).unwrap().check_cluster_format(&metadata).unwrap_err();
-            assert_eq!(error.kind, ErrorKind::Conflict, "{text}");
-        }
-        let released = compile_boost("all and history == 'a' and id in user.history and item.a > 1").unwrap();
-        released.check_cluster_format(&metadata).unwrap();
     }
 
     #[test]

@@ -94,7 +94,6 @@ impl LatestCounts {
         previous.schema_revision == input.schema_revision
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
-            && previous.has_exposure_format == input.has_exposure_format
             // Exposure decays by whole days.
             && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
             && baseline.applied_index >= changed.incomplete_through
@@ -146,8 +145,6 @@ pub struct CountInput {
     /// See [`CountedProducts::generation`].
     pub products_generation: u64,
     pub layout: BucketLayout,
-    /// See [`CountRules::has_exposure_format`].
-    pub has_exposure_format: bool,
 }
 
 /// A state of the store that may be kept for minutes.

@@ -33,10 +33,8 @@ impl ExposureGauges {
             let started_at = Instant::now();
             let with_bursts = false;
             let report = ExposureReport::gather(&gateway, with_bursts).await;
-            is_complete = report.as_ref().is_some_and(|report| report.missing_shards.is_empty());
-            if let Some(report) = report {
-                self.0.lock().insert(collection.id, report);
-            }
+            is_complete = report.missing_shards.is_empty();
+            self.0.lock().insert(collection.id, report);
 
             let node_count = gateway.newest_metadata().nodes.len() as u32;
             let affordable_interval = started_at.elapsed() * REFRESH_TIME_DIVISOR * node_count;

@@ -253,9 +253,8 @@ impl ShardService {
                     clock: self.clock.clone(),
                     threads: self.threads,
                 };
-                let wants_details = request.wants_details;
                 let counts = counter.count(&replica, users, request, deadline).await?;
-                Ok(ShardResponse::ExperimentCounts(if wants_details { counts } else { counts.without_details() }))
+                Ok(ShardResponse::ExperimentCounts(counts))
             }
 
             // Listings.
@@ -612,13 +611,8 @@ impl ShardService {
         let model_version = batch[0].request.scanned_version();
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
-        let mut is_stale = self.staleness.check(&replica)?;
-        let mut has_incomplete_counts = items.serving.ranks_by_incomplete_counts(model_version);
-        // A gateway of the previous release knows only one way in which hits can be degraded.
-        if has_incomplete_counts && self.popularity_counter.cluster_format() < codec::NUMBERED_FIELDS_FORMAT {
-            is_stale = true;
-            has_incomplete_counts = false;
-        }
+        let is_stale = self.staleness.check(&replica)?;
+        let has_incomplete_counts = items.serving.ranks_by_incomplete_counts(model_version);
         let applied_index = replica.group.applied_index();
 
         let started_at = tokio::time::Instant::now();

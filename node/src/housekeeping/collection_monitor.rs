@@ -108,7 +108,7 @@ impl CollectionMonitor {
     /// Returns the revisions of the shards whose leaders respond.
     async fn fetch_revisions(&self) -> BTreeMap<ShardId, u64> {
         let metadata = self.gateway.newest_metadata();
-        // A single collection is polled as cheaply by its own tasks, and its cluster may have nodes of release 0.1.0.
+        // A single collection is polled as cheaply by its own tasks.
         if metadata.collections.has_only_default() {
             return BTreeMap::new();
         }

@@ -79,7 +79,7 @@ impl RecommendationExpiry {
         let metadata = self.cluster_metadata.borrow().clone();
         let collection = metadata.collections.require(replica.shard_id.collection)?;
         let schema = collection.schema.clone();
-        let mut before_ms = collection.recommendation_retention_start_ms(&metadata, now_ms).unwrap_or(now_ms);
+        let mut before_ms = schema.recommendation_retention_start_ms(now_ms);
         if let Some(removed_ms) = section_removed_ms
             && schema.recommendations.is_none()
             && (0..REMOVAL_RETRY_MS).contains(&(now_ms - removed_ms))
@@ -105,14 +105,14 @@ impl RecommendationExpiry {
 /// The settings on whose change a sweep starts at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct RetentionSettings {
-    keep_days: Option<u32>,
+    keep_days: u32,
     /// True if the schema has a `[recommendations]` section.
     is_declared: bool,
 }
 
 fn retention_settings(cluster_metadata: &ClusterMetadata) -> BTreeMap<CollectionId, RetentionSettings> {
     let settings = cluster_metadata.collections.iter().map(|collection| {
-        let keep_days = collection.recommendation_keep_days(cluster_metadata);
+        let keep_days = collection.schema.recommendation_keep_days();
         (collection.id, RetentionSettings { keep_days, is_declared: collection.schema.recommendations.is_some() })
     });
     settings.collect()

@@ -14,14 +14,11 @@ use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
 use docent_shard::popularity_counts::BucketLayout;
-use docent_types::click_model::EXPOSURE_FORMAT;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, UserId};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::sync::watch;
 
 /// While events keep arriving, counting at every request may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
 const CPU_BUDGET_DIVISOR: u32 = 50;
@@ -49,7 +46,6 @@ const CONCURRENT_COUNTS: usize = 2;
 #[derive(Clone)]
 pub struct PopularityCounter {
     hasher: SlotHasher,
-    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
 
     threads: BlockingExecutor,
     clock: Arc<dyn Clock>,
@@ -57,27 +53,8 @@ pub struct PopularityCounter {
 }
 
 impl PopularityCounter {
-    /// Creates a counter that interprets events under the schema in `cluster_metadata`.
-    pub fn new(
-        hasher: SlotHasher,
-        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
-
-        threads: BlockingExecutor,
-        clock: Arc<dyn Clock>,
-    ) -> PopularityCounter {
-        PopularityCounter {
-            hasher,
-            cluster_metadata,
-
-            threads,
-            clock,
-            permits: Arc::new(Semaphore::new(CONCURRENT_COUNTS)),
-        }
-    }
-
-    /// Returns the format in which the cluster exchanges counts and hits.
-    pub(crate) fn cluster_format(&self) -> u8 {
-        self.cluster_metadata.borrow().format()
+    pub fn new(hasher: SlotHasher, threads: BlockingExecutor, clock: Arc<dyn Clock>) -> PopularityCounter {
+        PopularityCounter { hasher, threads, clock, permits: Arc::new(Semaphore::new(CONCURRENT_COUNTS)) }
     }
 
     /// Counts the shard if that is due, and returns the counts that the caller lacks. `led_shard_count` is the number of
@@ -104,7 +81,6 @@ impl PopularityCounter {
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
         let schema = collection.state().schema.clone();
-        let has_exposure_format = self.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT;
         let layout = BucketLayout::at(self.clock.now_ms());
         let products = self.current_products(collection, &mut budget_used_until);
         let input = CountInput {
@@ -112,7 +88,6 @@ impl PopularityCounter {
             schema_revision: schema.revision,
             products_generation: products.generation,
             layout,
-            has_exposure_format,
         };
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
         let popularity = users.services.get::<ShardPopularity>();
@@ -130,13 +105,7 @@ impl PopularityCounter {
                     .run_blocking(move || {
                         let _permit = permit;
                         let started_at = counter.clock.monotonic();
-                        let rules = CountRules {
-                            hasher: counter.hasher,
-                            schema: &schema,
-                            layout,
-                            products: &products,
-                            has_exposure_format,
-                        };
+                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
                         let popularity = users.services.get::<ShardPopularity>();
                         let method = popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();
@@ -179,7 +148,6 @@ impl PopularityCounter {
             schema_revision: state.schema.revision,
             products_generation: products.generation,
             layout: BucketLayout::at(self.clock.now_ms()),
-            has_exposure_format: self.cluster_format() >= EXPOSURE_FORMAT,
         };
         let pin_state = || self.pin_state(replica).ok().filter(|pinned| pinned.applied_index == recorded_index);
         if !users.services.get::<ShardPopularity>().confirm_current(input, self.clock.monotonic(), pin_state) {

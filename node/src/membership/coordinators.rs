@@ -155,9 +155,6 @@ impl RemoteCoordinators {
     /// Encodes a request so that coordinators refuse it if they lack this node's metadata.
     fn encode_with_position(&self, request: &CoordinatorRequest) -> Bytes {
         let metadata = self.local_metadata.borrow().clone();
-        if metadata.format() < codec::NUMBERED_FIELDS_FORMAT {
-            return request.encode();
-        }
         CoordinatorRequest::AtPosition { position: metadata.position(), request: request.encode().to_vec() }.encode()
     }
 
@@ -282,7 +279,7 @@ pub(super) fn is_untrusted_coordinator(error: &Error) -> bool {
 
 /// Returns true if the error shows a member that the coordinators are empty, an old copy, or another cluster's.
 pub(super) fn is_from_foreign_coordinators(error: &Error) -> bool {
-    // Below format 34, requests carry no position, and such coordinators can only say that they do not know the node.
+    // A position from release 0.1.0 has no timeline, so such coordinators may notice only that the node is unknown.
     let is_unknown_member = error.field.as_deref() == Some(UNKNOWN_MEMBER_FIELD);
     is_outdated_metadata_error(error) || is_untrusted_coordinator(error) || is_unknown_member
 }
@@ -550,7 +547,7 @@ impl HeartbeatSender {
         for (id, types) in self.gateway.undeclared_types() {
             reports.entry(id).or_default().undeclared_types = types;
         }
-        let mut heartbeat = Heartbeat {
+        Heartbeat {
             node: self.node,
             build: Some(self.build.clone()),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
@@ -563,12 +560,8 @@ impl HeartbeatSender {
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
             stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
-            ..Heartbeat::default()
-        };
-        for (id, report) in reports {
-            heartbeat.set_collection_report(id, report);
+            collection_reports: reports,
         }
-        heartbeat
     }
 
     /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.

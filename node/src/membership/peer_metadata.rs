@@ -11,7 +11,7 @@ use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes}
 use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{GrpcPeerClient, PeerClient, RpcHandler};
 use docent_runtime::Deadline;
-use docent_types::codec::{self, NUMBERED_FIELDS_FORMAT};
+use docent_types::codec;
 use docent_types::metadata::{ClusterMetadata, MetadataPosition};
 use docent_types::placement::NodeState;
 use docent_types::{ErrorKind, NodeId, Result};
@@ -66,9 +66,6 @@ impl PeerMetadataPoller {
     /// `Unsupported` if the cluster has a newer format than this binary.
     pub(crate) async fn poll(&self) -> Result<()> {
         let current = self.publisher.borrow().clone();
-        if current.format() < NUMBERED_FIELDS_FORMAT {
-            return Ok(());
-        }
         let mut calls = Vec::new();
         for node in current.nodes.values() {
             if node.state != NodeState::Removed && Some(node.id) != self.peers.identity().node() {

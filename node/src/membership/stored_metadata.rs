@@ -1,13 +1,13 @@
 //! Keeps the node's copy of the cluster metadata on disk, with one record for each collection.
 //!
-//! An update rewrites only the records that have changed, in one atomic write. Until the upgrade from 0.1.0 is
-//! finalized, everything is in one record, as that release expects.
+//! An update rewrites only the records that have changed, in one atomic write. Release 0.1.0 kept everything in one
+//! record, which the first update replaces.
 
 use crate::internal_error;
 use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_runtime::threads::block_in_place_if;
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState};
+use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Error, ErrorKind, Result, codec};
 use serde::de::DeserializeOwned;
@@ -31,8 +31,12 @@ fn collection_key(id: CollectionId) -> String {
 /// Returns the cluster metadata that this node last stored, which is empty if the node is new.
 pub fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> {
     let mut metadata: ClusterMetadata = meta_store.get(CLUSTER_KEY).map_err(internal_error)?.unwrap_or_default();
-    if metadata.format() >= COLLECTIONS_FORMAT {
-        let manifest: MetadataManifest = read_record(meta_store, MANIFEST_KEY)?;
+    let manifest: Option<MetadataManifest> = if metadata.is_format_initialized() {
+        Some(read_record(meta_store, MANIFEST_KEY)?)
+    } else {
+        meta_store.get(MANIFEST_KEY).map_err(internal_error)?
+    };
+    if let Some(manifest) = manifest {
         metadata.index = manifest.index;
         for id in manifest.collections {
             metadata.collections.insert(read_record(meta_store, &collection_key(id))?);
@@ -59,7 +63,7 @@ pub fn store_metadata(meta_store: &LocalMetaStore, current: &ClusterMetadata, ne
 /// Returns the records to write, of which an empty one is to be removed.
 pub fn changed_records(current: &ClusterMetadata, next: &ClusterMetadata) -> Vec<(String, Bytes)> {
     let mut records = Vec::new();
-    let is_rewrite = next.format() != current.format() || next.generation() != current.generation();
+    let is_rewrite = !current.is_format_initialized() || next.generation() != current.generation();
     if is_rewrite || next.differs_outside_collections(current) {
         records.push((CLUSTER_KEY.to_owned(), codec::encode(&next.without_collections())));
     }
@@ -74,9 +78,6 @@ pub fn changed_records(current: &ClusterMetadata, next: &ClusterMetadata) -> Vec
         return records;
     }
 
-    if next.format() < COLLECTIONS_FORMAT {
-        return vec![(CLUSTER_KEY.to_owned(), codec::encode(next))];
-    }
     let collections = next.collections.iter().map(|collection| collection.id).collect();
     records.push((MANIFEST_KEY.to_owned(), codec::encode(&MetadataManifest { index: next.index, collections })));
     records

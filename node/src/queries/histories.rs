@@ -18,7 +18,6 @@ use docent_shard::exposure::RecentExposureEvents;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
-use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, UserId};
@@ -162,16 +161,10 @@ impl HistoryReader {
         self.collection.state().schema.clone()
     }
 
-    /// Returns true if the lists of model `version` limit earlier purchases. Those of 0.1.0 do not, and neither do those
-    /// that were trained before the upgrade was finalized.
+    /// Returns true if the lists of model `version` limit earlier purchases. Those of 0.1.0 do not.
     pub(crate) fn limits_repeats(&self, version: u64) -> bool {
         let state = self.collection.state();
         state.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
-    }
-
-    /// Returns true once all members understand the messages about exposure.
-    pub(crate) fn is_exposure_supported(&self) -> bool {
-        self.collection.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT
     }
 
     /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.

@@ -149,21 +149,19 @@ impl UserQueryService {
             // Fatigue only demotes items, so the query can proceed without it.
             Err(error) => tracing::debug!(%error, "could not read a user's fatigued items"),
         }
-        if self.histories.is_exposure_supported() {
-            let read = ExposureRead {
-                replica,
-                users,
-                user_id,
-                history: &history,
-                read_start: exposure_read_start,
-                interpretation: self.event_interpretation(&schema),
-                at_ms,
-            };
-            match read.run(&self.item_rows, deadline.at_most(deadline.remaining() / 4)).await {
-                Ok(exposure) => state.exposure = exposure,
-                // The search reports an item shard that does not respond.
-                Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
-            }
+        let read = ExposureRead {
+            replica,
+            users,
+            user_id,
+            history: &history,
+            read_start: exposure_read_start,
+            interpretation: self.event_interpretation(&schema),
+            at_ms,
+        };
+        match read.run(&self.item_rows, deadline.at_most(deadline.remaining() / 4)).await {
+            Ok(exposure) => state.exposure = exposure,
+            // The search reports an item shard that does not respond.
+            Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
         }
         state.hidden = history.hidden.clone();
         if self.histories.limits_repeats(cache_version.model_version) {

@@ -506,8 +506,7 @@ impl ReplicaManager {
         let collection = cluster_metadata.collections.require(shard_id.collection)?;
         let is_child = !collection.ancestors(shard_id).is_empty();
         let split = Arc::new(ReplicaSplitState::open(shard_id, is_child, &store.view().map_err(Error::from)?)?);
-        let machine =
-            Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone(), metadata_watch.clone())?);
+        let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone())?);
         let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
         let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
         // Only a shard's initial replicas start a log. Later ones receive it from the leader.

@@ -10,23 +10,14 @@ use docent_shard::view::{StateView, Transaction};
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
-use docent_types::metadata::ClusterMetadata;
 use docent_types::{ErrorKind, codec};
 use std::sync::Arc;
-use tokio::sync::watch;
-
-/// The first format in which every member reads compressed Raft snapshots.
-const COMPRESSED_SNAPSHOTS_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
-/// The first format in which every node understands the heartbeats of sleeping Raft groups.
-const SLEEPING_GROUPS_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
 
 /// The state machine of one replica.
 pub struct ShardStateMachine {
     store: ShardStore,
     replica_state: ReplicaState,
     split: Arc<ReplicaSplitState>,
-    /// Decides only the file format of snapshots. Applying a command must not depend on it.
-    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
 }
 
 type StateMachineResult<T> = Result<T, StateMachineError>;
@@ -40,10 +31,9 @@ impl ShardStateMachine {
         store: ShardStore,
         replica_state: ReplicaState,
         split: Arc<ReplicaSplitState>,
-        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> docent_types::Result<ShardStateMachine> {
         replica_state.changes().reset(applied_index(store.applied())?);
-        Ok(ShardStateMachine { store, replica_state, split, cluster_metadata })
+        Ok(ShardStateMachine { store, replica_state, split })
     }
 
     /// Applies one command to the batch's transaction, and returns its encoded outcome.
@@ -236,8 +226,7 @@ impl StateMachine for ShardStateMachine {
     fn snapshot(&self) -> StateMachineResult<Box<dyn SnapshotSource>> {
         let snapshot = self.store.snapshot().map_err(store_error)?;
         let applied = decode_applied_state(snapshot.applied().cloned())?;
-        let should_compress = self.cluster_metadata.borrow().format() >= COMPRESSED_SNAPSHOTS_FORMAT;
-        Ok(Box::new(ShardSnapshotSource { snapshot, applied, should_compress }))
+        Ok(Box::new(ShardSnapshotSource { snapshot, applied }))
     }
 
     fn install_snapshot(
@@ -254,7 +243,7 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn can_sleep(&self) -> bool {
-        self.cluster_metadata.borrow().format() >= SLEEPING_GROUPS_FORMAT
+        true
     }
 
     /// Users are read at the leader, or from the logs of a majority. Items are served by every replica.
@@ -275,7 +264,6 @@ impl StateMachine for ShardStateMachine {
 struct ShardSnapshotSource {
     snapshot: StoreSnapshot,
     applied: AppliedState,
-    should_compress: bool,
 }
 
 impl SnapshotSource for ShardSnapshotSource {
@@ -288,6 +276,6 @@ impl SnapshotSource for ShardSnapshotSource {
     }
 
     fn should_compress(&self) -> bool {
-        self.should_compress
+        true
     }
 }

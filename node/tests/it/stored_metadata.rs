@@ -3,7 +3,8 @@
 use docent_meta::LocalMetaStore;
 use docent_node::membership::stored_metadata::{changed_records, read_stored_metadata, store_metadata};
 use docent_runtime::disk::MemDisk;
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState};
+use docent_types::codec::FORMAT_VERSION;
+use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, CollectionName};
 use std::path::Path;
@@ -24,8 +25,8 @@ fn only_changed_records_are_written_and_every_state_is_read_back() {
 
     let mut next = ClusterMetadata::default();
     next.collections.default_collection_mut().last_experiment_id.0 = 7;
-    assert_written(&mut next, &["catalog"]);
-    next.upgrade.finalized_format = Some(COLLECTIONS_FORMAT);
+    assert_written(&mut next, &["catalog", "catalog/collection/0", "catalog/manifest"]);
+    next.upgrade.finalized_format = Some(FORMAT_VERSION);
     assert_written(&mut next, &["catalog", "catalog/collection/0", "catalog/manifest"]);
 
     let id = CollectionId(1);

@@ -48,9 +48,9 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
         false
     }
 
-    /// Returns true if the algorithm can build a model from the items' metadata alone in a cluster of this format. Its
-    /// runs must then work without any users and items.
-    fn can_train_without_likes(&self, _cluster_format: u8) -> bool {
+    /// Returns true if the algorithm can build a model from the items' metadata alone. Its runs must then work
+    /// without any users and items.
+    fn can_train_without_likes(&self) -> bool {
         false
     }
 

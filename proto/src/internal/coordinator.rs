@@ -112,8 +112,8 @@ pub enum CoordinatorRequest {
     FinalizeUpgrade,
     /// Applies one record of a backup's serving state. Repeating it changes nothing.
     RestoreServingRecord(ServingRecord),
-    /// Wraps another encoded request, which is refused if the coordinators lack the metadata that its sender has. From
-    /// format 34 on, nodes send every request in this way.
+    /// Wraps another encoded request, which is refused if the coordinators lack the metadata that its sender has.
+    /// Nodes send every request in this way.
     AtPosition {
         position: MetadataPosition,
         request: Vec<u8>,
@@ -130,9 +130,9 @@ pub enum CoordinatorRequest {
     },
     /// Creates or drops a collection, or changes its limits. Repeating it changes nothing.
     ChangeCollections(CollectionChange),
-    /// Starts, extends or imports an upload of vectors or of a ranker. It needs format 34.
+    /// Starts, extends or imports an upload of vectors or of a ranker.
     ChangeModelUploads(ModelUploadChange),
-    /// Returns a metadata index that covers every change that has been acknowledged. It needs format 34.
+    /// Returns a metadata index that covers every change that has been acknowledged.
     GetMetadataIndex,
 }
 
@@ -224,50 +224,24 @@ pub struct Heartbeat {
     /// The model versions that this node's replicas have loaded, verified and tested. Each version counts in the
     /// collection of its shards, so a number may appear more than once.
     pub staged_versions: Vec<(u64, Vec<ShardId>)>,
-    /// The default collection's [`CollectionReport::failed_versions`].
-    pub failed_versions: Vec<(u64, String)>,
     /// The condition of each replica that the node hosts.
     pub replicas: Vec<ReplicaReport>,
     /// The replicas pending deletion that the node has removed from its disk.
     pub deleted_replicas: Vec<ReplicaId>,
     /// The settings whose limits this node has reached within the last minute.
     pub reached_limits: Vec<String>,
-    /// The default collection's [`CollectionReport::undeclared_types`].
-    pub undeclared_types: Vec<String>,
     /// The last uses of API keys on this node that the cluster metadata lacks, in milliseconds since 1970.
     pub key_uses: Vec<(ApiKeyId, i64)>,
     /// The state of the splits in which this node's replicas are the parent.
     pub splits: Vec<(ShardId, SplitReport)>,
     /// The approximate number of events or items in each shard that this node leads.
     pub shard_sizes: Vec<(ShardId, u64)>,
-    /// The reports that are not empty, without what the fields above hold. See [`Heartbeat::set_collection_report`].
+    /// The reports that are not empty.
     #[serde(with = "FieldSince34::<13>")]
     pub collection_reports: BTreeMap<CollectionId, CollectionReport>,
     /// The size of each shard that this node leads, if its collection has a limit on stored bytes.
     #[serde(with = "FieldSince34::<14>")]
     pub stored_bytes: Vec<(ShardId, u64)>,
-}
-
-impl Heartbeat {
-    /// Sets the report on a collection. That on the default collection goes where release 0.1.0 expects it.
-    pub fn set_collection_report(&mut self, collection: CollectionId, mut report: CollectionReport) {
-        if collection.is_default() {
-            self.failed_versions = std::mem::take(&mut report.failed_versions);
-            self.undeclared_types = std::mem::take(&mut report.undeclared_types);
-        }
-        if report != CollectionReport::default() {
-            self.collection_reports.insert(collection, report);
-        }
-    }
-
-    /// Returns the reports as they were given to [`Self::set_collection_report`].
-    pub fn all_collection_reports(&self) -> BTreeMap<CollectionId, CollectionReport> {
-        let mut reports = self.collection_reports.clone();
-        let default_report = reports.entry(CollectionId::DEFAULT).or_default();
-        default_report.failed_versions.clone_from(&self.failed_versions);
-        default_report.undeclared_types.clone_from(&self.undeclared_types);
-        reports
-    }
 }
 
 /// What has gone wrong in one collection on one node.

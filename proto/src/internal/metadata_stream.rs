@@ -1,17 +1,16 @@
 //! Sends successive states of the cluster metadata as chunks, leaving out what the receiver already has.
 //!
-//! Each changed collection is a chunk of its own, so their number does not count against the size of a message. Until
-//! the upgrade from 0.1.0 is finalized, a state is one chunk that holds all of it, as that release expects.
+//! Each changed collection is a chunk of its own, so their number does not count against the size of a message.
 
 use bytes::Bytes;
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionState, MAX_COLLECTIONS};
+use docent_types::collection::{CollectionState, MAX_COLLECTIONS};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Error, ErrorKind, Result, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A part of one state. It always has the numbered layout, which tells it from a whole copy.
+/// A part of one state.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MetadataChunk {
     /// A collection that is new or has changed.
@@ -31,10 +30,6 @@ pub fn encode_changes(
     previous: Option<&ClusterMetadata>,
     next: &ClusterMetadata,
 ) -> Box<dyn Iterator<Item = Bytes> + Send> {
-    if next.format() < COLLECTIONS_FORMAT {
-        return Box::new(std::iter::once(codec::encode(next)));
-    }
-    let previous = previous.filter(|previous| previous.format() >= COLLECTIONS_FORMAT);
     let changed: Vec<Arc<CollectionState>> = match previous {
         Some(previous) => next.collections.changed_since(&previous.collections).cloned().collect(),
         None => next.collections.iter().cloned().collect(),
@@ -61,11 +56,7 @@ impl MetadataAssembler {
     ///
     /// A collection that equals the one in `known` is shared with it, so a new stream does not make it look changed.
     pub fn push(&mut self, chunk: &[u8], known: &ClusterMetadata) -> Result<Option<ClusterMetadata>> {
-        const SUBJECT: &str = "the cluster metadata";
-        if codec::format_of(chunk) < COLLECTIONS_FORMAT {
-            return codec::decode(SUBJECT, chunk).map(Some);
-        }
-        match codec::decode(SUBJECT, chunk)? {
+        match codec::decode("the cluster metadata", chunk)? {
             // The collections that the next state removes are still here.
             MetadataChunk::Collection(_) if self.collections.len() >= 2 * MAX_COLLECTIONS => Err(out_of_order()),
             MetadataChunk::Collection(received) => {

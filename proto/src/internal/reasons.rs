@@ -1,13 +1,10 @@
 //! The request that measures which items of a history raised the rows of a list (decision 0108).
 
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::context::RequestContext;
 use docent_types::query::EventSignal;
 use docent_types::{ItemId, ShardId, UserId};
 use serde::{Deserialize, Serialize};
 
-/// The format from which nodes understand a [`MeasureReasonsRequest`].
-pub const MEASURED_REASONS_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// The most likes that are tested for one list. Each costs a fold-in and the scoring of all rows.
 pub const MAX_TESTED_LIKES: usize = 32;
 

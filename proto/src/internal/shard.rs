@@ -11,7 +11,7 @@ use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec::{self, FieldSince34, after_namespace};
+use docent_types::codec::{self, FieldSince34};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -38,8 +38,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The first format with [`ShardRequest::AppendBatch`].
-pub const APPEND_BATCH_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
 /// The most requests in a [`ShardRequest::AppendBatch`].
 pub const MAX_BATCHED_APPENDS: usize = 64;
 
@@ -51,15 +49,10 @@ pub enum ShardRequest {
     /// Proposes a command to the item shard's log; leader only.
     WriteItems { shard: ShardId, command: ItemCommand },
     /// Reads a user as clients see it; leader only, linearizable.
-    GetUser {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        user_id: UserId,
-    },
+    GetUser { shard: ShardId, user_id: UserId },
     /// Reads a page of a user's events, ordered by event id; leader only, linearizable.
     UserEvents {
         shard: ShardId,
-        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The last event id of the previous page.
         after: Option<EventId>,
@@ -69,7 +62,6 @@ pub enum ShardRequest {
     /// Reads the user state that a query needs; leader only, linearizable.
     UserState {
         shard: ShardId,
-        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The maximum number of entries of [`UserState::history_sample`] to return.
         max_history_sample: u32,
@@ -89,15 +81,10 @@ pub enum ShardRequest {
         user_vector: Option<UserVector>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
-    ReplicaBlocks {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        user_id: UserId,
-    },
+    ReplicaBlocks { shard: ShardId, user_id: UserId },
     /// Finds the history items that contributed to each candidate's score; leader only.
     Explain {
         shard: ShardId,
-        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The model version that scored the candidates.
         version: u64,
@@ -162,19 +149,9 @@ pub enum ShardRequest {
         schema: Arc<Schema>,
     },
     /// Lists a user's newest `n` stored recommendations since `since_ms`; leader only, linearizable.
-    ListStoredRecommendations {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        user_id: UserId,
-        since_ms: i64,
-        n: u32,
-    },
+    ListStoredRecommendations { shard: ShardId, user_id: UserId, since_ms: i64, n: u32 },
     /// Counts an experiment over the shard's users; leader only.
-    CountExperiment {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        request: CountRequest,
-    },
+    CountExperiment { shard: ShardId, request: CountRequest },
     /// Lists a job's pins, whichever attempt made them.
     ListPinnedShards { job: u64 },
     /// Builds a model query from a basket; any replica of the item shard that has the version.
@@ -182,11 +159,7 @@ pub enum ShardRequest {
     /// Reads the items that a user has bought; leader only, linearizable.
     ListPurchases(PurchasesRequest),
     /// Reads what is needed to continue the merge or the erasure of an id; leader only.
-    MergeState {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        user_id: UserId,
-    },
+    MergeState { shard: ShardId, user_id: UserId },
     /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
     Snapshot { shard: ShardId, snapshot_id: u64, step: SnapshotStep },
     /// Reads an item shard's part of a page of items; leader only, linearizable.
@@ -200,24 +173,14 @@ pub enum ShardRequest {
     /// Builds the queries of a page of users for an item's audience; leader only, linearizable.
     ScanAudience(AudienceScanRequest),
     /// Finds those of a shard's users who are eligible for an item's audience; leader only, linearizable.
-    CheckAudience {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        item_id: ItemId,
-        user_ids: Vec<UserId>,
-    },
+    CheckAudience { shard: ShardId, item_id: ItemId, user_ids: Vec<UserId> },
     /// Asks a replica of a split's child whether it could serve, including these model versions; any replica.
     IsReadyToServe { shard: ShardId, versions: Vec<u64> },
     /// Reads the receipt of an erasure; leader only, linearizable.
-    GetReceipt {
-        shard: ShardId,
-        #[serde(with = "after_namespace")]
-        id: ReceiptId,
-    },
+    GetReceipt { shard: ShardId, id: ReceiptId },
     /// Reads a page of everything that is stored under one id; leader only, linearizable.
     ExportUser {
         shard: ShardId,
-        #[serde(with = "after_namespace")]
         user_id: UserId,
         /// The last event id of the previous page.
         after: Option<EventId>,
@@ -237,19 +200,19 @@ pub enum ShardRequest {
     AddTrainingVariants { job: u64, epoch: u64, variants: TrainingVariants },
     /// Reads the node's clock.
     GetTime,
-    /// Sums the showings of an item shard's items by day; leader only. Requires `EXPOSURE_FORMAT`.
+    /// Sums the showings of an item shard's items by day; leader only.
     SummarizeExposure { shard: ShardId, with_bursts: bool },
-    /// Reads the items of a user's history that filters name; leader only, linearizable. Requires format 34.
+    /// Reads the items of a user's history that filters name; leader only, linearizable.
     ReadHistoryItems(HistoryItemsRequest),
-    /// Measures which likes raised the rows of a list. Requires `MEASURED_REASONS_FORMAT`.
+    /// Measures which likes raised the rows of a list.
     MeasureReasons(MeasureReasonsRequest),
-    /// Encoded `WriteUsers` requests that each append events; leader only. Requires [`APPEND_BATCH_FORMAT`].
+    /// Encoded `WriteUsers` requests that each append events; leader only.
     AppendBatch(Vec<Vec<u8>>),
-    /// Reads the items of a shard whose titles match best; leader only. Requires format 34.
+    /// Reads the items of a shard whose titles match best; leader only.
     SearchTitles(TitleSearchRequest),
-    /// Lists the shards that this node leads and whose counts are current, without waking them. Requires format 34.
+    /// Lists the shards that this node leads and whose counts are current, without waking them.
     ListShardRevisions,
-    /// Reads the size of a shard's records; leader only. Requires format 34.
+    /// Reads the size of a shard's records; leader only.
     GetStoredBytes { shard: ShardId },
 }
 
@@ -287,7 +250,6 @@ impl ShardRequest {
 pub struct ListRequest {
     pub shard: ShardId,
     /// The position of the first entry. The shard must own its slot.
-    #[serde(with = "after_namespace")]
     pub from: ListPosition,
     /// The number of entries and bytes that the page can still take. If it is full, the shard only reports the position
     /// of its next entry.
@@ -298,7 +260,6 @@ pub struct ListRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindItemsRequest {
     pub shard: ShardId,
-    #[serde(with = "after_namespace")]
     pub prefix: String,
     /// The smallest id to return, which starts with `prefix`. It need not exist.
     pub first_id: String,
@@ -330,7 +291,6 @@ pub struct HistoryItemsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurchasesRequest {
     pub shard: ShardId,
-    #[serde(with = "after_namespace")]
     pub user_id: UserId,
     /// The event types that count as purchases; `None` for the schema's.
     pub event_types: Option<Vec<String>>,
@@ -350,7 +310,6 @@ pub struct PurchasesResponse {
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchRequest {
-    #[serde(with = "after_namespace")]
     pub source: RetrievalSource,
     /// Number of results per shard.
     pub n: u32,
@@ -413,7 +372,6 @@ impl RetrievalSource {
 /// A read of some items by id.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemReadRequest {
-    #[serde(with = "after_namespace")]
     pub kind: ReadKind,
     /// Item ids, grouped by shard.
     pub shards: Vec<(ShardId, Vec<ItemId>)>,
@@ -760,7 +718,6 @@ pub struct ShardSnapshot {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExportShardRequest {
     pub shard: ShardId,
-    #[serde(with = "after_namespace")]
     pub kind: ExportKind,
     /// The snapshot to read; `None` for the current state. A follower that holds the snapshot can serve the export too.
     pub snapshot: Option<ShardSnapshot>,
@@ -826,7 +783,6 @@ pub enum ExportPage {
 /// A basket or an anonymous session, to be folded into a query for a model version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoldInRequest {
-    #[serde(with = "after_namespace")]
     pub version: u64,
     pub signals: Vec<docent_types::query::EventSignal>,
     pub context: RequestContext,

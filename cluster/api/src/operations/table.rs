@@ -666,7 +666,7 @@ operations! {
                 .description("Each recommendation follows exactly one revision of its scenario, and names it.")
                 .body::<Scenario>()
                 .returns::<Scenario>("The scenario with its revision")
-                .error(Conflict, "There are already 100 scenarios"),
+                .error(Conflict, "There are already 100 scenarios, or the collection's metadata is full"),
             DeleteScenario: delete("/v1/scenarios/{name}", "delete_scenario")
                 .summary("Remove a scenario")
                 .returns::<Empty>("The scenario is removed")
@@ -695,7 +695,7 @@ operations! {
                 )
                 .body::<Schema>()
                 .returns::<SchemaChange>("The changes")
-                .error(Conflict, "The schema revision does not match"),
+                .error(Conflict, "The schema revision does not match, or the collection's metadata is full"),
         }
         /// Changes retention periods, for a schema that has others than the current one. They decide which events are
         /// deleted.
@@ -756,7 +756,7 @@ operations! {
                 .body::<ChangeCollectionRequest>()
                 .returns::<Collection>("The collection")
                 .error(NotFound, NO_SUCH_COLLECTION)
-                .error(Conflict, "The cluster's upgrade is not finalized"),
+                .error(Conflict, "The collection is dropped"),
         }
         /// Stops serving a collection at once, and later deletes it with its keys.
         DropCollection {
@@ -909,7 +909,8 @@ operations! {
                     "An existing schedule keeps its last job and counts from that job. At most 100 schedules can exist.",
                 )
                 .body::<SetScheduleRequest>()
-                .returns::<Schedule>("The schedule"),
+                .returns::<Schedule>("The schedule")
+                .error(Conflict, "There are already 100 schedules, or the collection's metadata is full"),
         }
         /// Removes a training schedule.
         RemoveSchedule {
@@ -1005,7 +1006,7 @@ operations! {
                 )
                 .body::<StartModelUploadRequest>()
                 .returns::<ModelUpload>("The upload is ready for its chunks")
-                .error(Conflict, "Four imports are queued, or an upgrade is not finalized"),
+                .error(Conflict, "Four imports are queued, or the collection's metadata is full"),
         }
         /// Stores one chunk of such an upload.
         PutModelChunk {

@@ -35,6 +35,10 @@ const REMOVED: u8 = 2;
 /// The minimum time between two warnings about certificates.
 const MIN_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The reason of a refusal by a server that does not know this member's protocol.
+pub const OTHER_PROTOCOL_REFUSAL: &str = "it runs docent 0.1.0, or this is not its internal port; a cluster cannot mix \
+    0.1.0 with later releases, so stop all members before you upgrade them (docs/upgrades.md)";
+
 /// The purpose of a connection to an internal port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionKind {
@@ -52,20 +56,23 @@ impl ConnectionKind {
     /// The kinds that need a member certificate.
     pub const FOR_MEMBERS: [ConnectionKind; 3] = [ConnectionKind::Rpc, ConnectionKind::Training, ConnectionKind::Bulk];
 
-    /// Returns the kind's ALPN protocol id.
-    pub fn protocol(self) -> &'static [u8] {
+    /// Returns the kind's ALPN protocol id, and the one of release 0.1.0.
+    ///
+    /// A client offers only the first, because 0.1.0 would accept its calls and then store what it cannot read. A server
+    /// accepts both, so that it can tell such a member why its calls are rejected.
+    fn protocols(self) -> [&'static [u8]; 2] {
         match self {
-            ConnectionKind::Rpc => b"docent-rpc/1",
-            ConnectionKind::Training => b"docent-training/1",
-            ConnectionKind::Bulk => b"docent-bulk/1",
-            ConnectionKind::Join => b"docent-join/1",
+            ConnectionKind::Rpc => [b"docent-rpc/2", b"docent-rpc/1"],
+            ConnectionKind::Training => [b"docent-training/2", b"docent-training/1"],
+            ConnectionKind::Bulk => [b"docent-bulk/2", b"docent-bulk/1"],
+            ConnectionKind::Join => [b"docent-join/2", b"docent-join/1"],
         }
     }
 
     fn offered_in(hello: &ClientHello<'_>) -> Option<ConnectionKind> {
         let first_protocol = hello.alpn()?.next()?;
         let mut kinds = ConnectionKind::FOR_MEMBERS.into_iter().chain([ConnectionKind::Join]);
-        kinds.find(|kind| kind.protocol() == first_protocol)
+        kinds.find(|kind| kind.protocols().contains(&first_protocol))
     }
 }
 
@@ -175,7 +182,8 @@ impl MemberTls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::new(ClientCertificateResolver(identities)));
-        config.alpn_protocols = vec![kind.protocol().to_vec()];
+        let [protocol, _] = kind.protocols();
+        config.alpn_protocols = vec![protocol.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(TlsConnector::from(Arc::new(config)).connect(server_name, buffered(socket)).await?.into())
     }
@@ -199,7 +207,10 @@ impl MemberTls {
             Some(_) => member_certificate_for(&identities, server_name)?,
         };
         let mut config = builder.with_cert_resolver(certificate);
-        config.alpn_protocols = vec![kind.map_or(HTTP_PROTOCOL, ConnectionKind::protocol).to_vec()];
+        config.alpn_protocols = match kind {
+            Some(kind) => kind.protocols().map(<[u8]>::to_vec).into(),
+            None => vec![HTTP_PROTOCOL.to_vec()],
+        };
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -256,6 +267,7 @@ impl MemberTls {
             Some(rustls::Error::AlertReceived(AlertDescription::CertificateExpired)) => {
                 "it finds this member's certificate expired; check the clocks, and that the coordinators are running"
             }
+            Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => OTHER_PROTOCOL_REFUSAL,
             Some(rustls::Error::AlertReceived(_)) => "it does not accept this member's certificate",
             _ => return error,
         };

@@ -153,3 +153,18 @@ async fn a_joining_node_accepts_only_a_coordinator_of_the_authority_in_its_token
         assert_eq!(connected.is_ok(), is_accepted);
     }
 }
+
+#[tokio::test]
+async fn a_member_does_not_connect_to_one_of_the_first_release() {
+    let tls = member(&ClusterSecret::generate().unwrap(), 101);
+    let builder = rustls::ServerConfig::builder_with_provider(tls.provider.clone());
+    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let mut config = builder.with_cert_resolver(tls.server_certificate());
+    config.alpn_protocols = vec![b"docent-rpc/1".to_vec()];
+    let old_server = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+
+    let (client_socket, server_socket) = socket_pair().await;
+    let connect = tls.connect(client_socket, ConnectionKind::Rpc, ExpectedPeer::AnyMember);
+    let (connected, _) = tokio::join!(connect, old_server.accept(server_socket));
+    assert_eq!(connected.err().unwrap().to_string(), OTHER_PROTOCOL_REFUSAL);
+}

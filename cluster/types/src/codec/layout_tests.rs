@@ -119,13 +119,12 @@ fn a_value_needs_the_newest_format_among_the_fields_that_are_set() {
 }
 
 #[test]
-fn metadata_is_packed_until_the_upgrade_is_finalized() {
+fn metadata_is_numbered_even_if_it_comes_from_the_first_release() {
     for format in [BASE_FORMAT, NUMBERED_FIELDS_FORMAT] {
         let metadata = full_metadata(format);
-        assert_eq!(format_of(&encode(&metadata)), format);
-        for bytes in [encode(&metadata), encode_numbered(&metadata)] {
-            assert_eq!(decode("metadata", &bytes).as_ref(), Ok(&metadata));
-        }
+        let bytes = encode(&metadata);
+        assert_eq!(format_of(&bytes), NUMBERED_FIELDS_FORMAT);
+        assert_eq!(decode("metadata", &bytes), Ok(metadata));
     }
 }
 

@@ -106,11 +106,6 @@ impl ExperimentCounts {
         ExperimentCounts { counted_at_ms, arms, untrusted_event_count: 0, largest_totals: Vec::new() }
     }
 
-    /// Returns what the first release can read of a shard's counts.
-    pub fn without_details(self) -> ExperimentCounts {
-        ExperimentCounts::new(self.counted_at_ms, self.arms)
-    }
-
     /// Adds a user to the arm with this index, which must exist.
     pub fn add_user(&mut self, arm: usize, totals: PerMetric<f64>) {
         self.arms[arm] += ArmCounts::for_user(totals);

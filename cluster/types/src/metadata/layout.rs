@@ -1,7 +1,7 @@
 //! The two encoded layouts of [`ClusterMetadata`], the only type whose fields were rearranged after release 0.1.0.
 //!
-//! It is encoded as a message with one of two fields: [`PackedMetadata`] as field 1 until the upgrade from that release
-//! is finalized, and its own fields as the added field 2 afterwards. Adding a field needs no change here.
+//! It is encoded as a message with one of two fields: that release wrote [`PackedMetadata`] as field 1, and later ones
+//! write its own fields as the added field 2. Adding a field needs no change here.
 
 use super::{
     ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement,
@@ -10,7 +10,7 @@ use super::{
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::schedule::BackupActivity;
-use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
+use crate::codec::FieldSince34;
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
@@ -29,18 +29,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::mem::swap;
 use std::sync::Arc;
 
 /// The metadata as release 0.1.0 encodes it, without a collection. This struct never changes.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Deserialize)]
 pub struct PackedMetadata {
     index: u64,
     cluster: Option<ClusterConfig>,
     data_key_fingerprint: Option<DataKeyFingerprint>,
     upgrade: UpgradeState,
     /// Always empty: no release has used it.
-    extensions: BTreeMap<String, Vec<u8>>,
+    #[serde(rename = "extensions")]
+    _extensions: BTreeMap<String, Vec<u8>>,
     coordinators: BTreeMap<NodeId, ClusterMember>,
     nodes: BTreeMap<NodeId, ClusterMember>,
     admission: MemberAdmission,
@@ -66,7 +66,7 @@ pub struct PackedMetadata {
 }
 
 /// Release 0.1.0 encodes the state of backups and that of the restore together.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(rename = "BackupState")]
 struct PackedBackupState {
     restored_lineage: Vec<ClusterId>,
@@ -77,40 +77,43 @@ struct PackedBackupState {
 }
 
 impl PackedMetadata {
-    /// Exchanges all the fields that both types have, which converts in either direction.
-    fn swap_fields(&mut self, metadata: &mut ClusterMetadata) {
-        swap(&mut self.index, &mut metadata.index);
-        swap(&mut self.cluster, &mut metadata.cluster);
-        swap(&mut self.data_key_fingerprint, &mut metadata.data_key_fingerprint);
-        swap(&mut self.upgrade, &mut metadata.upgrade);
-        swap(&mut self.coordinators, &mut metadata.coordinators);
-        swap(&mut self.nodes, &mut metadata.nodes);
-        swap(&mut self.admission, &mut metadata.admission);
-        swap(&mut self.pending_deletions, &mut metadata.pending_deletions);
-        swap(&mut self.api_keys, &mut metadata.api_keys);
-        swap(&mut self.purges, &mut metadata.purges);
-        swap(&mut self.backups.list_writers, &mut metadata.backups.list_writers);
-        swap(&mut self.backups.list_written_for_purge, &mut metadata.backups.list_written_for_purge);
-        swap(&mut self.backups.activity, &mut metadata.backups.activity);
+    fn into_metadata(self) -> ClusterMetadata {
+        let mut metadata = ClusterMetadata {
+            index: self.index,
+            cluster: self.cluster,
+            data_key_fingerprint: self.data_key_fingerprint,
+            upgrade: self.upgrade,
+            coordinators: self.coordinators,
+            nodes: self.nodes,
+            admission: self.admission,
+            pending_deletions: self.pending_deletions,
+            api_keys: self.api_keys,
+            purges: self.purges,
+            ..ClusterMetadata::default()
+        };
+        metadata.backups.list_writers = self.backups.list_writers;
+        metadata.backups.list_written_for_purge = self.backups.list_written_for_purge;
+        metadata.backups.activity = self.backups.activity;
 
         let collection = metadata.collections.default_collection_mut();
-        swap(&mut self.jobs, &mut collection.jobs);
-        swap(&mut self.progress_history, &mut collection.progress_history);
-        swap(&mut self.last_experiment_id, &mut collection.last_experiment_id);
-        swap(&mut self.backups.restored_lineage, &mut collection.restore.lineage);
-        swap(&mut self.backups.is_restoring, &mut collection.restore.is_restoring);
-        swap(&mut self.shards, &mut collection.shards);
-        swap(&mut self.shard_splits, &mut collection.shard_splits);
-        swap(&mut self.retired_shards, &mut collection.retired_shards);
-        swap(&mut self.schema, &mut collection.schema);
-        swap(&mut self.earlier_schemas, &mut collection.earlier_schemas);
-        swap(&mut self.imports, &mut collection.imports);
-        swap(&mut self.models, &mut collection.models);
-        swap(&mut self.live, &mut collection.live);
-        swap(&mut self.schedules, &mut collection.schedules);
-        swap(&mut self.studies, &mut collection.studies);
-        swap(&mut self.scenarios, &mut collection.scenarios);
-        swap(&mut self.experiments, &mut collection.experiments);
+        collection.jobs = self.jobs;
+        collection.progress_history = self.progress_history;
+        collection.last_experiment_id = self.last_experiment_id;
+        collection.restore.lineage = self.backups.restored_lineage;
+        collection.restore.is_restoring = self.backups.is_restoring;
+        collection.shards = self.shards;
+        collection.shard_splits = self.shard_splits;
+        collection.retired_shards = self.retired_shards;
+        collection.schema = self.schema;
+        collection.earlier_schemas = self.earlier_schemas;
+        collection.imports = self.imports;
+        collection.models = self.models;
+        collection.live = self.live;
+        collection.schedules = self.schedules;
+        collection.studies = self.studies;
+        collection.scenarios = self.scenarios;
+        collection.experiments = self.experiments;
+        metadata
     }
 }
 
@@ -141,15 +144,6 @@ impl Serialize for ClusterMetadata {
         if serializer.is_human_readable() {
             return declared.serialize(serializer);
         }
-        if self.format() < NUMBERED_FIELDS_FORMAT {
-            let mut packed = PackedMetadata::default();
-            let mut remainder = self.clone();
-            packed.swap_fields(&mut remainder);
-            // What remains is in a field that the packed layout lacks, and must not be dropped.
-            if remainder == ClusterMetadata::default() {
-                return (packed,).serialize(serializer);
-            }
-        }
         (DeclaredLayoutField(Some(declared)),).serialize(serializer)
     }
 }
@@ -176,9 +170,7 @@ impl<'de> Visitor<'de> for EitherLayoutVisitor {
         if let Some(DeclaredLayoutField(Some(declared))) = fields.next_element()? {
             return Ok(declared.0.into_owned());
         }
-        let mut packed: PackedMetadata = fields.next_element()?.ok_or_else(|| Error::invalid_length(1, &self))?;
-        let mut metadata = ClusterMetadata::default();
-        packed.swap_fields(&mut metadata);
-        Ok(metadata)
+        let packed: PackedMetadata = fields.next_element()?.ok_or_else(|| Error::invalid_length(1, &self))?;
+        Ok(packed.into_metadata())
     }
 }

@@ -4,7 +4,6 @@
 //! load it again, and is refused until they have.
 
 use super::{ClusterMetadata, ModelState, RegisteredModel};
-use crate::codec::NUMBERED_FIELDS_FORMAT;
 use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind};
 
@@ -44,9 +43,9 @@ impl CollectionState {
     fn large_rollback_target(&self, cluster: &ClusterMetadata) -> Option<&RegisteredModel> {
         let model = self.models.get(&self.live?.previous?)?;
         let bytes = model.parts.iter().map(|part| part.bytes).fold(0, u64::saturating_add);
-        // A coordinator of 0.1.0 would activate the version without checking that it is loaded.
+        // The log entries of release 0.1.0 activate the version without checking that it is loaded.
         let can_unload = bytes >= MIN_LARGE_MODEL_BYTES
-            && cluster.format() >= NUMBERED_FIELDS_FORMAT
+            && cluster.is_format_initialized()
             && !self.experiment_versions().contains(&model.version);
         can_unload.then_some(model)
     }

@@ -1,12 +1,10 @@
 //! The `[recommendations]` table of the schema, and how long recommendations are kept with and without it.
 
 use super::{DAY_MS, FeedbackKind, MAX_TYPES, Schema, defaults};
-use crate::click_model::{EXPOSURE_DAYS, EXPOSURE_FORMAT};
-use crate::collection::CollectionState;
+use crate::click_model::EXPOSURE_DAYS;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_STORED_DAYS, MAX_STORED_RECOMMENDATIONS};
-use crate::metadata::ClusterMetadata;
 use serde::{Deserialize, Serialize};
 
 /// Settings of the recommendation store.
@@ -62,25 +60,16 @@ impl RecommendationStoreSettings {
 
 impl Schema {
     /// Returns the number of days for which stored recommendations are kept.
-    pub(super) fn recommendation_keep_days(&self) -> u32 {
+    pub fn recommendation_keep_days(&self) -> u32 {
         match &self.recommendations {
             Some(settings) => settings.keep_days,
             None => keep_days_without_settings(self),
         }
     }
-}
 
-impl CollectionState {
-    /// Returns the number of days for which recommendations are kept, or `None` if none are stored.
-    pub fn recommendation_keep_days(&self, cluster: &ClusterMetadata) -> Option<u32> {
-        let schema = &self.schema;
-        let are_lists_stored = schema.recommendations.is_some() || cluster.format() >= EXPOSURE_FORMAT;
-        are_lists_stored.then(|| schema.recommendation_keep_days())
-    }
-
-    /// Returns the time before which stored recommendations have expired, or `None` if none are stored.
-    pub fn recommendation_retention_start_ms(&self, cluster: &ClusterMetadata, now_ms: i64) -> Option<i64> {
-        Some(now_ms.saturating_sub(i64::from(self.recommendation_keep_days(cluster)?) * DAY_MS))
+    /// Returns the time before which stored recommendations have expired.
+    pub fn recommendation_retention_start_ms(&self, now_ms: i64) -> i64 {
+        now_ms.saturating_sub(i64::from(self.recommendation_keep_days()) * DAY_MS)
     }
 }
 

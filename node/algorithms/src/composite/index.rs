@@ -6,7 +6,7 @@ mod reasons;
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::ContentPayload;
-use super::query_encoding::{decode_shared_query, find_query_time};
+use super::query_encoding::{decode_shared_query, encode_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
 use crate::channels::sequence::SequenceModel;
@@ -567,7 +567,7 @@ impl Retriever for CompositeIndex {
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
         let (number, payload) = self.lock().look_up(&[id]).pop()??;
         let positives = self.state.read().items.entry(number).positives;
-        CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode(&self.model)
+        CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode()
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
@@ -623,12 +623,7 @@ impl Retriever for CompositeIndex {
 
     fn probe_query(&self) -> EncodedQuery {
         let vector = self.model.vectors.means.all.clone();
-        self.model.query_layout.encode(&CompositeQuery {
-            history_len: 1,
-            has_trained_item: true,
-            vector,
-            ..CompositeQuery::default()
-        })
+        encode_query(&CompositeQuery { history_len: 1, has_trained_item: true, vector, ..CompositeQuery::default() })
     }
 
     fn item_ids(&self) -> Vec<String> {

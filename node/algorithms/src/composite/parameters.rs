@@ -1,8 +1,7 @@
 //! The global part of a composite model, which every node holds.
 
 use super::CompositePreset;
-use super::first_release::{self, PositionalGlobal};
-use super::query_encoding::QueryLayout;
+use super::first_release::PositionalGlobal;
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
 use crate::channels::fresh::FreshChannel;
@@ -60,17 +59,16 @@ impl GlobalPart for CompositeGlobal {
 }
 
 impl CompositeGlobal {
-    /// Builds the global part of a new version, with the preset's channels and features that `cluster_format` allows.
+    /// Builds the global part of a new version, with the preset's channels and features.
     pub(super) fn new(
         preset: &CompositePreset,
-        cluster_format: u8,
         statistics: CatalogStatistics,
         search_limits: SearchLimits,
         ranker: &ModelRanker,
         trained_sections: &ChannelSections,
     ) -> Result<CompositeGlobal, PartFormatError> {
         let mut channels = ChannelSections::default();
-        for name in preset.channel_names(cluster_format) {
+        for name in preset.channel_names() {
             channels.insert(name, Bytes::new());
         }
         if let Some(extension) = &statistics.vocabulary.extension {
@@ -80,22 +78,10 @@ impl CompositeGlobal {
         if let Some(terms) = ranker.terms() {
             channels.update(&term_sections(terms));
         }
-        let features: Vec<String> = preset.feature_names(cluster_format).into_iter().map(str::to_owned).collect();
+        let features: Vec<String> = preset.feature_names().into_iter().map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
         let ranker = StoredRanker::new(ranker, &resolved)?;
         Ok(CompositeGlobal { statistics, search_limits, channels, features, ranker })
-    }
-
-    /// Validates the part, and encodes it in the newest layout that the cluster's format allows.
-    ///
-    /// # Errors
-    /// Fails if the part is invalid, or if that layout cannot express its channels and features.
-    pub fn encode_for_format(self, cluster_format: u8) -> Result<Vec<u8>, PartFormatError> {
-        if !first_release::is_required(cluster_format) {
-            return self.encode();
-        }
-        self.validate()?;
-        PositionalGlobal::from_named(self)?.encode()
     }
 
     /// Decodes and validates a part of any release.
@@ -193,7 +179,6 @@ pub struct ModelParameters {
     pub(super) term_priors: Option<TermPriors>,
     /// `None` if the ranker scores similar items, as in 0.1.0.
     pub(super) similarity: Option<SimilarityScorer>,
-    pub(super) query_layout: QueryLayout,
 }
 
 impl ModelParameters {
@@ -222,7 +207,6 @@ impl ModelParameters {
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,
             channels: global.channels,
-            query_layout: if is_positional { QueryLayout::FirstRelease } else { QueryLayout::Sections },
         }))
     }
 

@@ -21,7 +21,6 @@ use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
-use docent_types::codec::FORMAT_VERSION;
 use docent_types::model_import::{IMPORT_SETTINGS, ModelImportKind, RankerSamples};
 use docent_types::schema::Schema;
 use docent_types::training::SettingDefault::Fixed;
@@ -81,19 +80,13 @@ impl std::fmt::Debug for CompositePreset {
 }
 
 impl CompositePreset {
-    /// Returns the channels of a model that is trained in a cluster of this format.
-    pub(super) fn channel_names(&self, cluster_format: u8) -> Vec<&'static str> {
-        if first_release::is_required(cluster_format) {
-            return first_release::channel_names(self.ranker).to_vec();
-        }
+    /// Returns the channels of a new model.
+    pub(super) fn channel_names(&self) -> Vec<&'static str> {
         self.channels.iter().map(|channel| channel.name()).collect()
     }
 
-    /// Returns the ranking features of a model that is trained in a cluster of this format.
-    pub(super) fn feature_names(&self, cluster_format: u8) -> Vec<&'static str> {
-        if first_release::is_required(cluster_format) {
-            return first_release::feature_names(self.ranker).to_vec();
-        }
+    /// Returns the ranking features of a new model.
+    pub(super) fn feature_names(&self) -> Vec<&'static str> {
         self.ranker.feature_names(self.extra_features)
     }
 
@@ -248,7 +241,7 @@ impl AlgorithmSpec for CompositePreset {
     }
 
     fn check_ranker_file(&self, file: &[u8], samples: &RankerSamples, schema: &Schema) -> Result<()> {
-        let names = Vec::from_iter(self.feature_names(FORMAT_VERSION).into_iter().map(str::to_owned));
+        let names = Vec::from_iter(self.feature_names().into_iter().map(str::to_owned));
         let windows = FeatureWindows { features: schema.features.clone(), end_day: 0 };
         let features = ModelFeatures::resolve(self.ranker, self.extra_features, &names, &windows)?;
         let trees = model_file::parse(file)?;
@@ -300,8 +293,8 @@ impl TrainableAlgorithm for CompositePreset {
         !request.is_incremental() && options.is_some_and(|options| options.cold_start_holdout)
     }
 
-    fn can_train_without_likes(&self, cluster_format: u8) -> bool {
-        self.ranker == RankerKind::Learned && !first_release::is_required(cluster_format)
+    fn can_train_without_likes(&self) -> bool {
+        self.ranker == RankerKind::Learned
     }
 
     fn model_count(&self) -> u8 {
@@ -309,7 +302,7 @@ impl TrainableAlgorithm for CompositePreset {
     }
 
     fn checkpoint_layout(&self) -> Vec<&'static str> {
-        [self.channel_names(FORMAT_VERSION), self.feature_names(FORMAT_VERSION)].concat()
+        [self.channel_names(), self.feature_names()].concat()
     }
 
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {

@@ -1,6 +1,7 @@
 //! Builds a [`CompositeQuery`] from a user's history and the request's context.
 
 use super::parameters::ModelParameters;
+use super::query_encoding::encode_query;
 use crate::channels::graph::GraphQuery;
 use crate::channels::imported::channel::ImportedParameters;
 use crate::channels::own_history::{OwnHistory, idle_hours};
@@ -327,8 +328,8 @@ impl CompositeQuery {
         self.history_len == 0 && !has_attributes && !self.has_context() && self.imported.is_none()
     }
 
-    pub(super) fn encode(&self, model: &ModelParameters) -> Option<EncodedQuery> {
-        (!self.is_blank()).then(|| model.query_layout.encode(self))
+    pub(super) fn encode(&self) -> Option<EncodedQuery> {
+        (!self.is_blank()).then(|| encode_query(self))
     }
 }
 

@@ -8,12 +8,10 @@
 //! A reader skips the sections and the trailing fields that it does not know, and leaves missing ones at their defaults.
 //! That cannot change a list, because a node loads a model only if it has all of the model's channels and features.
 
-use super::first_release;
 use crate::channels::CompositeQuery;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::QueryTime;
 use docent_train::wire::ByteReader;
-use docent_types::codec::BASE_FORMAT;
 use docent_types::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -65,28 +63,11 @@ query_sections! {
     "imported" => [imported],
 }
 
-/// The layout of a model version's queries. It follows that of its global part, so every node chooses the same.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum QueryLayout {
-    FirstRelease,
-    Sections,
-}
-
-impl QueryLayout {
-    pub(super) fn encode(self, query: &CompositeQuery) -> EncodedQuery {
-        let mut bytes = Vec::with_capacity(INITIAL_BUFFER_BYTES);
-        match self {
-            QueryLayout::FirstRelease => {
-                bytes.push(BASE_FORMAT);
-                first_release::write_query(query, &mut bytes);
-            }
-            QueryLayout::Sections => {
-                bytes.push(SECTIONS_FORMAT);
-                write_sections(query, &mut bytes);
-            }
-        }
-        EncodedQuery::from_bytes(&bytes)
-    }
+pub(super) fn encode_query(query: &CompositeQuery) -> EncodedQuery {
+    let mut bytes = Vec::with_capacity(INITIAL_BUFFER_BYTES);
+    bytes.push(SECTIONS_FORMAT);
+    write_sections(query, &mut bytes);
+    EncodedQuery::from_bytes(&bytes)
 }
 
 thread_local! {
@@ -109,10 +90,9 @@ pub(super) fn decode_shared_query(encoded: &EncodedQuery) -> Result<Rc<Composite
     })
 }
 
-/// Decodes a query of either layout. Fails with `Corrupt` if it is malformed.
+/// Decodes a query. Fails with `Corrupt` if it is malformed.
 pub(super) fn decode_query(encoded: &EncodedQuery) -> Result<CompositeQuery> {
     let query = match encoded.as_bytes() {
-        [BASE_FORMAT, fields @ ..] => first_release::read_query(fields),
         [SECTIONS_FORMAT, sections @ ..] => read_sections(sections),
         _ => None,
     };
@@ -160,12 +140,12 @@ fn end_section(start: usize, bytes: &mut [u8]) {
     bytes[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
 }
 
-pub(crate) fn write_field<T: Serialize>(field: &T, bytes: &mut Vec<u8>) {
+fn write_field<T: Serialize>(field: &T, bytes: &mut Vec<u8>) {
     postcard::to_io(field, bytes).expect("encoding into a Vec cannot fail");
 }
 
 /// Reads a field from the start of `bytes`, and advances them. Returns `None` if it is malformed.
-pub(crate) fn read_field<T: DeserializeOwned>(field: &mut T, bytes: &mut &[u8]) -> Option<()> {
+fn read_field<T: DeserializeOwned>(field: &mut T, bytes: &mut &[u8]) -> Option<()> {
     let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
     *field = value;
     *bytes = rest;
@@ -181,21 +161,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_round_trips_in_both_layouts_and_a_truncated_one_is_rejected() {
+    fn a_query_round_trips_and_a_truncated_one_is_rejected() {
         let query = CompositeQuery { history_len: 3, vector: vec![0.5, 2.0], repeat_share: 0.25, ..Default::default() };
-        for layout in [QueryLayout::FirstRelease, QueryLayout::Sections] {
-            let encoded = layout.encode(&query);
-            assert_eq!(format!("{:?}", decode_query(&encoded).unwrap()), format!("{query:?}"));
-            let truncated = EncodedQuery::from_bytes(&encoded.as_bytes()[..encoded.size_bytes() - 1]);
-            assert!(decode_query(&truncated).is_err(), "{layout:?}");
-        }
+        let encoded = encode_query(&query);
+        assert_eq!(format!("{:?}", decode_query(&encoded).unwrap()), format!("{query:?}"));
+        let truncated = EncodedQuery::from_bytes(&encoded.as_bytes()[..encoded.size_bytes() - 1]);
+        assert!(decode_query(&truncated).is_err());
     }
 
     #[test]
     fn queries_at_different_times_differ_only_in_the_bytes_of_their_time() {
         let [earlier, later] = [1_700_000_000_000, 1_800_000_000_001].map(|request_ms| {
             let query = CompositeQuery { history_len: 3, counts_time_ms: Some(request_ms), ..Default::default() };
-            let encoded = QueryLayout::Sections.encode(&query);
+            let encoded = encode_query(&query);
             let time = find_query_time(&encoded).unwrap();
             assert_eq!((time.request_ms, time.byte_range.len()), (request_ms, 7));
             let mut bytes = encoded.as_bytes().to_vec();
@@ -223,7 +201,7 @@ mod tests {
     #[test]
     fn consecutive_searches_share_a_decoded_query_only_if_it_is_the_same() {
         let [first, same, other] = [1, 1, 2].map(|history_len| {
-            let encoded = QueryLayout::Sections.encode(&CompositeQuery { history_len, ..Default::default() });
+            let encoded = encode_query(&CompositeQuery { history_len, ..Default::default() });
             decode_shared_query(&encoded).unwrap()
         });
         assert!(Rc::ptr_eq(&first, &same));

@@ -44,7 +44,7 @@ impl ServingModel for CompositeModel {
     }
 
     fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
-        Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode(&self.parameters))
+        Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode())
     }
 
     fn ranks_repeats(&self) -> bool {
@@ -56,7 +56,7 @@ impl ServingModel for CompositeModel {
             return Err(no_orders_error());
         }
         Ok(CompositeQuery { is_bought_together: true, ..CompositeQuery::new(&self.parameters, feedback, rows)? }
-            .encode(&self.parameters))
+            .encode())
     }
 
     fn apply_context(
@@ -78,7 +78,7 @@ impl ServingModel for CompositeModel {
         let time_ms = statistics.has_clock.then_some(now_ms);
         let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
         decoded.apply_context(&self.parameters, &encoded_context);
-        *query = decoded.encode(&self.parameters);
+        *query = decoded.encode();
 
         let mut unused_keys = Vec::new();
         for (key, value) in pairs.filter(|(_, value)| !value.is_empty()) {
@@ -102,7 +102,7 @@ impl ServingModel for CompositeModel {
         now_ms: i64,
     ) -> Result<Option<EncodedQuery>> {
         let query = CompositeQuery::new(&self.parameters, feedback, rows)?.with_request_time(&self.parameters, now_ms);
-        Ok(CompositeQuery { counts_time_ms: None, ..query }.encode(&self.parameters))
+        Ok(CompositeQuery { counts_time_ms: None, ..query }.encode())
     }
 
     fn has_learned_ranker(&self) -> bool {

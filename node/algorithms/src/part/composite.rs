@@ -7,7 +7,6 @@ use bytes::Bytes;
 use docent_model::content::TermFrequencies;
 use docent_model::embedding::{PcaProjection, QuantizedEmbedding};
 use docent_train::wire::{self, ByteReader};
-use docent_types::codec::BASE_FORMAT;
 use docent_types::schema::attribute::AttributeType;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,28 +54,17 @@ pub struct CompositePart {
 }
 
 impl CompositePart {
-    /// Encodes the part in the newest layout that the cluster's format allows.
-    ///
-    /// # Errors
-    /// Fails if that layout cannot express the part's channels.
-    pub fn encode(&self, cluster_format: u8) -> Result<Vec<u8>, PartFormatError> {
+    /// Encodes the part with the names of its channels.
+    pub fn encode(&self) -> Vec<u8> {
         let channel_count = self.channels.names().count();
         let mut fields: Vec<&[u8]> = Vec::new();
-        let layout = if cluster_format <= BASE_FORMAT {
-            for name in item_section_names(channel_count)? {
-                fields.push(self.channels.require(name)?);
-            }
-            LAYOUT_POSITIONAL_COMPOSITE
-        } else {
-            for (name, section) in self.channels.iter() {
-                fields.push(name.as_bytes());
-                fields.push(section);
-            }
-            LAYOUT_COMPOSITE
-        };
+        for (name, section) in self.channels.iter() {
+            fields.push(name.as_bytes());
+            fields.push(section);
+        }
 
         let statistics = wire::encode(&(&self.activity, &self.repeaters));
-        let mut bytes = header(KIND_ITEMS, layout).to_vec();
+        let mut bytes = header(KIND_ITEMS, LAYOUT_COMPOSITE).to_vec();
         bytes.reserve_exact(4 + fields.iter().map(|field| 8 + field.len()).sum::<usize>() + statistics.len());
         bytes.extend((channel_count as u32).to_le_bytes());
         for field in fields {
@@ -84,7 +72,7 @@ impl CompositePart {
             bytes.extend_from_slice(field);
         }
         bytes.extend(statistics);
-        Ok(bytes)
+        bytes
     }
 
     /// Splits a part into those of its channels, without copying them.
@@ -165,7 +153,6 @@ fn item_section_names(count: usize) -> Result<&'static [&'static str], PartForma
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
     use proptest::prelude::*;
 
     fn part() -> CompositePart {
@@ -177,19 +164,17 @@ mod tests {
 
     #[test]
     fn a_part_round_trips_and_a_truncated_one_is_rejected() {
-        for format in [BASE_FORMAT, FORMAT_VERSION] {
-            let bytes = Bytes::from(part().encode(format).unwrap());
-            assert_eq!(CompositePart::decode(&bytes).unwrap(), part());
-            for end in 0..bytes.len() {
-                assert!(CompositePart::decode(&bytes.slice(..end)).is_err(), "truncated to {end} bytes");
-            }
+        let bytes = Bytes::from(part().encode());
+        assert_eq!(CompositePart::decode(&bytes).unwrap(), part());
+        for end in 0..bytes.len() {
+            assert!(CompositePart::decode(&bytes.slice(..end)).is_err(), "truncated to {end} bytes");
         }
     }
 
     proptest! {
         #[test]
         fn no_bytes_make_the_reader_panic(index in any::<prop::sample::Index>(), flipped_bits in any::<u8>()) {
-            let mut bytes = part().encode(FORMAT_VERSION).unwrap();
+            let mut bytes = part().encode();
             *index.get_mut(&mut bytes) ^= flipped_bits;
             let _ = CompositePart::decode(&bytes.into());
         }

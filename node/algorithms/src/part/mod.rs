@@ -77,9 +77,6 @@ pub enum PartFormatError {
     /// The model's window features and the preset's extra features do not fit into one feature vector.
     #[error("the model has more window features than its algorithm has room for; remove some from the schema")]
     TooManyFeatures,
-    /// The cluster's format cannot express the model's channels or features.
-    #[error("the cluster's format cannot store the model's channels and features; run `docent upgrade finalize`")]
-    NeedsFinalizedUpgrade,
 }
 
 fn header(kind: u8, algorithm: u8) -> [u8; HEADER_BYTES] {
@@ -129,9 +126,7 @@ pub(crate) fn decode_all<T>(
 impl PartFormatError {
     fn error_kind(&self) -> ErrorKind {
         match self {
-            Self::UnknownChannel(_) | Self::UnknownFeature(_) | Self::TooManyFeatures | Self::NeedsFinalizedUpgrade => {
-                ErrorKind::Unsupported
-            }
+            Self::UnknownChannel(_) | Self::UnknownFeature(_) | Self::TooManyFeatures => ErrorKind::Unsupported,
             _ => ErrorKind::Corrupt,
         }
     }

@@ -1,8 +1,7 @@
 //! Tests that models outlive the code that wrote them, with those of 0.1.0 from `chaos-tests/fixtures`, and with presets
 //! that have one more channel and one more feature.
 use crate::fixture::{TestDataset, TrainingFixture, hybrid_plan, with_settings};
-use crate::hashes;
-use crate::incremental::continuing;
+use crate::incremental::continuing_from;
 use bytes::Bytes;
 use docent_algorithms::channels::transitions::TransitionsChannel;
 use docent_algorithms::channels::{
@@ -11,15 +10,14 @@ use docent_algorithms::channels::{
 };
 use docent_algorithms::composite::{CompositeGlobal, CompositePreset};
 use docent_algorithms::items::IndexedItems;
-use docent_algorithms::part::{CompositePart, VectorPart};
+use docent_algorithms::part::{CompositePart, GlobalPart, VectorPart};
 use docent_algorithms::presets::{BLEND, HYBRID};
 use docent_algorithms::ranker::features::ExtraFeature;
 use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{PartBytes, RetrievalRequest, RowsByItem, ServableAlgorithm, ShardItems, UserFeedback};
 use docent_shard::Interaction;
 use docent_train::wire::ByteReader;
-use docent_train::{JobPlan, JobResult, WorkerAssignment};
-use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
+use docent_train::{JobPlan, JobResult, ParentVersion, PartRef, VIRTUAL_WORKERS, WorkerAssignment};
 use docent_types::item::{Item, ItemState};
 use docent_types::{ErrorKind, ItemId, Result, SLOTS, SlotRange};
 use serde_json::Value;
@@ -109,7 +107,12 @@ fn session_feedback(request: &Value) -> UserFeedback {
     UserFeedback { liked, ..UserFeedback::default() }
 }
 
-#[derive(PartialEq)]
+/// Returns `None` for a part without items.
+fn first_slot(part: &Bytes) -> Option<u16> {
+    let channels = CompositePart::decode(part).unwrap().channels;
+    VectorPart::decode(channels.get("vectors").unwrap()).unwrap().items.first().map(|item| item.slot)
+}
+
 struct ModelFiles {
     global: Vec<u8>,
     /// The model's encoded item parts, sorted by the first slot that each covers.
@@ -125,18 +128,15 @@ impl ModelFiles {
             item_parts.push(Bytes::copy_from_slice(reader.take(len as usize).unwrap()));
         }
         let global = item_parts.pop().unwrap().to_vec();
-        item_parts.sort_by_key(|bytes| {
-            let channels = CompositePart::decode(bytes).unwrap().channels;
-            VectorPart::decode(channels.get("vectors").unwrap()).unwrap().items.first().map(|item| item.slot)
-        });
+        item_parts.sort_by_key(first_slot);
         ModelFiles { global, item_parts }
     }
 
-    fn to_format(&self, format: u8) -> ModelFiles {
+    fn with_names(&self) -> ModelFiles {
         let parts = self.item_parts.iter().map(|bytes| CompositePart::decode(bytes).unwrap());
         ModelFiles {
-            global: CompositeGlobal::decode_any_format(&self.global).unwrap().encode_for_format(format).unwrap(),
-            item_parts: parts.map(|part| part.encode(format).unwrap().into()).collect(),
+            global: CompositeGlobal::decode_any_format(&self.global).unwrap().encode().unwrap(),
+            item_parts: parts.map(|part| part.encode().into()).collect(),
         }
     }
 
@@ -179,7 +179,7 @@ impl ModelFiles {
 fn models_of_the_first_release_give_the_same_lists_also_after_a_channel_and_a_feature_were_added() {
     for preset in [HYBRID, BLEND] {
         let released = ModelFiles::released(&preset);
-        for files in [released.to_format(FORMAT_VERSION), released] {
+        for files in [released.with_names(), released] {
             files.assert_serves_released_lists(&preset);
             for position in [0, 1, preset.channels.len()] {
                 files.assert_serves_released_lists(&extend(preset, position));
@@ -188,18 +188,8 @@ fn models_of_the_first_release_give_the_same_lists_also_after_a_channel_and_a_fe
     }
 }
 
-#[test]
-fn the_format_of_the_first_release_is_written_byte_for_byte() {
-    for preset in [HYBRID, BLEND] {
-        let released = ModelFiles::released(&preset);
-        let named = released.to_format(FORMAT_VERSION);
-        assert!(named != released && named.to_format(BASE_FORMAT) == released, "{preset:?}");
-    }
-}
-
-fn small_plan(cluster_format: u8) -> JobPlan {
-    let plan = with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0 replay_points=64");
-    JobPlan { cluster_format, ..plan }
+fn small_plan() -> JobPlan {
+    with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0 replay_points=64")
 }
 
 fn small_cluster() -> TrainingFixture {
@@ -209,15 +199,15 @@ fn small_cluster() -> TrainingFixture {
     cluster
 }
 
-async fn train_extended(cluster_format: u8) -> JobResult {
-    let mut plan = small_plan(cluster_format);
+async fn train_extended() -> JobResult {
+    let mut plan = small_plan();
     plan.settings.algorithm.name = EXTENDED_HYBRID.name.to_owned();
     small_cluster().run(plan).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_model_with_an_unknown_channel_or_feature_is_refused_with_its_name() {
-    let global = train_extended(FORMAT_VERSION).await.global;
+    let global = train_extended().await.global;
     EXTENDED_HYBRID.load(&global).unwrap();
     let without_channel = CompositePreset { channels: HYBRID.channels, ..*EXTENDED_HYBRID };
     let without_feature = CompositePreset { extra_features: &[], ..*EXTENDED_HYBRID };
@@ -227,19 +217,29 @@ async fn a_model_with_an_unknown_channel_or_feature_is_refused_with_its_name() {
     }
 }
 
-#[tokio::test]
-async fn additions_are_left_out_until_the_upgrade_is_finalized() {
-    let without_additions = small_cluster().run(small_plan(BASE_FORMAT)).await.unwrap();
-    assert_eq!(hashes(&train_extended(BASE_FORMAT).await), hashes(&without_additions));
+fn store_part(cluster: &TrainingFixture, bytes: &[u8]) -> PartRef {
+    let hash = *blake3::hash(bytes).as_bytes();
+    cluster.parts.lock().unwrap().insert(hash, bytes.to_vec());
+    PartRef { blake3: hash, bytes: bytes.len() as u64, holders: Vec::new() }
 }
 
 #[tokio::test]
 async fn an_incremental_job_continues_from_a_parent_in_the_format_of_the_first_release() {
     let cluster = small_cluster();
-    let parent = cluster.run(small_plan(BASE_FORMAT)).await.unwrap();
-    cluster.parts.lock().unwrap().insert(*blake3::hash(&parent.global).as_bytes(), parent.global.to_vec());
-    let child = cluster.run(continuing(small_plan(FORMAT_VERSION), 6, &parent, 1)).await.unwrap();
-    let [parent, child] = [parent, child].map(|outcome| CompositeGlobal::decode_any_format(&outcome.global).unwrap());
+    let released = ModelFiles::released(&HYBRID);
+    // The first part is the empty one, which all workers without items share.
+    let mut parts = vec![store_part(&cluster, &released.item_parts[0]); VIRTUAL_WORKERS.into()];
+    for part in &released.item_parts[1..] {
+        let worker = first_slot(part).unwrap() / (SLOTS / VIRTUAL_WORKERS);
+        parts[usize::from(worker)] = store_part(&cluster, part);
+    }
+    let snapshot_positions = vec![1; parts.len()];
+    let parent = ParentVersion { parts, global: store_part(&cluster, &released.global), snapshot_positions };
+
+    let child = cluster.run(continuing_from(with_settings(small_plan(), "dim=8"), 6, parent)).await.unwrap();
+
+    let parent = CompositeGlobal::decode_any_format(&released.global).unwrap();
+    let child = CompositeGlobal::decode_any_format(&child.global).unwrap();
     assert_eq!(child.features, parent.features);
     assert_eq!(child.ranker, parent.ranker);
 }

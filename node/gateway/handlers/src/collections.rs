@@ -13,7 +13,7 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::api_key::Role;
-use docent_types::collection::{COLLECTIONS_FORMAT, CollectionChange, CollectionName, CollectionState, PendingDrop};
+use docent_types::collection::{CollectionChange, CollectionName, CollectionState, PendingDrop};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, ShardId};
 use futures::future::BoxFuture;
@@ -165,8 +165,6 @@ impl<'a> CollectionHandlers<'a> {
     }
 
     async fn change(self, change: CollectionChange) -> Result<()> {
-        // A coordinator of the previous release could not decode the request.
-        self.gateway.newest_metadata().require_format(COLLECTIONS_FORMAT, "a change of collections")?;
         self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeCollections(change)).await
     }
 

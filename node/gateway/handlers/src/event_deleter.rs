@@ -46,10 +46,8 @@ impl<'a> EventDeleter<'a> {
     ) -> BoxFuture<'a, Result<u64>> {
         let work = async move {
             batch::check_size("undone_item_ids", item_ids.len())?;
-            if self.gateway.can_track_late_writes() {
-                let write = |shard, item_ids| self.release_stubs(shard, item_ids);
-                self.gateway.write_in_proposals(Keyspace::Items, item_ids, ItemId::as_str, write).await?;
-            }
+            let write = |shard, item_ids| self.release_stubs(shard, item_ids);
+            self.gateway.write_in_proposals(Keyspace::Items, item_ids, ItemId::as_str, write).await?;
             self.delete_events_admitted(user_id, events, DeletionReason::UndoneImport).await
         };
         self.gateway.admit(Operation::DeleteUserEvents, work)
@@ -67,7 +65,7 @@ impl<'a> EventDeleter<'a> {
         mut events: EventSelector,
         reason: DeletionReason,
     ) -> Result<u64> {
-        let reason = self.gateway.can_track_late_writes().then_some(reason);
+        let reason = Some(reason);
         let mut ids = self.gateway.id_translator();
         let user_id = ids.identify_user(user_id.as_str())?;
         if let EventSelector::Ids(event_ids) = &mut events {

@@ -13,7 +13,6 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::collection::CollectionState;
-use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
 use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentState};
 use docent_types::schedule::check_name;
@@ -53,9 +52,6 @@ impl<'a> ExperimentHandlers<'a> {
     pub fn start_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<Experiment>> {
         let work = async move {
             let definition = request.into_definition(&self.gateway.current_schema())?;
-            if definition.attribution.trust_browsers {
-                self.gateway.newest_metadata().require_format(EVENT_SOURCE_FORMAT, "trust_browsers")?;
-            }
             let name = definition.name.clone();
             self.change_experiment(ExperimentChange::Start { definition, now_ms: self.gateway.clock().now_ms() })
                 .await?;
@@ -161,9 +157,8 @@ impl<'a> ExperimentHandlers<'a> {
     /// Sums the counts of all user shards, and caps outliers. Fails if any shard is missing.
     async fn count_experiment(self, experiment: &ExperimentState, timeout: Duration) -> Result<ExperimentCounts> {
         let deadline = Deadline::after(timeout);
-        let format = self.gateway.newest_metadata().format();
         let count_shard = |shard| async move {
-            let request = experiment.count_request(format);
+            let request = experiment.count_request();
             let request = ShardRequest::CountExperiment { shard, request };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::ExperimentCounts(counts) => Ok(counts),

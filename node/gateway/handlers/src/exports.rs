@@ -7,12 +7,11 @@ pub use examples::ExportedExamples;
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
-use docent_gateway::data::recommendation_store::{RecommendationStore, store_disabled_error};
+use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
 use docent_gateway::gateway::metadata::check_version_is_loaded;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
 use docent_security::pseudonym::IdKind;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemState};
 use docent_types::merge::ErasureMark;
@@ -112,14 +111,13 @@ impl<'a> ExportHandlers<'a> {
     /// Streams the unexpired stored recommendations, with their events, of all users without an opt-out.
     ///
     /// # Errors
-    /// `Conflict` if the recommendation store is off; otherwise the same as [`ExportHandlers::export_events`].
+    /// The same as [`ExportHandlers::export_events`].
     pub fn export_stored_recommendations(
         self,
         read_point: ExportReadPoint,
     ) -> BoxFuture<'a, Result<PageStream<StoredRecommendationPage>>> {
         Box::pin(async move {
-            let since_ms =
-                RecommendationStore::new(self.gateway).retention_horizon_ms().ok_or_else(store_disabled_error)?;
+            let since_ms = RecommendationStore::new(self.gateway).retention_horizon_ms();
             let kind = ExportKind::StoredRecommendations { since_ms };
             let operation = Operation::ExportStoredRecommendations;
             let pages =
@@ -164,10 +162,6 @@ impl<'a> ExportHandlers<'a> {
     /// The same as [`ExportHandlers::export_events`].
     pub fn export_store_rows(self) -> BoxFuture<'a, Result<PageStream<Vec<StoreRow>>>> {
         Box::pin(async move {
-            if self.gateway.newest_metadata().format() < NUMBERED_FIELDS_FORMAT {
-                self.gateway.principal().authorize(Operation::ExportItems)?;
-                return Ok(futures::stream::empty().boxed());
-            }
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(
                     Operation::ExportItems,

@@ -98,8 +98,7 @@ impl<'a> ImportHandlers<'a> {
 
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
-                let tracks_listing = self.gateway.can_track_late_writes();
-                let command = ItemCommand::ImportUpdates { updates, options, import, tracks_listing };
+                let command = ItemCommand::ImportUpdates { updates, options, import, tracks_listing: true };
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {

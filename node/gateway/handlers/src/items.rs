@@ -18,7 +18,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::check_attributes;
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 
 /// The operations on items.
@@ -185,7 +185,7 @@ impl<'a> ItemHandlers<'a> {
         })
     }
 
-    /// Builds a deletion, which keeps the item's labels once the upgrade is finalized.
+    /// Builds a deletion, which keeps the item's labels.
     fn delete_command(self, item_id: &ItemId) -> ItemCommand {
         let schema = self.gateway.current_schema();
         let user_attributes = schema.attributes.items.iter().filter(|(_, kind)| **kind == AttributeType::User);
@@ -193,8 +193,7 @@ impl<'a> ItemHandlers<'a> {
             deleted_ms: self.gateway.clock().now_ms(),
             dropped_attributes: user_attributes.map(|(name, _)| name.clone()).collect(),
         };
-        let is_supported = self.gateway.newest_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
-        ItemCommand::Delete { item_id: item_id.clone(), keep_labels: is_supported.then_some(retention) }
+        ItemCommand::Delete { item_id: item_id.clone(), keep_labels: Some(retention) }
     }
 
     /// Takes an item down or restores it. Once this returns, the change applies on every node.
@@ -204,9 +203,7 @@ impl<'a> ItemHandlers<'a> {
     /// it in time, in which case the client should retry.
     pub fn set_taken_down(self, item_id: ItemId, is_taken_down: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            // A take-down must also work during an upgrade, so it goes without its time until that is finalized.
-            let has_time = is_taken_down && self.gateway.newest_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
-            let taken_down_ms = has_time.then(|| self.gateway.clock().now_ms());
+            let taken_down_ms = is_taken_down.then(|| self.gateway.clock().now_ms());
             let command = ItemCommand::SetTakenDown { item_id: item_id.clone(), is_taken_down, taken_down_ms };
             self.gateway.admit(Operation::TakeDownItem, self.write_and_wait_for_replicas(&item_id, command)).await
         })

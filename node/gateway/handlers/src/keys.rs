@@ -9,8 +9,6 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_security::api_key::ApiKeySecret;
 use docent_security::user_token::SigningRootKey;
 use docent_types::api_key::{self, ApiKeyId, ApiKeyKind, ApiKeySpec, ApiKeyState, Role};
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
-use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
@@ -42,14 +40,10 @@ impl<'a> KeyHandlers<'a> {
             let now_ms = self.gateway.clock().now_ms();
             let collection = (!self.gateway.is_cluster_wide()).then_some(self.gateway.collection_id());
             if collection.is_some() {
-                self.gateway.newest_metadata().require_format(COLLECTIONS_FORMAT, "a key of a collection")?;
                 refuse_cluster_roles(&spec)?;
             }
             let key = ApiKeySpec { collection, ..spec }.into_key(secret.id(), secret.hash(), now_ms)?;
             key.scope.origins.iter().try_for_each(|origin| validate_origin("origins", origin))?;
-            if !key.scope.event_types.is_empty() {
-                self.gateway.newest_metadata().require_format(NUMBERED_FIELDS_FORMAT, "a key with event types")?;
-            }
             self.gateway.principal().set_audited_target_key(key.id);
             self.gateway.change_cluster_metadata(CoordinatorRequest::CreateApiKey(key.clone())).await?;
             self.wait_for_key_change(key.id, |metadata| metadata.api_keys.contains_key(&key.id)).await?;

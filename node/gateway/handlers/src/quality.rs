@@ -87,15 +87,15 @@ impl<'a> QualityHandlers<'a> {
 
             let with_bursts = true;
             let exposure_report = ExposureReport::gather(self.gateway, with_bursts).await;
-            warnings.extend(exposure_report.iter().flat_map(exposure::warnings));
-            let mut advice = Vec::from_iter(exposure::advice(exposure_report.as_ref()));
+            warnings.extend(exposure::warnings(&exposure_report));
+            let mut advice = Vec::from_iter(exposure::advice(&exposure_report));
             advice.extend(self.ancillary_items());
             Ok(DataQualityReport {
                 measured_at_ms: sample.now_ms,
                 sample: size,
                 warnings,
                 advice,
-                exposure_days: exposure_report.map(|report| report.days).unwrap_or_default(),
+                exposure_days: exposure_report.days,
             })
         };
         self.gateway.admit(Operation::GetDataQuality, work)

@@ -55,7 +55,7 @@ impl<'a> ScenarioHandlers<'a> {
     ///
     /// # Errors
     /// `Invalid`, naming the scenario and field; `NotFound` when removing an unknown scenario; `Conflict` if there
-    /// would be too many, or if a filter needs an upgrade that is not finalized.
+    /// would be too many.
     pub fn change_scenarios(
         self,
         changes: ScenarioChanges,
@@ -84,7 +84,6 @@ impl<'a> ScenarioHandlers<'a> {
 
     fn validate_scenario(self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
         let mut compiled = CompiledRules::new(rules, &BusinessRules::default(), context)?;
-        compiled.check_cluster_format(&self.gateway.newest_metadata())?;
         if is_restore {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use docent_gateway::data::attribute_check::{assigned_attributes, check_changed_a
 use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use docent_gateway::data::purges::PurgeAccess;
-use docent_gateway::data::recommendation_store::{RecommendationStore, store_disabled_error};
+use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::repeated_ids;
 use docent_gateway::data::users::{EventsPage, UserAccess, no_such_user};
 use docent_gateway::identity::pseudonyms::{IdTranslator, for_field};
@@ -312,7 +312,7 @@ impl<'a> UserHandlers<'a> {
     /// of the account. An unknown user has none.
     ///
     /// # Errors
-    /// `Invalid` unless `n` is 1 to 100; `Conflict` if the store is off; any error from the shard.
+    /// `Invalid` unless `n` is 1 to 100; any error from the shard.
     pub fn recommendation_history(
         self,
         user_id: UserId,
@@ -323,8 +323,7 @@ impl<'a> UserHandlers<'a> {
             if !(1..=MAX_STORED_RECOMMENDATIONS).contains(&n) {
                 return Err(Error::invalid("n", format!("n must be 1 to {MAX_STORED_RECOMMENDATIONS}")));
             }
-            let since_ms =
-                RecommendationStore::new(self.gateway).retention_horizon_ms().ok_or_else(store_disabled_error)?;
+            let since_ms = RecommendationStore::new(self.gateway).retention_horizon_ms();
             let deadline = self.gateway.query_deadline(0);
             let mut ids = self.gateway.id_translator();
             let user_id = ids.identify_user(user_id.as_str())?;

@@ -30,7 +30,6 @@ use docent_runtime::Deadline;
 use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
@@ -177,8 +176,6 @@ struct EventConverter<'a> {
     id_generator: &'a IdGenerator,
     /// The limits of the caller, if that is a browser.
     browser_scope: Option<&'a BrowserScope>,
-    /// False until the upgrade to the format that marks browsers' events is finalized.
-    should_record_source: bool,
     schema: Arc<Schema>,
     /// This node's clock.
     now_ms: i64,
@@ -211,7 +208,6 @@ impl<'a> EventConverter<'a> {
             ids: gateway.id_translator(),
             id_generator: gateway.id_generator(),
             browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
-            should_record_source: gateway.newest_metadata().format() >= EVENT_SOURCE_FORMAT,
             schema: gateway.current_schema(),
             now_ms,
             previous_user: LastConversion(None),
@@ -249,9 +245,7 @@ impl<'a> EventConverter<'a> {
             import: input.import,
         };
         event.validate(self.now_ms)?;
-        if self.should_record_source {
-            event.record_source(self.browser_scope.is_some(), &self.schema);
-        }
+        event.record_source(self.browser_scope.is_some(), &self.schema);
         Ok(event)
     }
 }
@@ -758,7 +752,7 @@ impl<'a> EventIngester<'a> {
             command = UserCommand::Idempotent {
                 idempotency_key: self.gateway.id_generator().next_u64(),
                 command: Box::new(command),
-                timing: self.gateway.write_timing(),
+                timing: Some(self.gateway.write_timing()),
             };
         }
         command

@@ -10,7 +10,6 @@ use docent_proto::internal::exposure::ExposureSummary;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::burst::SuspectedBurst;
-use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::{Error, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 
@@ -31,12 +30,9 @@ pub struct ExposureReport {
 }
 
 impl ExposureReport {
-    /// Asks the leader of each item shard. Returns `None` while the cluster's format is too old to count exposure.
-    pub fn gather(gateway: &Gateway, with_bursts: bool) -> BoxFuture<'_, Option<ExposureReport>> {
+    /// Asks the leader of each item shard.
+    pub fn gather(gateway: &Gateway, with_bursts: bool) -> BoxFuture<'_, ExposureReport> {
         Box::pin(async move {
-            if gateway.newest_metadata().format() < EXPOSURE_FORMAT {
-                return None;
-            }
             let shards: Vec<ShardId> =
                 gateway.routing_collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
             let deadline = gateway.write_deadline();
@@ -55,13 +51,13 @@ impl ExposureReport {
                 }
             }
             let days = if missing_shards.is_empty() { daily_figures::from_sums(&total.days) } else { Vec::new() };
-            Some(ExposureReport {
+            ExposureReport {
                 is_exposure_known: total.is_exposure_known,
                 current_day: daily_figures::current_day(&days, gateway.clock().now_ms()).cloned(),
                 days,
                 bursts: total.bursts,
                 missing_shards,
-            })
+            }
         })
     }
 }

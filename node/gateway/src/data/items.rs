@@ -16,7 +16,6 @@ use docent_proto::internal::shard::{
     ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse, unexpected_shard_response,
 };
 use docent_runtime::Deadline;
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::ItemState;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId};
@@ -36,14 +35,11 @@ pub struct WrittenItems {
     pub holders: Vec<NodeId>,
 }
 
-/// Returns the read of metadata, with the attributes of a store if one is given. No store has any until the upgrade is
-/// finalized.
-fn metadata_read(view: &MetadataView, store_code: Option<&str>) -> ReadKind {
+/// Returns the read of metadata, with the attributes of a store if one is given.
+fn metadata_read(store_code: Option<&str>) -> ReadKind {
     match store_code {
-        Some(code) if view.cluster_metadata.format() >= NUMBERED_FIELDS_FORMAT => {
-            ReadKind::StoreMetadata { store_code: code.to_owned() }
-        }
-        _ => ReadKind::Metadata,
+        Some(code) => ReadKind::StoreMetadata { store_code: code.to_owned() },
+        None => ReadKind::Metadata,
     }
 }
 
@@ -69,9 +65,9 @@ impl<'a> ItemAccess<'a> {
     }
 
     /// Builds the request for one item's metadata.
-    fn metadata_request(self, view: &MetadataView, shard: ShardId, item_id: &ItemId) -> ShardRequest {
+    fn metadata_request(self, shard: ShardId, item_id: &ItemId) -> ShardRequest {
         ShardRequest::ReadItems(ItemReadRequest {
-            kind: metadata_read(view, self.store_code),
+            kind: metadata_read(self.store_code),
             shards: vec![(shard, vec![item_id.clone()])],
         })
     }
@@ -86,7 +82,7 @@ impl<'a> ItemAccess<'a> {
         let leader = self.gateway.router().leaders.get(shard);
         let request = ScatterRequest {
             shards: vec![shard],
-            build_request: &|_| self.metadata_request(view, shard, item_id),
+            build_request: &|_| self.metadata_request(shard, item_id),
             extract_results: extract_item_states,
             is_preferred: &|_, node| Some(node) == leader,
         };
@@ -117,7 +113,7 @@ impl<'a> ItemAccess<'a> {
         item_id: &ItemId,
         deadline: Deadline,
     ) -> Result<ItemState> {
-        let request = self.metadata_request(view, shard, item_id);
+        let request = self.metadata_request(shard, item_id);
         let body = request.encode();
         let call_deadline = deadline.at_most(Duration::from_millis(self.gateway.settings().force_hedge_after_ms));
         let calls = view.replica_nodes(shard).into_iter().map(|node| {
@@ -280,7 +276,7 @@ impl<'a> ItemAccess<'a> {
             let command = ItemCommand::Idempotent {
                 idempotency_key,
                 command: Box::new(command),
-                timing: self.gateway.write_timing(),
+                timing: Some(self.gateway.write_timing()),
             };
             let request = ShardRequest::WriteItems { shard, command };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {
@@ -319,10 +315,7 @@ pub fn read_item_states<'a>(
             shards: ids_by_shard.keys().copied().collect(),
             build_request: &|shards| {
                 let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
-                ShardRequest::ReadItems(ItemReadRequest {
-                    kind: metadata_read(&view, store_code),
-                    shards: shards.collect(),
-                })
+                ShardRequest::ReadItems(ItemReadRequest { kind: metadata_read(store_code), shards: shards.collect() })
             },
             extract_results: extract_item_states,
             is_preferred: &|_, _| true,

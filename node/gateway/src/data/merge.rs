@@ -69,7 +69,7 @@ impl UserShards for ClusterUserShards<'_> {
         let command = UserCommand::Idempotent {
             idempotency_key,
             command: Box::new(command),
-            timing: self.gateway.write_timing(),
+            timing: Some(self.gateway.write_timing()),
         };
         match self.call_leader(shard, ShardRequest::WriteUsers { shard, command }, RetryPolicy::Deduplicated).await? {
             ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),

@@ -10,23 +10,17 @@ use crate::state::held_lists;
 use crate::state::outbox::{RecommendationBatch, size_in_items};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
-use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
 use docent_types::recommendation_store::RecommendationWithEvents;
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, UserId};
+use docent_types::{Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 pub fn count_dropped(reason: &'static str, count: u64) {
     metrics::counter!("docent_recommendations_dropped_total", "reason" => reason).increment(count);
-}
-
-pub fn store_disabled_error() -> Error {
-    let advice = "finalize the upgrade, or add [recommendations] with keep_days to the schema";
-    Error::new(ErrorKind::Conflict, format!("the recommendation store is off; {advice}"))
 }
 
 /// Writes and reads stored recommendations.
@@ -100,10 +94,9 @@ impl<'a> RecommendationStore<'a> {
     }
 
     async fn store_recommendations(self, recommendations: RecommendationBatch, deadline: Deadline) -> Result<()> {
-        let metadata = self.gateway.newest_metadata();
         let schema = self.gateway.current_schema();
         let schema_revision = schema.revision;
-        let needs_train_consent = schema.recommendations.is_none() && metadata.format() >= EXPOSURE_FORMAT;
+        let needs_train_consent = schema.recommendations.is_none();
         let write = |shard, recommendations| async move {
             let command = UserCommand::StoreRecommendations { recommendations, schema_revision, needs_train_consent };
             let request = ShardRequest::WriteUsers { shard, command };
@@ -116,10 +109,10 @@ impl<'a> RecommendationStore<'a> {
             .map(drop)
     }
 
-    /// Returns the time before which stored recommendations have expired, or `None` if the store is off.
-    pub fn retention_horizon_ms(self) -> Option<i64> {
+    /// Returns the time before which stored recommendations have expired.
+    pub fn retention_horizon_ms(self) -> i64 {
         let now_ms = self.gateway.clock().now_ms();
-        self.gateway.collection().recommendation_retention_start_ms(&self.gateway.newest_metadata(), now_ms)
+        self.gateway.current_schema().recommendation_retention_start_ms(now_ms)
     }
 
     pub fn read_stored_recommendations(
@@ -142,7 +135,7 @@ impl<'a> RecommendationStore<'a> {
     /// Copies a visitor's stored recommendations to the account, which now has the events that refer to them. It is
     /// idempotent.
     pub(super) async fn copy_stored_recommendations(self, link: &MergeLink, deadline: Deadline) -> Result<()> {
-        let Some(since_ms) = self.retention_horizon_ms() else { return Ok(()) };
+        let since_ms = self.retention_horizon_ms();
         let history =
             self.read_stored_recommendations(&link.visitor, since_ms, MAX_STORED_RECOMMENDATIONS, deadline).await?;
         let recommendations =

@@ -129,7 +129,7 @@ impl<'a> UserAccess<'a> {
             let command = UserCommand::Idempotent {
                 idempotency_key: self.gateway.id_generator().next_u64(),
                 command: Box::new(command),
-                timing: self.gateway.write_timing(),
+                timing: Some(self.gateway.write_timing()),
             };
             let request = ShardRequest::WriteUsers { shard, command };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {

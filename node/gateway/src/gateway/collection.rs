@@ -203,9 +203,9 @@ impl Gateway {
         Ok(named)
     }
 
-    /// Returns the body of a request for another node's figures of this collection. Release 0.1.0 sends an empty one.
+    /// Returns the body of a request for another node's figures of this collection.
     pub fn statistics_request(&self) -> Bytes {
-        if self.collection_id().is_default() { Bytes::new() } else { codec::encode(&self.collection_id()) }
+        codec::encode(&self.collection_id())
     }
 
     /// Returns the collections that have received undeclared event types through this node lately, with those types.

@@ -7,7 +7,6 @@ use docent_api::operations::{Operation, OperationScope};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::api_key::Role;
-use docent_types::collection::COLLECTIONS_FORMAT;
 use docent_types::{Error, Result, ShardId};
 use std::time::Duration;
 
@@ -52,12 +51,9 @@ impl Gateway {
     }
 
     /// Asks the leaders of the collection's shards for their sizes, and returns the sum. Those of large shards are
-    /// estimates unless the collection has a limit. Returns 0 until the upgrade from release 0.1.0 is finalized.
+    /// estimates unless the collection has a limit.
     pub async fn stored_bytes(&self, deadline: Deadline) -> Result<u64> {
         let view = self.metadata_view()?;
-        if view.cluster_metadata.format() < COLLECTIONS_FORMAT {
-            return Ok(0);
-        }
         let mut reads = Vec::new();
         for shard in view.collection.shards.keys() {
             reads.push(self.shard_bytes(*shard, deadline));

@@ -5,7 +5,7 @@ use super::admission::slot_wait;
 use crate::identity::principal::Principal;
 use docent_api::operations::{AccessKind, AuditCategory, Operation};
 use docent_types::Result;
-use docent_types::write_timing::{LATE_WRITES_FORMAT, WriteTiming, late_write_error};
+use docent_types::write_timing::{WriteTiming, late_write_error};
 use std::time::Duration;
 
 /// The interval at which the node notes that it is running.
@@ -28,11 +28,6 @@ impl Gateway {
         }
     }
 
-    /// Returns true if all members know what shards store about late and repeated writes.
-    pub fn can_track_late_writes(&self) -> bool {
-        self.router().cluster_metadata.borrow().format() >= LATE_WRITES_FORMAT
-    }
-
     /// Returns the present time less the current operation's wait for its slot, in milliseconds since 1970. Requests
     /// can overtake each other during that wait, so this is the time by which to order their writes.
     pub fn arrival_ms(&self) -> i64 {
@@ -44,17 +39,14 @@ impl Gateway {
         self.inner.pause_detector.lock().timing(self.clock(), self.received_at.unwrap_or(Duration::MAX))
     }
 
-    /// Returns the timing for a shard's command, or `None` until the upgrade is finalized.
-    pub(crate) fn write_timing(&self) -> Option<WriteTiming> {
-        if !self.can_track_late_writes() {
-            return None;
-        }
+    /// Returns the timing for a shard's command.
+    pub(crate) fn write_timing(&self) -> WriteTiming {
         let after_pause = self.request_timing();
         let slot_wait_ms = slot_wait().as_millis() as i64;
         if slot_wait_ms > after_pause.delay_ms {
-            return Some(WriteTiming { sent_ms: self.arrival_ms(), delay_ms: slot_wait_ms });
+            return WriteTiming { sent_ms: self.arrival_ms(), delay_ms: slot_wait_ms };
         }
-        Some(after_pause)
+        after_pause
     }
 
     /// Rejects an administrative write after a long pause. The coordinators cannot tell whether it would replace a

@@ -23,7 +23,7 @@ use crate::settings::GatewaySettings;
 use append_rounds::{AppendLoad, AppendRounds, MAX_SMALL_APPEND_BYTES};
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::shard::{APPEND_BATCH_FORMAT, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::{Clock, Deadline, Supervisor, traces};
@@ -189,8 +189,7 @@ impl ShardRouter {
             return false;
         }
         let metadata = self.cluster_metadata.borrow();
-        let is_replicated = metadata.shard(shard).is_some_and(|placement| placement.replicas.len() > 1);
-        is_replicated && metadata.format() >= APPEND_BATCH_FORMAT
+        metadata.shard(shard).is_some_and(|placement| placement.replicas.len() > 1)
     }
 
     /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.

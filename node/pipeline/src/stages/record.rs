@@ -7,7 +7,6 @@ use crate::report::QueryReport;
 use crate::stages::assign::credited_arm;
 use crate::stages::build_query::PreparedQuery;
 use docent_runtime::traces::TraceSpan;
-use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::RecommendedItem;
@@ -95,21 +94,16 @@ fn to_stored_recommendation(
         .zip(items)
         .map(|(position, item)| Impression { item_id: item.item_id.clone(), position, probability: item.probability })
         .collect();
-    let mut recommendation = StoredRecommendation {
+    StoredRecommendation {
         recommendation_id: recommendation_id.to_owned(),
         timestamp_ms: served_ms(context),
         version: query.user.model_version,
         scenario: context.scenario.map(|(name, _)| name.to_owned()),
         items: impressions,
         is_shown: context.rules.options.shown.unwrap_or(true),
-        prediction: None,
-        context: RequestContext::new(),
-    };
-    if context.backend.metadata().format() >= EXPOSURE_FORMAT {
-        recommendation.prediction = report.exposure.prediction(items);
-        recommendation.context = context_to_store(&context.request.context);
+        prediction: report.exposure.prediction(items),
+        context: context_to_store(&context.request.context),
     }
-    recommendation
 }
 
 /// Returns the time at which the list counts as served. It is never in the future, where a list would outlast its
@@ -126,9 +120,7 @@ fn has_expired(context: &QueryContext<'_, impl PipelineBackend>, timestamp_ms: i
     if timestamp_ms == context.now_ms {
         return false;
     }
-    let start_ms =
-        context.backend.collection().recommendation_retention_start_ms(context.backend.metadata(), context.now_ms);
-    start_ms.is_some_and(|start_ms| timestamp_ms < start_ms)
+    timestamp_ms < context.backend.collection().schema.recommendation_retention_start_ms(context.now_ms)
 }
 
 /// Returns the part of a request's context that is stored. The location is rounded to about a kilometre, which lets

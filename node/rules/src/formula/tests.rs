@@ -4,11 +4,10 @@ use super::*;
 use crate::grammar::ParseContext;
 use crate::references::{ReferenceValues, RuleReference};
 use crate::rules::CompiledRules;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::rules::BusinessRules;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
-use docent_types::{ErrorKind, ItemId, Result};
+use docent_types::{ItemId, Result};
 
 fn item_types() -> AttributeTypes {
     let types = [("price", AttributeType::Number), ("on_sale", AttributeType::Flag), ("seller", AttributeType::User)];
@@ -127,11 +126,4 @@ fn a_later_change_of_the_schema_does_not_break_a_scenario() {
     let context = ParseContext { attribute_types: &item_types(), now_ms: 0 };
     let rules = CompiledRules::new(&BusinessRules::default(), &with_formula("on_sale"), context).unwrap();
     assert_eq!(rules.warnings.len(), 1);
-}
-
-#[test]
-fn a_formula_waits_for_the_finalization_of_the_upgrade() {
-    let mut metadata = ClusterMetadata::default();
-    metadata.upgrade.finalized_format = None;
-    assert_eq!(compile("price").unwrap().check_cluster_format(&metadata).unwrap_err().kind, ErrorKind::Conflict);
 }

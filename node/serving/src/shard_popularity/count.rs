@@ -8,7 +8,6 @@ use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
-use docent_types::burst::HistoryDepth;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use std::collections::HashMap;
@@ -20,8 +19,6 @@ pub struct CountRules<'a> {
     pub schema: &'a Schema,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
-    /// False until the upgrade from release 0.1.0 is finalized. That release can read neither exposure nor newcomers.
-    pub has_exposure_format: bool,
 }
 
 impl CountRules<'_> {
@@ -36,7 +33,7 @@ impl CountRules<'_> {
             window_start_ms(self.layout.day()),
             &mut |id| Ok(numbering.number_event(id, 1)),
             &mut |number, signal| {
-                counts.of_item(number).add_signal(self.in_cluster_format(signal), self.layout);
+                counts.of_item(number).add_signal(signal, self.layout);
                 Ok(())
             },
         )?;
@@ -70,10 +67,10 @@ impl CountRules<'_> {
                 .item_signals(after, user_id, self.schema, since_ms, &mut |id| Ok(numbering.number_event(id, 1)))?;
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in signals_not_in(&old.items, &new.items) {
-                changes.of_item(number).subtract_signal(self.in_cluster_format(signal), self.layout);
+                changes.of_item(number).subtract_signal(signal, self.layout);
             }
             for (number, signal) in signals_not_in(&new.items, &old.items) {
-                changes.of_item(number).add_signal(self.in_cluster_format(signal), self.layout);
+                changes.of_item(number).add_signal(signal, self.layout);
             }
             if old.may_have_exposure {
                 changes.add_exposure(&self.read_exposure(before, user_id, &mut numbering)?, -1);
@@ -87,19 +84,12 @@ impl CountRules<'_> {
         Ok(user_count_change)
     }
 
-    fn in_cluster_format(&self, signal: UserItemSignal) -> UserItemSignal {
-        if self.has_exposure_format { signal } else { UserItemSignal { depth: HistoryDepth::Established, ..signal } }
-    }
-
     fn read_exposure(
         &self,
         view: &dyn StateView,
         user_id: &UserId,
         numbering: &mut ItemNumbering<'_>,
     ) -> Result<UserExposureCounts> {
-        if !self.has_exposure_format {
-            return Ok(UserExposureCounts::default());
-        }
         let machine = UserShard::new(self.hasher);
         let today = self.layout.day();
         machine.exposure_counts(view, user_id, self.schema, today, &mut |id| numbering.number_item(id))

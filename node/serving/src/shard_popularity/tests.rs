@@ -4,7 +4,6 @@ use super::*;
 use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::{decode_segments, encode_segment, sum_by_item};
 use docent_shard::{InMemoryView, Transaction, UserShard};
-use docent_types::codec::BASE_FORMAT;
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
@@ -44,20 +43,14 @@ struct TestShard {
     view: InMemoryView,
     log_index: u64,
     now_ms: i64,
-    has_exposure_format: bool,
     popularity: ShardPopularity,
 }
 
 impl TestShard {
     /// Returns a shard that has counted 30 users with 20 likes each.
     fn counted() -> TestShard {
-        let mut shard = TestShard {
-            view: InMemoryView::default(),
-            log_index: 0,
-            now_ms: START_MS,
-            has_exposure_format: true,
-            popularity: Default::default(),
-        };
+        let mut shard =
+            TestShard { view: InMemoryView::default(), log_index: 0, now_ms: START_MS, popularity: Default::default() };
         shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
         assert_eq!(shard.count(), CountMethod::FullScan);
         shard
@@ -120,7 +113,6 @@ impl TestShard {
             schema_revision: 1,
             products_generation: 0,
             layout: BucketLayout::at(self.now_ms),
-            has_exposure_format: self.has_exposure_format,
         }
     }
 
@@ -137,7 +129,6 @@ impl TestShard {
             schema: &Schema::default(),
             layout: self.input().layout,
             products: &CountedProducts::default(),
-            has_exposure_format: self.has_exposure_format,
         };
         let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
         let (scanned, user_count) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
@@ -265,15 +256,4 @@ fn exposure_follows_impressions_lists_consent_and_days() {
     assert_eq!(shard.count_showings(CountMethod::FullScan), 0);
     shard.now_ms += 24 * HOUR_MS;
     assert_eq!(shard.count_showings(CountMethod::Update), 0);
-}
-
-#[test]
-fn counts_keep_the_first_format_until_the_upgrade_is_finalized() {
-    let mut shard = TestShard { has_exposure_format: false, ..TestShard::counted() };
-    shard.like(user(99));
-    shard.serve(user(0));
-    shard.count();
-    assert_eq!(sums(&shard.popularity.latest.lock().counts)[0], BASE_FORMAT);
-    shard.has_exposure_format = true;
-    assert_eq!(shard.count_showings(CountMethod::FullScan), 1);
 }

@@ -1,6 +1,6 @@
 //! Encodes the segments in which counts travel from user shards to item shards.
 //!
-//! A segment without newcomers and exposure has the bytes of release 0.1.0. Any other has its own first byte, and an
+//! A segment without newcomers and exposure is a plain list of counts. Any other has its own first byte, and an
 //! extension after each item. Both are packed, because field numbers would be slow for millions of buckets.
 
 use super::{ItemCounts, PopularityCounts};
@@ -28,7 +28,7 @@ fn has_newcomers(counts: &PopularityCounts) -> bool {
     counts.buckets.iter().any(|bucket| bucket.depth != HistoryDepth::Established)
 }
 
-/// Encodes entries in the oldest layout that can express them.
+/// Encodes entries in the smallest layout that can express them.
 pub fn encode_segment(entries: &[(&str, PopularityCounts)]) -> Bytes {
     if !entries.iter().any(|(_, counts)| counts.exposure.is_some() || has_newcomers(counts)) {
         return encode(&entries);

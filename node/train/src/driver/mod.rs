@@ -269,7 +269,7 @@ impl<'a> JobContext<'a> {
         let mut counts = self.select_items(key, counts).await?;
         let (item_counts, sums) = self.shuffle(TrainRequest::Shuffle(key)).await?;
         counts.items = item_counts.iter().map(|count| u64::from(*count)).sum();
-        if counts.items == 0 && !self.algorithm.can_train_without_likes(self.plan.cluster_format) {
+        if counts.items == 0 && !self.algorithm.can_train_without_likes() {
             return Err(TrainError::no_training_data());
         }
         self.report_progress(TrainingPhase::Shuffle, 0, None);

@@ -9,7 +9,6 @@ use crate::{
 };
 use crossbeam::queue::ArrayQueue;
 use docent_model::parallel;
-use docent_types::click_model::EXPOSURE_FORMAT;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -103,8 +102,7 @@ pub(super) fn read_users(
             }
             let mut users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
             loading_check.record(&users)?;
-            // Workers of release 0.1.0 remove nobody, and a model must not depend on which node reads a user.
-            if request.cluster_format >= EXPOSURE_FORMAT && bursts::remove_burst_users(&mut users) > 0 {
+            if bursts::remove_burst_users(&mut users) > 0 {
                 with_bursts.push(virtual_worker);
             }
             context.phase_progress.finish_unit(assigned.len());

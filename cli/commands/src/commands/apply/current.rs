@@ -39,10 +39,6 @@ impl VisibleCollections {
                 visible.selected = Some(name);
                 visible.has_cluster_key = false;
             }
-            // A node of 0.1.0 has one catalog without limits.
-            Err(error) if error.kind == ErrorKind::Unsupported => {
-                visible.by_name.insert(CollectionName::default(), v1::Collection::default());
-            }
             Err(error) => return Err(error),
         }
         Ok(visible)

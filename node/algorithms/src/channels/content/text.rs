@@ -19,17 +19,6 @@ pub(crate) enum TextAnalysis {
     Subwords,
 }
 
-impl TextAnalysis {
-    /// Returns the analysis of a model that is trained from scratch in a cluster of this format.
-    pub(crate) fn for_format(cluster_format: u8) -> TextAnalysis {
-        if cluster_format <= docent_types::codec::BASE_FORMAT {
-            TextAnalysis::FirstRelease
-        } else {
-            TextAnalysis::Subwords
-        }
-    }
-}
-
 /// Returns the 4-grams of a word with a space at each end. A code with digits has none.
 pub(super) fn fragments(word: &str) -> Vec<String> {
     if !FRAGMENTED_WORD_CHARS.contains(&word.chars().count()) || word.chars().any(char::is_numeric) {

@@ -78,7 +78,7 @@ impl TrainableAlgorithm for ImportedAlgorithm {
         Ok(MemoryEstimate::default())
     }
 
-    fn can_train_without_likes(&self, _: u8) -> bool {
+    fn can_train_without_likes(&self) -> bool {
         true
     }
 

@@ -12,7 +12,6 @@ use crate::channels::Channel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
-use crate::composite::first_release;
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
@@ -289,10 +288,8 @@ async fn fit_and_evaluate(
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
-    if !first_release::is_required(job.plan.cluster_format) {
-        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
-        job.evaluation_results.metrics.extend(metrics);
-    }
+    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
+    job.evaluation_results.metrics.extend(metrics);
     // The evaluation reads the position bias from these metrics.
     job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluate(trained).await?;

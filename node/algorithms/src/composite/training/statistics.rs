@@ -91,7 +91,6 @@ impl ItemSummary {
         virtual_worker: u16,
         rows: &VectorPart,
         activity: &[ItemActivity],
-        analysis: TextAnalysis,
     ) -> Result<ItemSummary, TrainError> {
         let schema = input.schema();
         let ids: Vec<&str> = rows.items.iter().map(|item| &*item.id).collect();
@@ -99,7 +98,7 @@ impl ItemSummary {
         let mut contents = vec![ItemContent::default(); ids.len()];
         visit_trained_items(input, virtual_worker, &ids, &mut |item| {
             contents[indexes[item.item_id.as_str()]] =
-                extract_terms(item, &schema.attributes.items, &schema.features, analysis);
+                extract_terms(item, &schema.attributes.items, &schema.features, TextAnalysis::Subwords);
         })?;
         let term_counts = TermCounts::from_items(contents.iter().map(|content| &content.terms), 1.0);
 
@@ -116,7 +115,7 @@ impl ItemSummary {
         }
         let last_day = activity.iter().filter_map(|days| days.last()).map(|(day, _)| *day).max();
         let free_sample_size = SAMPLE_ITEMS_PER_VIRTUAL_WORKER - sample.len();
-        let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size, analysis)?;
+        let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size)?;
         Ok(ItemSummary { term_counts, sample, positives, last_day, untrained })
     }
 
@@ -195,7 +194,6 @@ pub(super) fn fit_statistics(
     schema: &Schema,
     options: &LearnedRankerOptions,
     limits: SearchLimits,
-    analysis: TextAnalysis,
 ) -> (CatalogStatistics, TermPriors, BTreeMap<String, f64>) {
     let mut term_counts = Vec::new();
     let mut sample = Vec::new();
@@ -235,7 +233,6 @@ pub(super) fn fit_statistics(
     let term_counts = TermCounts::merge(term_counts.into_iter());
     let untrained_terms: Vec<TermFrequencies> = untrained_sample.into_iter().map(|content| content.terms).collect();
     let untrained = UntrainedItems { count: item_count - positives.len(), sample: &untrained_terms };
-    let untrained = (analysis != TextAnalysis::FirstRelease).then_some(untrained);
     let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, untrained, limits.max_champions());
 
     let mut liked_terms = Vec::with_capacity(sample.len());

@@ -73,18 +73,14 @@ impl UntrainedSummary {
         virtual_worker: u16,
         trained_ids: &[&str],
         sample_size: usize,
-        analysis: TextAnalysis,
     ) -> Result<UntrainedSummary, TrainError> {
-        if analysis == TextAnalysis::FirstRelease {
-            return Ok(UntrainedSummary::default());
-        }
         let schema = input.schema();
         let trained_ids: HashSet<&str> = trained_ids.iter().copied().collect();
         let mut items: Vec<(u64, ItemContent)> = Vec::new();
         input.visit_items(virtual_worker, &mut |item| {
             let id = item.item_id.as_str();
             if item.has_content() && !trained_ids.contains(id) {
-                let content = extract_terms(item, &schema.attributes.items, &schema.features, analysis);
+                let content = extract_terms(item, &schema.attributes.items, &schema.features, TextAnalysis::Subwords);
                 items.push((fingerprint(id), content));
             }
         })?;

@@ -20,17 +20,15 @@ use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
 use super::spilled_examples::ExampleSpiller;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
-use crate::channels::content::TextAnalysis;
 use crate::channels::graph::GraphChannel;
 use crate::channels::imported::channel::ImportedChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::channels::{CatalogStatistics, Channel, EventTypeTable, SearchLimits};
-use crate::composite::first_release;
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
-use crate::part::{ChannelSections, ItemActivity, PartFormatError, VectorPart, decode_exact};
+use crate::part::{ChannelSections, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
 use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
@@ -314,8 +312,6 @@ impl CompositeWorker {
             repeater_counts = self.sum_over_users(&side, CompositeBlob::Repeaters, add).await?;
         }
         let mut channel_names: Vec<&str> = self.preset.trained_channels().map(|channel| channel.name()).collect();
-        let allowed_names = self.preset.channel_names(self.session.request.cluster_format);
-        channel_names.retain(|name| allowed_names.contains(name));
         if let Some(source) = self.vector_source() {
             self.retain_imported_parts(source, &side).await?;
             channel_names.push(ImportedChannel.name());
@@ -324,7 +320,6 @@ impl CompositeWorker {
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
         let has_statistics = self.options.is_some() && !is_incremental;
-        let analysis = TextAnalysis::for_format(self.session.request.cluster_format);
         let retained = self.retained.clone();
         let scratch = self.session.scratch_space();
         let threads = self.session.threads();
@@ -350,7 +345,7 @@ impl CompositeWorker {
                 if has_statistics {
                     let vectors = retained.parts.lock().get(&(virtual_worker, VectorChannel.name())).cloned();
                     let rows = VectorPart::decode(&vectors.ok_or_else(too_early)?.load()?)?;
-                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity, analysis)?);
+                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
                 }
                 let summary = RetainedBytes::spill(&*scratch, summary.into());
                 Ok::<_, TrainError>((virtual_worker, AssembledPart { channels, activity, repeaters }, summary))
@@ -392,27 +387,23 @@ impl CompositeWorker {
             let summaries: Vec<ItemSummary> =
                 self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
             search_limits = search_limits.for_catalog(summaries.iter().map(ItemSummary::item_count).sum());
-            let analysis = TextAnalysis::for_format(session.request.cluster_format);
             let omitted_count: usize = summaries.iter().map(ItemSummary::omitted_item_count).sum();
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
-            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits, analysis);
+            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
             let term_priors;
             (statistics, term_priors, metrics) = session.compute(fit).await?;
             if omitted_count > 0 {
                 metrics.insert("scoring.omitted_items".to_owned(), omitted_count as f64);
             }
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
-            if !first_release::is_required(session.request.cluster_format) {
-                let catalog = self.encode_catalog_at_training(&mut metrics).await?;
-                sections.insert(GraphChannel.name(), catalog.into());
-            }
+            let catalog = self.encode_catalog_at_training(&mut metrics).await?;
+            sections.insert(GraphChannel.name(), catalog.into());
         }
         let preset = self.preset;
-        let format = session.request.cluster_format;
         let encode = move || {
-            let global = CompositeGlobal::new(&preset, format, statistics, search_limits, &ranker, &sections)?;
-            global.encode_for_format(format)
+            let global = CompositeGlobal::new(&preset, statistics, search_limits, &ranker, &sections)?;
+            global.encode()
         };
         let encoded = session.compute(encode).await?.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);
@@ -567,12 +558,11 @@ impl CompositeWorker {
     /// Stores the parts that [`Self::assemble_parts`] built.
     async fn store_parts(&self) -> Result<TrainResponse, TrainError> {
         let writer = self.session.part_writer()?;
-        let cluster_format = self.session.request.cluster_format;
         let results = self.results.clone();
         let work = move || {
             writer.write_parts(|virtual_worker, _| {
                 let part = results.lock().parts.get(&virtual_worker).cloned().ok_or_else(too_early)?;
-                Ok((part.load()?.encode(cluster_format).map_err(PartFormatError::into_diverged)?, ()))
+                Ok((part.load()?.encode(), ()))
             })
         };
         let stored = self.session.compute(work).await??;

@@ -206,11 +206,10 @@ impl CollectorHandlers<'_> {
             }
         }
 
-        let timed_calls: &[&TraitUpdate] = if self.gateway.can_track_late_writes() { &applied_updates } else { &[] };
-        let Some(mut user_update) = to_user_update(user_id, &stored, attributes, timed_calls) else {
+        let Some(mut user_update) = to_user_update(user_id, &stored, attributes, &applied_updates) else {
             return Ok(unapplied);
         };
-        add_change_times(&mut user_update, timed_calls);
+        add_change_times(&mut user_update, &applied_updates);
         if let Some(reason) = self.write_user_update(user_update, deadline).await? {
             unapplied.extend(applied_updates.into_iter().map(|update| UnappliedCall::for_traits(update, reason)));
         }

@@ -42,9 +42,6 @@ impl CollectorHandlers<'_> {
 
     /// Records the refund of an order that may still arrive, so that experiments do not count it then.
     async fn store_early_refund(self, refund: &TrackedEvent) -> Result<()> {
-        if !self.gateway.can_track_late_writes() {
-            return Ok(());
-        }
         let Some((user_id, order_id)) = self.identify_order(refund) else { return Ok(()) };
         let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.arrival_ms());
         let command_for = |target: &UserId| {

@@ -9,7 +9,6 @@ use docent_gateway::routing::splits::retry_after_splits;
 use docent_proto::internal::shard::{
     FindItemsRequest, ShardRequest, ShardResponse, TitleSearchRequest, unexpected_shard_response,
 };
-use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::item::ItemState;
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::listing::{
@@ -52,7 +51,7 @@ impl<'a> ItemHandlers<'a> {
     /// Like [`ItemHandlers::list_items`], but returns only the items whose titles match `text`, best match first.
     ///
     /// # Errors
-    /// `Invalid` for a bad text, limit or cursor; `Conflict` during an upgrade from 0.1.0; the error of any item shard.
+    /// `Invalid` for a bad text, limit or cursor; the error of any item shard.
     pub fn list_items_by_title(self, text: &'a str, request: PageRequest) -> BoxFuture<'a, Result<Page<ItemState>>> {
         Box::pin(async move {
             let work = retry_after_splits(|| self.read_title_page(text, &request));
@@ -107,7 +106,6 @@ impl<'a> ItemHandlers<'a> {
         }
         let budget = request.budget(DEFAULT_PAGE_LIMIT)?;
         let view = self.gateway.metadata_view()?;
-        self.gateway.newest_metadata().require_format(NUMBERED_FIELDS_FORMAT, "a look-up by title")?;
         let cursors = ListCursorCodec::new(self.gateway, Operation::ListItems).with_scope("title").with_scope(text);
         let from: Option<TitleRank> = request.cursor.as_ref().map(|cursor| cursors.decode(cursor)).transpose()?;
         let deadline = self.gateway.write_deadline();

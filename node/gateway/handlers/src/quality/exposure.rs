@@ -20,12 +20,8 @@ pub(super) fn warnings(report: &ExposureReport) -> Vec<DataQualityWarning> {
     found
 }
 
-/// Says what lists need to learn from exposure. `report` is `None` until an upgrade is finalized.
-pub(super) fn advice(report: Option<&ExposureReport>) -> Option<DataQualityWarning> {
-    let Some(report) = report else {
-        let message = "what lists show is not counted until the cluster's upgrade is finalized".to_owned();
-        return Some(warning("no_exposure", message, "upgrade all members, and run `docent upgrade finalize`"));
-    };
+/// Says what lists need to learn from exposure.
+pub(super) fn advice(report: &ExposureReport) -> Option<DataQualityWarning> {
     if report.is_exposure_known || !report.missing_shards.is_empty() {
         return None;
     }

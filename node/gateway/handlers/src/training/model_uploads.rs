@@ -16,8 +16,8 @@ use docent_types::collection::CollectionState;
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::metadata::TrainingJob;
 use docent_types::model_import::{
-    self, MAX_IMPORTED_DIM, MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SOURCE_BYTES, MODEL_IMPORT_FORMAT,
-    ModelImport, ModelImportKind, ModelUploadChange, RankerSamples, UploadedChunk, encode_vector_chunk,
+    self, MAX_IMPORTED_DIM, MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SOURCE_BYTES, ModelImport, ModelImportKind,
+    ModelUploadChange, RankerSamples, UploadedChunk, encode_vector_chunk,
 };
 use docent_types::training::{RawSettings, TrainSettings};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
@@ -36,13 +36,12 @@ impl<'a> TrainingHandlers<'a> {
     /// Opens an upload.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Conflict` if too many imports are queued, or an upgrade is not finalized.
+    /// `Invalid`, naming the field; `Conflict` if too many imports are queued.
     pub fn start_model_upload(self, request: StartModelUploadRequest) -> BoxFuture<'a, Result<ModelUpload>> {
         let work = async move {
             let kind = request.kind;
             let import = new_import(request, self.gateway.clock().now_ms())?;
             let id = import.id;
-            self.require_import_format()?;
             let change = ModelUploadChange::Start { kind, import };
             self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeModelUploads(change)).await?;
             Ok(ModelUpload { id, max_chunk_bytes: MAX_MODEL_CHUNK_BYTES as u32, max_chunk_rows: MAX_BATCH_SIZE as u32 })
@@ -121,11 +120,8 @@ impl<'a> TrainingHandlers<'a> {
         self.gateway.admit(Operation::ImportModel, work)
     }
 
-    /// Checks that jobs with these settings, which have no upload, have the format and the imports that they need.
+    /// Checks that jobs with these settings, which have no upload, have the imports that they need.
     pub(super) fn check_job_can_run(self, settings: &TrainSettings) -> Result<()> {
-        if settings.algorithm.keeps_examples() {
-            self.gateway.newest_metadata().require_format(MODEL_IMPORT_FORMAT, "keep_examples")?;
-        }
         let name = &settings.algorithm.name;
         if self.gateway.algorithms().importer(ModelImportKind::Vectors).is_ok_and(|importer| importer.name() == name) {
             let message = format!("the algorithm {name} needs an upload; use `docent models import-vectors`");
@@ -137,20 +133,14 @@ impl<'a> TrainingHandlers<'a> {
     fn check_import_sources(self, settings: &TrainSettings) -> Result<()> {
         for kind in ModelImportKind::ALL {
             if let Some(version) = settings.algorithm.import_source(kind) {
-                self.require_import_format()?;
                 self.gateway.collection().import_carrier(kind, version)?;
             }
         }
         Ok(())
     }
 
-    fn require_import_format(self) -> Result<()> {
-        self.gateway.newest_metadata().require_format(MODEL_IMPORT_FORMAT, "an imported model")
-    }
-
     /// Returns the collection once this node has seen what the client has sent through others, if it has sent it.
     async fn wait_for_upload(self, id: u64, chunk_count: u32) -> Result<Arc<CollectionState>> {
-        self.require_import_format()?;
         let has_arrived = |collection: &CollectionState| match collection.model_uploads.get(&id) {
             Some(upload) => upload.chunks.len() >= chunk_count as usize,
             None => collection.job_for_upload(id).is_some(),

@@ -12,7 +12,6 @@ use docent_proto::internal::shard::unexpected_shard_response;
 use docent_runtime::Deadline;
 use docent_types::collection::CollectionState;
 use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::model_import::MODEL_IMPORT_FORMAT;
 use docent_types::user_vector::{SkippedUserVectors, UserVectorRow, validate_user_vector};
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
@@ -58,7 +57,6 @@ impl<'a> UserHandlers<'a> {
     }
 
     async fn check_vector_lengths(self, vector_set: u64, rows: &[UserVectorRow]) -> Result<()> {
-        self.gateway.newest_metadata().require_format(MODEL_IMPORT_FORMAT, "importing user vectors")?;
         // The upload may just have been started through another node.
         let is_known = move |collection: &CollectionState| dim_of_set(collection, vector_set).is_some();
         self.gateway.wait_for_collection(METADATA_PROPAGATION_TIMEOUT, is_known).await;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
-use docent_types::write_timing::{LATE_WRITES_FORMAT, MIN_LATE_DELAY_MS, late_write_error};
+use docent_types::write_timing::{MIN_LATE_DELAY_MS, late_write_error};
 use docent_types::{Result, codec};
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use std::time::Duration;
 /// too short to matter.
 pub(super) fn add_delay(body: &Bytes, waited: Duration) -> Bytes {
     let waited_ms = waited.as_millis() as i64;
-    if waited_ms < MIN_LATE_DELAY_MS || codec::format_of(body) < LATE_WRITES_FORMAT {
+    // A packed request has no timing, so a large batch of events need not be decoded.
+    if waited_ms < MIN_LATE_DELAY_MS || codec::format_of(body) == codec::BASE_FORMAT {
         return body.clone();
     }
     let Ok(mut request) = ShardRequest::decode(body) else { return body.clone() };

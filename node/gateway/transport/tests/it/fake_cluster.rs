@@ -647,6 +647,15 @@ impl FakeClusterState {
                     .map(|exclusions| (exclusions.shard, self.search_with_model(node, exclusions, n, &vector)));
                 ShardResponse::Hits(results.collect())
             }
+            // The fake knows no exposure, so the click model corrects nothing.
+            ShardRequest::Search(ref search @ SearchRequest { source: RetrievalSource::Clicks(ref clicks), .. }) => {
+                let uncorrected = SearchRequest { source: clicks.base_source(), ..search.clone() };
+                self.read_items(node, ShardRequest::Search(uncorrected))?
+            }
+            ShardRequest::MeasureReasons(request) => {
+                ShardResponse::MeasuredReasons(vec![(request.shard, Ok(Default::default()))])
+            }
+            ShardRequest::GetStoredBytes { .. } => ShardResponse::StoredBytes(0),
             ShardRequest::Search(SearchRequest { source: RetrievalSource::Popular(_), n, shards, .. }) => {
                 let results =
                     shards.iter().map(|exclusions| (exclusions.shard, self.search_popular(node, exclusions, n)));

@@ -12,7 +12,6 @@ use docent_types::api_key::{ApiKeySpec, Role, RoleSet};
 use docent_types::command::UserCommand;
 use docent_types::query::RecommendRequest;
 use docent_types::user::Consent;
-use docent_types::write_timing::LATE_WRITES_FORMAT;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -75,7 +74,6 @@ async fn long_lists_that_never_wait_for_a_shard_do_not_run_ahead_of_a_short_one(
 #[tokio::test(start_paused = true)]
 async fn a_write_that_has_waited_for_a_slot_tells_the_shard_that_it_is_late() {
     let fake = FakeCluster::new();
-    fake.state().metadata.upgrade.finalized_format = Some(LATE_WRITES_FORMAT);
     let gateway = fake.gateway_with(one_slot());
     let write = gateway.users().set_consent(user_id("ann"), Consent::default());
     run_behind(&gateway, Operation::IngestEvents, write).await.unwrap();

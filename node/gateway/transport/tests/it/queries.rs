@@ -1,7 +1,7 @@
 //! Tests the contents of responses: exact ranking, exclusions, fallbacks, coverage, reasons and session tokens.
 
 use crate::fake_cluster::*;
-use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest};
+use docent_proto::internal::shard::ShardRequest;
 use docent_transport::HandlerGroups;
 use docent_types::query::{Degradation, ItemSource, RecommendRequest, RecommendResponse, ScoredItem, compare_by_rank};
 use docent_types::*;
@@ -12,7 +12,7 @@ fn item_ids(response: &RecommendResponse) -> Vec<&str> {
 }
 
 fn is_model_search(request: &ShardRequest) -> bool {
-    matches!(request, ShardRequest::Search(SearchRequest { source: RetrievalSource::Model { .. }, .. }))
+    matches!(request, ShardRequest::Search(search) if search.source.model_version().is_some())
 }
 
 fn brute_force_top_n(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {

@@ -7,9 +7,7 @@ use crate::coverage::CoverageTracker;
 use crate::exclusions::ExcludedItems;
 use crate::stages::build_query::{PreparedQuery, fold_in_basket};
 use crate::stages::retrieve::{ScanRequest, scan_item_shards};
-use docent_proto::internal::reasons::{
-    ExplainedHistory, MEASURED_REASONS_FORMAT, MeasureReasonsRequest, MeasuredReasons,
-};
+use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{
     ItemReadRequest, PerShard, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
     unexpected_shard_response,
@@ -50,7 +48,7 @@ pub(super) async fn estimates(
     }
 }
 
-/// Measures what the likes of `shortlist` do for each candidate. Returns no rows until an upgrade is finalized.
+/// Measures what the likes of `shortlist` do for each candidate.
 pub(super) async fn measure(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
@@ -58,9 +56,6 @@ pub(super) async fn measure(
     shortlist: Vec<ItemId>,
 ) -> Result<MeasuredReasons> {
     let backend = context.backend;
-    if backend.metadata().format() < MEASURED_REASONS_FORMAT {
-        return Ok(MeasuredReasons::default());
-    }
     // The history of someone who merely views a list is never read, because that would need another permission.
     let (shard, history) = match (&context.request.subject, &query.user.resolved) {
         (QuerySubject::User(_) | QuerySubject::BuyAgain(..), Some(user)) => {

@@ -6,7 +6,7 @@
 use super::{CompositeWorker, too_early};
 use crate::composite::CompositeGlobal;
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
-use crate::part::{ChannelSections, PartFormatError};
+use crate::part::{ChannelSections, GlobalPart, PartFormatError};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::{TrainError, TrainResponse, wire};
@@ -61,8 +61,7 @@ impl CompositeWorker {
             let positives = summaries.into_iter().flat_map(|summary| summary.positives);
             global.statistics.priors = session.compute(move || context_likes.counts.fit(positives.collect())).await?;
         }
-        let cluster_format = session.request.cluster_format;
-        let encoded = session.compute(move || global.encode_for_format(cluster_format)).await?;
+        let encoded = session.compute(move || global.encode()).await?;
         let encoded = encoded.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);
         Ok(TrainResponse::Algorithm(report.to_encoded()))

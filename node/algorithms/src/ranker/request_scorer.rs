@@ -234,7 +234,8 @@ mod tests {
     #[test]
     fn an_old_item_without_likes_is_not_new() {
         assert!(score(0, 1_000.0, false) < score(0, 1.0, false) - 2.0);
-        assert!(score(0, 0.0, false) < score(0, 0.0, true) - 0.9);
+        assert!(score(0, 0.0, false) < score(0, 0.0, true) - 0.4);
+        assert!(score(0, 0.0, true) < score(0, 0.1, true) - 0.4, "only a date shows that an item is new");
         assert_eq!(score(50, 1_000.0, false), score(50, 1.0, false));
     }
 

@@ -116,8 +116,12 @@ fn unliked_penalty(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -
     if context.parameters.freshness.is_none() || !context.query.has_trained_item {
         return 0.0;
     }
-    let fitted = if candidate.evidence.is_new { 0.0 } else { context.parameters.calibration.unliked_penalty };
     let age_days = age_days(candidate.features).max(0.0);
+    let mut fitted = context.parameters.calibration.unliked_penalty;
+    if candidate.evidence.is_new {
+        // Without a date, an item that arrived after the training is as likely to be an old one that was imported late.
+        fitted = if age_days > 0.0 { 0.0 } else { fitted / 2.0 };
+    }
     let relative_age = age_days / (age_days + OLD_ITEM_DAYS);
     fitted + OLD_ITEM_PENALTY * relative_age * relative_age
 }

@@ -118,7 +118,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-chaos", &["api", "client", "model", "proto", "runtime", "security", "checker", "types"]),
-    ("docent-bench", &["model", "chaos"]),
+    ("docent-bench", &["algorithms", "model", "chaos"]),
     (
         "docent-fuzz",
         &[

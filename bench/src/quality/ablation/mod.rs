@@ -37,23 +37,6 @@ const HYBRID_SECTIONS: [QualitySection; 11] = [
     QualitySection::ClosedLoop,
 ];
 
-/// Returns the names that `serving.disabled_scoring` accepts.
-fn switchable_names() -> Vec<String> {
-    let terms = [
-        "cold_start",
-        "freshness",
-        "prior.attributes",
-        "prior.shared_term",
-        "prior.cart",
-        "prior.distance",
-        "same_order",
-        "clicks",
-    ];
-    let channels =
-        ["graph", "transitions", "orders", "sequence", "content", "nearby", "popular", "trending", "repeats", "fresh"];
-    terms.map(str::to_owned).into_iter().chain(channels.map(|name| format!("channel.{name}"))).collect()
-}
-
 #[derive(Debug, clap::Args)]
 pub(crate) struct AblationArgs {
     /// The terms and channels to switch off [default: all]
@@ -92,7 +75,7 @@ pub(crate) fn run_command(args: AblationArgs) -> Result<()> {
     for case in &cases {
         ensure!(case.join("check.sh").is_file(), "--cases {}: the folder has no check.sh", case.display());
     }
-    let known_names = switchable_names();
+    let known_names = docent_algorithms::presets::optional_scoring_names();
     for name in &names {
         ensure!(known_names.contains(name), "--names {name}: must be one of {}", known_names.join(", "));
     }

@@ -55,6 +55,8 @@ pub(super) struct CompositeIndex {
     vectors: Arc<ItemVectors>,
     imported: Option<Arc<VectorRetriever>>,
     state: RwLock<IndexState>,
+    /// See [`ShardItems::disabled_scoring`].
+    disabled_scoring: Vec<String>,
 }
 
 /// The part of an index that changes with the items' metadata.
@@ -190,7 +192,8 @@ impl CompositeIndex {
         drop(vector_parts);
 
         let state = RwLock::new(IndexState { items, channels, deleted_count: 0 });
-        let index = CompositeIndex { preset, model, slot_count, vectors, imported, state };
+        let disabled_scoring = shard.disabled_scoring.to_vec();
+        let index = CompositeIndex { preset, model, slot_count, vectors, imported, state, disabled_scoring };
         (shard.for_each_item)(&mut |state| {
             let number = index.update_content(&state.item);
             if let Some(number) = number {
@@ -270,7 +273,10 @@ impl CompositeIndex {
     }
 
     fn scorer(&self, query: &CompositeQuery) -> RequestScorer<'_> {
-        let scorer = RequestScorer::new(&self.model.ranker, ListKind::of(query), self.model.query_evidence(query));
+        let mut scorer = RequestScorer::new(&self.model.ranker, ListKind::of(query), self.model.query_evidence(query));
+        if let Some(terms) = &mut scorer.terms {
+            terms.disable(&self.disabled_scoring);
+        }
         scorer.with_feature_order(&self.model.features)
     }
 

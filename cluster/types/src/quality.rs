@@ -11,6 +11,7 @@ pub mod headline;
 pub mod imported_ranker;
 pub mod imported_vectors;
 pub mod replay;
+pub mod scoring;
 pub mod sequence;
 
 use crate::collection::CollectionState;
@@ -178,6 +179,7 @@ impl RegisteredModel {
         notes.push(format!("algorithm: {title}"));
         notes.extend(imported_ranker::describe(&self.metrics).or_else(|| self.describe_ranker()));
         notes.extend(sequence::describe(&self.metrics));
+        notes.extend(scoring::describe(&self.metrics));
         Some(notes.join("; "))
     }
 

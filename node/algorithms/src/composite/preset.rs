@@ -1,6 +1,5 @@
 //! [`CompositePreset`]: a list of channels and a kind of ranker, as an algorithm that can be trained and served.
 
-use super::first_release;
 use super::memory::estimate_composite_memory;
 use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;

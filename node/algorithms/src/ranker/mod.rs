@@ -34,8 +34,9 @@ pub use stored::{StoredRanker, StoredScorer};
 pub use travel_range::TravelSample;
 
 use docent_model::blend::Blend;
-use docent_scoring::TermParameters;
+use docent_scoring::{TermParameters, plan};
 use docent_train::message::AlgorithmMessage;
+use docent_types::quality::scoring;
 use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -89,6 +90,21 @@ impl ModelRanker {
         if let ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) = self {
             scorer.terms = terms;
         }
+    }
+
+    /// Returns the metrics that say how the terms are calibrated, and which ones a job cannot replay.
+    pub(crate) fn term_metrics(&self) -> BTreeMap<String, f64> {
+        let mut metrics = BTreeMap::new();
+        for term in plan::PERSONAL.live_terms {
+            metrics.insert(format!("{}{}", scoring::NOT_REPLAYED_PREFIX, term.name), 1.0);
+        }
+        if let Some(TermParameters { calibration, .. }) = self.terms() {
+            metrics.insert(scoring::UNLIKED_PENALTY.to_owned(), calibration.unliked_penalty.into());
+            for (term, weight) in &calibration.weights {
+                metrics.insert(format!("{}{term}", scoring::WEIGHT_PREFIX), f64::from(*weight));
+            }
+        }
+        metrics
     }
 
     /// Returns true if the scores depend on the sequence model.

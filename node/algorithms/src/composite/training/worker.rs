@@ -43,6 +43,7 @@ use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, Partia
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates};
 use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, wire};
+use docent_types::quality::scoring::OMITTED_ITEMS;
 use docent_types::scratch::ScratchSpace;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -394,7 +395,7 @@ impl CompositeWorker {
             let term_priors;
             (statistics, term_priors, metrics) = session.compute(fit).await?;
             if omitted_count > 0 {
-                metrics.insert("scoring.omitted_items".to_owned(), omitted_count as f64);
+                metrics.insert(OMITTED_ITEMS.to_owned(), omitted_count as f64);
             }
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
             let catalog = self.encode_catalog_at_training(&mut metrics).await?;
@@ -530,6 +531,7 @@ impl CompositeWorker {
         spiller.check_reads()?;
         let mut fitted = outcome?;
         fitted.metrics.extend(metrics);
+        fitted.metrics.extend(fitted.ranker.term_metrics());
         Ok(TrainResponse::Algorithm(fitted.to_encoded()))
     }
 

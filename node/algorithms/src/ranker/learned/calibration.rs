@@ -16,7 +16,7 @@ const WEIGHTS: [f32; 3] = [1.0, 0.5, 0.0];
 /// may have too few to show the gain.
 const TOLERATED_LOSS: f64 = 0.01;
 
-/// Calibrates the terms of all of `fitted`'s rankers, and records the result in its metrics.
+/// Calibrates the terms of all of `fitted`'s rankers.
 pub(super) fn calibrate_terms(fitted: &mut FittedRanker, users: &[ReplayedUser], threads: usize) {
     let Some(mut parameters) = fitted.ranker.terms().cloned() else { return };
     parameters.calibration = TermCalibration::default();
@@ -29,11 +29,6 @@ pub(super) fn calibrate_terms(fitted: &mut FittedRanker, users: &[ReplayedUser],
         }
     }
 
-    let calibration = &parameters.calibration;
-    fitted.metrics.insert("scoring.unliked_penalty".to_owned(), calibration.unliked_penalty.into());
-    for term in plan::PERSONAL.model_terms {
-        fitted.metrics.insert(format!("scoring.weight.{}", term.name), calibration.weight(term.name).into());
-    }
     fitted.set_terms(&parameters);
 }
 

@@ -4,8 +4,8 @@
 //! follow the current likes.
 
 use super::{CompositeWorker, too_early};
-use crate::composite::CompositeGlobal;
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
+use crate::composite::{CompositeGlobal, ModelParameters};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
@@ -63,6 +63,10 @@ impl CompositeWorker {
         }
         let encoded = session.compute(move || global.encode()).await?;
         let encoded = encoded.map_err(PartFormatError::into_diverged)?;
+        let preset = self.preset;
+        let bytes = encoded.clone();
+        let model = session.compute(move || ModelParameters::decode(&preset, &bytes)).await??;
+        report.0.extend(model.ranker.term_metrics());
         self.serve(CompositeBlob::Global, encoded);
         Ok(TrainResponse::Algorithm(report.to_encoded()))
     }

@@ -7,6 +7,8 @@ mod input;
 mod live_scorer;
 mod model_scorer;
 pub mod plan;
+#[cfg(test)]
+mod reference;
 pub mod repeat_limit;
 mod score_scale;
 pub mod terms;

@@ -1,36 +1,27 @@
 //! A bitmap over positions, such as the rows of a segment that a query may return.
 
+use fixedbitset::FixedBitSet;
 use std::ops::{BitAnd, BitOr, Not};
 
-/// A set of positions below a fixed length. Bits at and beyond `len` are always clear, so operations can work on entire
-/// words.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bitmap {
-    len: usize,
-    words: Vec<u64>,
-}
+/// A [`FixedBitSet`] of `u32` positions. It ignores positions at or beyond its length instead of panicking, because
+/// items may be numbered after a filter has been evaluated.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bitmap(FixedBitSet);
 
 impl Bitmap {
     /// Creates a bitmap of length `len` with no position set.
     #[must_use]
     pub fn none(len: usize) -> Self {
-        Self { len, words: vec![0; len.div_ceil(64)] }
+        Self(FixedBitSet::with_capacity(len))
     }
 
     /// Creates a bitmap of length `len` with every position set.
     #[must_use]
     pub fn all(len: usize) -> Self {
-        let mut words = vec![u64::MAX; len.div_ceil(64)];
-        let tail_bits = len % 64;
-        if tail_bits > 0
-            && let Some(last_word) = words.last_mut()
-        {
-            *last_word = (1 << tail_bits) - 1;
-        }
-        Self { len, words }
+        !Self::none(len)
     }
 
-    /// Creates a bitmap with the given positions set. Positions at or beyond `len` are ignored.
+    /// Creates a bitmap of length `len` with the given positions set.
     #[must_use]
     pub fn from_positions(len: usize, positions: impl IntoIterator<Item = u32>) -> Self {
         let mut bitmap = Self::none(len);
@@ -41,66 +32,58 @@ impl Bitmap {
     /// Returns the number of positions, whether set or not.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.len
+        self.0.len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.0.is_empty()
     }
 
-    /// Sets a position. A position at or beyond `len` is ignored.
     #[inline]
     pub fn set(&mut self, position: u32) {
-        if let Some((word, bit)) = self.locate(position) {
-            self.words[word] |= bit;
+        if (position as usize) < self.0.len() {
+            self.0.insert(position as usize);
         }
     }
 
-    /// Clears a position. A position at or beyond `len` is ignored.
     pub fn clear(&mut self, position: u32) {
-        if let Some((word, bit)) = self.locate(position) {
-            self.words[word] &= !bit;
+        if self.contains(position) {
+            self.0.remove(position as usize);
         }
     }
 
     #[inline]
     #[must_use]
     pub fn contains(&self, position: u32) -> bool {
-        self.locate(position).is_some_and(|(word, bit)| self.words[word] & bit != 0)
+        self.0.contains(position as usize)
     }
 
-    /// Keeps only the positions that are also set in `other`. Positions beyond the length of `other` are cleared.
+    /// Keeps only the positions that are also set in `other`. The length stays the same.
     pub fn intersect_with(&mut self, other: &Self) {
-        for (word, other_word) in self.words.iter_mut().zip(&other.words) {
-            *word &= other_word;
-        }
-        for word in self.words.iter_mut().skip(other.words.len()) {
-            *word = 0;
-        }
+        self.0.intersect_with(&other.0);
     }
 
     /// Returns the number of set positions.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        self.0.count_ones(..)
     }
 
-    /// Returns the underlying words. Position `p` is bit `p % 64` of word `p / 64`.
+    /// Returns the underlying words. Position 0 is the lowest bit of the first one.
     #[must_use]
-    pub fn words(&self) -> &[u64] {
-        &self.words
+    pub fn words(&self) -> &[usize] {
+        self.0.as_slice()
     }
 
     /// Iterates over the set positions in ascending order.
     pub fn positions(&self) -> impl Iterator<Item = u32> {
-        self.words.iter().enumerate().flat_map(|(index, &word)| SetBits(word).map(move |bit| index as u32 * 64 + bit))
+        self.0.ones().map(|position| position as u32)
     }
 
-    #[inline]
-    fn locate(&self, position: u32) -> Option<(usize, u64)> {
-        let position = position as usize;
-        (position < self.len).then(|| (position / 64, 1 << (position % 64)))
+    /// Extends the bitmap with clear positions if it is shorter than `len`.
+    pub fn grow(&mut self, len: usize) {
+        self.0.grow(len);
     }
 }
 
@@ -117,24 +100,18 @@ impl BitOr for Bitmap {
     type Output = Self;
 
     /// Returns the union, which has the length of the longer operand.
-    fn bitor(self, other: Self) -> Self {
-        let (mut longer, shorter) = if self.len < other.len { (other, self) } else { (self, other) };
-        for (word, other_word) in longer.words.iter_mut().zip(shorter.words) {
-            *word |= other_word;
-        }
-        longer
+    fn bitor(mut self, other: Self) -> Self {
+        self.0.union_with(&other.0);
+        self
     }
 }
 
 impl Not for Bitmap {
     type Output = Self;
 
-    fn not(self) -> Self {
-        let mut complement = Self::all(self.len);
-        for (complement_word, word) in complement.words.iter_mut().zip(self.words) {
-            *complement_word ^= word;
-        }
-        complement
+    fn not(mut self) -> Self {
+        self.0.toggle_range(..);
+        self
     }
 }
 

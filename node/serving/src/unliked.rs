@@ -8,12 +8,10 @@ use docent_placement::hash::fingerprint;
 use docent_types::ItemId;
 use std::collections::{BTreeMap, HashMap};
 
-const WORD_BITS: usize = u64::BITS as usize;
-
 /// A set of items, by their numbers.
 #[derive(Debug, Default)]
 pub(crate) struct UnlikedItems {
-    words: Vec<u64>,
+    members: Bitmap,
     /// The number of each member by the fingerprint of its id, which is how requests exclude items.
     numbers: HashMap<u64, u32>,
 }
@@ -30,15 +28,12 @@ pub(crate) struct ItemSample {
 impl UnlikedItems {
     /// Adds an item to the set or removes it.
     pub(crate) fn set(&mut self, id: &ItemId, number: u32, is_member: bool) {
-        let (word_index, mask) = locate(number);
-        if self.words.len() <= word_index {
-            self.words.resize(word_index + 1, 0);
-        }
         if is_member {
-            self.words[word_index] |= mask;
+            self.members.grow(number as usize + 1);
+            self.members.set(number);
             self.numbers.insert(fingerprint(id.as_str()), number);
         } else {
-            self.words[word_index] &= !mask;
+            self.members.clear(number);
             self.numbers.remove(&fingerprint(id.as_str()));
         }
     }
@@ -56,20 +51,18 @@ impl UnlikedItems {
         excluded: impl Iterator<Item = u64>,
         seed: u64,
     ) -> ItemSample {
-        let mut words: Vec<u64> = match allowed {
-            Some(allowed) => self.words.iter().zip(allowed.words()).map(|(own, allowed)| own & allowed).collect(),
-            None => self.words.clone(),
-        };
+        let mut eligible = self.members.clone();
+        if let Some(allowed) = allowed {
+            eligible.intersect_with(allowed);
+        }
         for number in excluded.filter_map(|item_fingerprint| self.numbers.get(&item_fingerprint)) {
-            let (word_index, mask) = locate(*number);
-            if let Some(word) = words.get_mut(word_index) {
-                *word &= !mask;
-            }
+            eligible.clear(*number);
         }
 
+        let words = eligible.words();
         let mut population = 0;
         let mut members_before_word = Vec::with_capacity(words.len());
-        for word in &words {
+        for word in words {
             members_before_word.push(population);
             population += word.count_ones() as usize;
         }
@@ -90,19 +83,14 @@ impl UnlikedItems {
             let bit = nth_set_bit(words[word_index], rank - members_before_word[word_index]);
             let uniform = (f64::from(random_bits as u32) + 0.5) / 2f64.powi(32);
             score += uniform.ln() / remaining as f64;
-            items.push(((word_index * WORD_BITS) as u32 + bit, score as f32));
+            items.push((word_index as u32 * usize::BITS + bit, score as f32));
         }
         ItemSample { items, population }
     }
 }
 
-/// Returns the index of the word that holds an item's bit, and the mask of that bit.
-fn locate(number: u32) -> (usize, u64) {
-    (number as usize / WORD_BITS, 1 << (number % u64::BITS))
-}
-
 /// Returns the position of the set bit that has `n` set bits below it.
-fn nth_set_bit(mut word: u64, n: usize) -> u32 {
+fn nth_set_bit(mut word: usize, n: usize) -> u32 {
     for _ in 0..n {
         word &= word - 1;
     }

@@ -98,7 +98,7 @@ impl FaissGraph {
         if query.len() != self.dim || allowed.len() != self.len || !(1..=self.len).contains(&count) {
             return Ok(Vec::new());
         }
-        let words: &[u64] = allowed.words();
+        let words: &[usize] = allowed.words();
         let filter = if allowed.count() == self.len { ptr::null() } else { words.as_ptr().cast::<u8>() };
         let mut labels = vec![-1i64; count];
         let mut message = ExceptionMessage::EMPTY;

@@ -6,31 +6,8 @@ use docent_proto::internal::products::merge_product_hits;
 use docent_proto::internal::shard::ShardHits;
 use docent_types::ItemId;
 use docent_types::query::{ScoredItem, compare_by_rank};
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-
-/// The best item of one list that has not been merged yet.
-struct ListHead {
-    item: ScoredItem,
-    list_index: usize,
-}
-
-impl PartialEq for ListHead {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-impl Eq for ListHead {}
-impl PartialOrd for ListHead {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for ListHead {
-    fn cmp(&self, other: &Self) -> Ordering {
-        compare_by_rank(&self.item, &other.item).then(self.list_index.cmp(&other.list_index))
-    }
-}
+use itertools::Itertools;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the best `n` items of all lists, in `O((k + n) log k)` for `k` sorted lists.
 ///
@@ -42,25 +19,7 @@ pub(super) fn top_n(n: usize, mut lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem
             list.sort_by(compare_by_rank);
         }
     }
-    let mut lists: Vec<_> = lists.into_iter().map(Vec::into_iter).collect();
-
-    let mut heads = BinaryHeap::with_capacity(lists.len());
-    for (list_index, list) in lists.iter_mut().enumerate() {
-        if let Some(item) = list.next() {
-            heads.push(Reverse(ListHead { item, list_index }));
-        }
-    }
-
-    let mut merged = Vec::with_capacity(n.min(1_024));
-    while merged.len() < n
-        && let Some(Reverse(ListHead { item, list_index })) = heads.pop()
-    {
-        merged.push(item);
-        if let Some(item) = lists[list_index].next() {
-            heads.push(Reverse(ListHead { item, list_index }));
-        }
-    }
-    merged
+    lists.into_iter().kmerge_by(|left, right| compare_by_rank(left, right).is_lt()).take(n).collect()
 }
 
 /// Takes the click model's results out of the replies and merges them, or returns `None` if no reply has any.

@@ -122,7 +122,7 @@ impl CollectionEditor<'_> {
             return Ok(effect);
         }
         Err(conflict(format!(
-            "collection {} would have {bytes} bytes of metadata, but may have {max_bytes}; shorten or remove scenarios, \
+            "collection {} would have {bytes} bytes of metadata, but may have {max_bytes}; remove scenarios, \
              experiments, schedules, studies or parts of the schema, or cancel queued jobs",
             before.name
         )))

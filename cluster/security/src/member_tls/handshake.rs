@@ -58,7 +58,7 @@ impl ConnectionKind {
 
     /// Returns the kind's ALPN protocol id, and the one of release 0.1.0.
     ///
-    /// A client offers only the first, because 0.1.0 would accept its calls and then store what it cannot read. A server
+    /// A client offers only the first, because 0.1.0 would accept its calls and store what it cannot read. A server
     /// accepts both, so that it can tell such a member why its calls are rejected.
     fn protocols(self) -> [&'static [u8]; 2] {
         match self {

@@ -210,7 +210,7 @@ fn root_command(binary: &dyn BinaryCommands) -> Command {
 /// Parses the process's command line, runs the command and returns the exit code.
 pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
     let command = help::with_grouped_commands(path_arguments::reject_urls(root_command(binary)));
-    let matches = command.get_matches();
+    let matches = help::hide_rarely_used(command).get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.flags.is_json();
     match check_collection_flag(&mut cli.flags, &matches).and_then(|()| run_in_runtime(cli, binary)) {

@@ -2,8 +2,9 @@
 //!
 //! clap can group flags under headings but not subcommands, so the list is rendered here.
 
+use crate::commands::training_flags::ModelArgs;
 use crate::global_flags::CONNECTION_HEADING;
-use clap::{Arg, Command};
+use clap::{Arg, Args, Command};
 
 /// The headings of the help page, each with its commands in the order in which they are listed.
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
@@ -64,6 +65,49 @@ pub(crate) const LOCAL_COMMANDS: &[&str] = &[
     "completions",
     "manpages",
 ];
+
+/// The training settings that `docent train --help` shows.
+const MAIN_TRAINING_SETTINGS: [&str; 10] = [
+    "algorithm",
+    "holdout",
+    "split",
+    "min_positives",
+    "incremental",
+    "horizon",
+    "sequence_budget",
+    "vectors_from",
+    "dim",
+    "epochs",
+];
+
+/// The subcommands that `docent import -h` leaves out, because they read research data and not an application's own.
+const RESEARCH_IMPORTS: [&str; 3] = ["movielens", "adjacency", "generated"];
+
+/// Shortens the help of `train` and `import`. What it hides is still accepted, and stays in the manual pages, the
+/// completions and the reference.
+pub fn hide_rarely_used(root: Command) -> Command {
+    root.mut_subcommand("train", show_main_training_settings).mut_subcommand("import", hide_research_imports)
+}
+
+fn show_main_training_settings(mut train: Command) -> Command {
+    for setting in ModelArgs::augment_args(Command::new("settings")).get_arguments() {
+        let key = setting.get_id().as_str();
+        let is_main = MAIN_TRAINING_SETTINGS.contains(&key);
+        train = train.mut_arg(key, |flag| flag.help_heading("Main settings").hide(!is_main));
+    }
+    train.after_help(
+        "All other settings are flags too. See docs/reference/training-settings.md, or the manual page docent-train, \
+         which `docent manpages` writes.",
+    )
+}
+
+fn hide_research_imports(mut import: Command) -> Command {
+    for name in RESEARCH_IMPORTS {
+        import = import.mut_subcommand(name, |command| command.hide(true));
+    }
+    let names = RESEARCH_IMPORTS.join(", ");
+    import.after_long_help(format!("Further commands for research data, each with its own --help: {names}"))
+}
 
 /// Hides the connection flags from the help of the commands that ignore them. They are still accepted, so that a
 /// wrapper script can pass them to every command.

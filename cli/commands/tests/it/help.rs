@@ -2,7 +2,7 @@
 
 use clap::{Command, CommandFactory};
 use docent_commands::cli::Cli;
-use docent_commands::help::{COMMAND_GROUPS, hide_unused_connection_flags, with_grouped_commands};
+use docent_commands::help::{COMMAND_GROUPS, hide_rarely_used, hide_unused_connection_flags, with_grouped_commands};
 
 #[test]
 fn every_command_is_in_exactly_one_group() {
@@ -31,4 +31,28 @@ fn connection_flags_have_their_own_heading_and_only_where_they_apply() {
     let page = help("status");
     let (own, connection) = page.split_once("Connection options:").unwrap();
     assert!(own.contains("--wait") && connection.contains("--ca-file"), "{page}");
+}
+
+fn parse_with_short_help(command_line: &str) -> Result<clap::ArgMatches, String> {
+    hide_rarely_used(Cli::command()).try_get_matches_from(command_line.split(' ')).map_err(|page| page.to_string())
+}
+
+#[test]
+fn the_help_of_train_shows_ten_settings_and_the_others_are_still_accepted() {
+    let page = parse_with_short_help("docent train --help").unwrap_err();
+    let (_, rest) = page.split_once("Main settings:").unwrap();
+    let (settings, _) = rest.split_once("Connection options:").unwrap();
+    assert_eq!(settings.lines().filter(|line| line.starts_with("      --")).count(), 10, "{page}");
+    assert!(page.contains("training-settings.md") && !page.contains("--staleness"), "{page}");
+    parse_with_short_help("docent train --staleness 1").unwrap();
+}
+
+#[test]
+fn only_the_long_help_of_import_names_the_commands_for_research_data() {
+    let short_page = parse_with_short_help("docent import -h").unwrap_err();
+    let long_page = parse_with_short_help("docent import --help").unwrap_err();
+    for name in ["movielens", "adjacency", "generated"] {
+        assert!(!short_page.contains(name) && long_page.contains(name), "{name} in\n{short_page}");
+    }
+    parse_with_short_help("docent import movielens folder").unwrap();
 }

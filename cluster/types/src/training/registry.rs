@@ -306,7 +306,7 @@ impl AlgorithmRegistry {
             Some((_, owners, _)) => {
                 format!("{key} is not a setting of {algorithm}{default_note}; it belongs to {owners}")
             }
-            None => format!("unknown setting `{key}`; `docent train --help` and /v1/openapi.json list all of them"),
+            None => format!("unknown setting `{key}`; see docs/reference/training-settings.md or /v1/openapi.json"),
         };
         Error::invalid(key, message)
     }

@@ -352,6 +352,10 @@ pub fn import_item_updates(&mut self, request: impl IntoRequest<crate::v1::Impor
 pub fn import_user_updates(&mut self, request: impl IntoRequest<crate::v1::ImportUserUpdatesRequest>) -> GrpcCall<crate::v1::ImportUpdatesResponse> {
     self.unary("/docent.v1.Docent/ImportUserUpdates", request.into_request())
 }
+#[doc = " Runs one step of undoing an import's events and item updates. Repeat the call until `next_cursor` is empty.\n"]
+pub fn undo_import(&mut self, request: impl IntoRequest<crate::v1::UndoImportRequest>) -> GrpcCall<crate::v1::UndoImportProgress> {
+    self.unary("/docent.v1.Docent/UndoImport", request.into_request())
+}
 #[doc = " Runs one step of undoing the item updates of an import. Repeat the call until `next_slot` is absent.\n"]
 pub fn undo_item_import(&mut self, request: impl IntoRequest<crate::v1::UndoItemImportRequest>) -> GrpcCall<crate::v1::UndoItemImportResponse> {
     self.unary("/docent.v1.Docent/UndoItemImport", request.into_request())

@@ -2162,7 +2162,7 @@ pub struct ActivateModelResponse {
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
 }
-/// Training settings by key, such as `algorithm`, `dim` or `holdout`. `docent train --help` and `/v1/openapi.json` list
+/// Training settings by key, such as `algorithm`, `dim` or `holdout`. The reference and `/v1/openapi.json` list
 /// their ranges and defaults. Absent keys take their defaults. A setting that belongs to another algorithm is rejected.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrainSettings {
@@ -2914,6 +2914,48 @@ pub struct RejectedUpdate {
     pub index: u32,
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<ErrorDetail>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoImportRequest {
+    /// The number of the import, which may be older than all that ListImports returns.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// Empty for the first step, then the `next_cursor` of the last response.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// If true, counts the events and items without changing them. It must be the same in all steps.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoImportProgress {
+    /// Empty after the last step.
+    #[prost(string, tag = "1")]
+    pub next_cursor: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub counts: ::core::option::Option<UndoCounts>,
+    /// In the last step, what may be left to do, such as repeating a later import of the same events.
+    #[prost(string, repeated, tag = "3")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What the steps so far have undone. The work of a step that failed is not counted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoCounts {
+    /// Events that the import had added.
+    #[prost(uint64, tag = "1")]
+    pub deleted_events: u64,
+    /// Items that the import had created.
+    #[prost(uint64, tag = "2")]
+    pub deleted_items: u64,
+    /// Items that have their values from before the import again.
+    #[prost(uint64, tag = "3")]
+    pub reverted_items: u64,
+    /// Items that keep values which were written or confirmed after the import.
+    #[prost(uint64, tag = "4")]
+    pub changed_items: u64,
+    /// Items that cannot be reverted, because too many later imports have changed them.
+    #[prost(uint64, tag = "5")]
+    pub expired_items: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndoItemImportRequest {

@@ -90,6 +90,7 @@ async fn import_items(&self, request: crate::v1::ImportItemsRequest) -> GrpcResu
 async fn import_events(&self, request: crate::v1::IngestEventsRequest) -> GrpcResult<crate::v1::IngestEventsResponse>;
 async fn import_item_updates(&self, request: crate::v1::ImportItemUpdatesRequest) -> GrpcResult<crate::v1::ImportUpdatesResponse>;
 async fn import_user_updates(&self, request: crate::v1::ImportUserUpdatesRequest) -> GrpcResult<crate::v1::ImportUpdatesResponse>;
+async fn undo_import(&self, request: crate::v1::UndoImportRequest) -> GrpcResult<crate::v1::UndoImportProgress>;
 async fn undo_item_import(&self, request: crate::v1::UndoItemImportRequest) -> GrpcResult<crate::v1::UndoItemImportResponse>;
 async fn export_vectors(&self, request: crate::v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<crate::v1::VectorPage>>;
 async fn export_recommendations(&self, request: crate::v1::ExportRecommendationsRequest) -> GrpcResult<GrpcStream<crate::v1::RecommendationPage>>;
@@ -204,6 +205,7 @@ Some(match path {
 "/docent.v1.Docent/ImportEvents" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_events(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportItemUpdates" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_item_updates(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportUserUpdates" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_user_updates(decode_request(bytes)?)))),
+"/docent.v1.Docent/UndoImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.undo_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/UndoItemImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.undo_item_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportVectors" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_vectors(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportRecommendations" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_recommendations(decode_request(bytes)?)))),

@@ -204,7 +204,8 @@ const MATRIX: &str = "
     POST /v1/imports:preview                       | ingest catalog
     POST /v1/imports:start                         | ingest catalog
     POST /v1/imports:upload                        | ingest catalog
-    POST /v1/imports:undo                          | operate
+    POST /v1/imports:undo                          | catalog operate
+    UndoImport                                     | catalog operate
     GET /v1/data-quality                           | train operate
     GetDataQuality                                 | train operate
     ListImports                                    | ingest catalog operate

@@ -179,6 +179,43 @@ fn orders_find_the_catalog_and_are_stored_alike_by_the_command_and_by_an_upload(
 }
 
 #[test]
+fn an_undo_respects_roles_and_dry_runs_names_overlaps_and_reaches_unlisted_imports() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let dir = tempfile::tempdir().unwrap();
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
+    let events = "user_id,item_id,type\nkim,cap,purchase\n";
+    std::fs::write(dir.path().join("items sold.csv"), events).unwrap();
+    std::fs::write(dir.path().join("new.csv"), "item_id,title\ncoat,Coat\n").unwrap();
+    docent("docent import 'items sold.csv'; docent import 'items sold.csv'; docent import items new.csv");
+
+    // The role `catalog` undoes an import of items, but may not even count events.
+    let key = must(client.post("/v1/keys", &json!({ "roles": ["catalog"] })));
+    let catalog_client = client.with_key(key["secret"].as_str());
+    let dry_run = json!({ "number": 1, "dry_run": true });
+    assert_eq!(catalog_client.post("/v1/imports:undo", &dry_run).unwrap().0, 403);
+    let mut progress = must(catalog_client.post("/v1/imports:undo", &json!({ "number": 3 })));
+    while let Some(cursor) = progress.get("next_cursor") {
+        progress = must(catalog_client.post("/v1/imports:undo", &json!({ "number": 3, "cursor": cursor })));
+    }
+    assert_eq!(client.get("/v1/items/coat").unwrap().0, 404);
+
+    let counted = docent("docent imports undo 1 --dry-run");
+    assert!(counted.contains("events ┆ 1 ┆") && counted.contains("import 2 skipped 1 duplicate"), "{counted}");
+    assert!(must(client.get("/v1/imports"))["imports"][0]["undone_ms"].is_null());
+    let counting = must(client.post("/v1/imports:undo", &dry_run));
+    let real_step = json!({ "number": 1, "cursor": counting["next_cursor"] });
+    assert_eq!(client.post("/v1/imports:undo", &real_step).unwrap().0, 400);
+
+    for _ in 0..docent_types::import::MAX_IMPORTS {
+        must(client.post("/v1/imports:start", &upload_request("later.csv", events)));
+    }
+    let undone = docent("docent imports undo 1");
+    assert!(undone.contains("events ┆ 1 ┆"), "{undone}");
+    assert_eq!(must(client.get("/v1/users/kim/events"))["events"], json!([]));
+}
+
+#[test]
 fn a_chunk_of_orders_is_stored_in_several_batches() {
     let lines: String = (0..10_001).map(|order| format!("{order},c{},cap,1,2026-05-11\n", order % 500)).collect();
     let cluster = start_single_node();

@@ -130,6 +130,12 @@ impl ClusterClient {
         ClusterClient { collection: None, ..self.clone() }
     }
 
+    /// Returns a client on the same connections with another timeout for each attempt.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> ClusterClient {
+        ClusterClient { timeout, ..self.clone() }
+    }
+
     /// Returns the collection that the client's calls name.
     pub fn collection(&self) -> Option<&CollectionName> {
         self.collection.as_ref()

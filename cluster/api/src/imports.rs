@@ -47,10 +47,13 @@ pub struct ListImportsResponse {
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"number": 7})))]
 pub struct UndoImportRequest {
-    /// Number of the import in `GET /v1/imports`.
+    /// Number of the import, which may be older than all that `GET /v1/imports` lists.
     pub number: u32,
     /// `next_cursor` from the previous response. Absent in the first request.
     pub cursor: Option<String>,
+    /// Count the events and items without changing them. It must be the same in all steps.
+    #[serde(default)]
+    pub dry_run: bool,
 }
 
 /// The state of undoing an import.
@@ -60,6 +63,8 @@ pub struct UndoImportProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
     pub counts: UndoCounts,
+    /// In the last step, what may be left to do, such as repeating a later import of the same events.
+    pub notes: Vec<String>,
 }
 
 /// What the steps so far have undone. The work of a step that failed is not counted.

@@ -1,6 +1,6 @@
 //! `docent imports list|undo`.
 
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::import::{registry, undo};
 use crate::output;
@@ -39,13 +39,6 @@ pub async fn run(flags: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
         }
         ImportsCommand::Undo { number, dry_run } => {
             let entry = imports.iter().find(|import| import.number == *number);
-            // Old imports are no longer listed, but their events still carry the number.
-            let is_older_than_list = imports.first().is_some_and(|oldest| *number <= oldest.number);
-            if *number == 0 || (entry.is_none() && !is_older_than_list) {
-                return Err(
-                    CliError::usage(format!("there is no import {number}")).with_hint("see `docent imports list`")
-                );
-            }
             undo::run(&cluster, *number, entry, *dry_run, flags.output).await?;
         }
     }

@@ -1,18 +1,14 @@
-//! The client side of the cluster's import registry, and a source that reads back the events of one import.
+//! The client side of the cluster's import registry.
 
 use crate::error::Result;
 use crate::import::report::ImportReport;
 use crate::output;
-use crate::page_stream::next_page;
 use docent_api::imports::ImportCounts;
-use docent_client::{ClusterClient, GrpcClient, ResponseStream};
-use docent_ingest::IngestError;
-use docent_ingest::row::{ImportSource, SourceRow};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::Error;
 use docent_types::import::MAX_SOURCE_BYTES;
-use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
 /// Adds an import to the registry or updates its entry, and returns the entry with its number.
@@ -93,65 +89,5 @@ impl<'a> ActiveImport<'a> {
             ));
         }
         (accepted > 0).then_some(number)
-    }
-}
-
-/// Streams the stored events of one import from the cluster, so that they can be deleted.
-pub struct ImportedEventSource {
-    name: String,
-    stream: ResponseStream<v1::EventPage>,
-    page: std::vec::IntoIter<v1::Event>,
-    /// Used to block on the stream, because sources are read on a dedicated thread.
-    runtime: Handle,
-    read_count: u64,
-    total: u64,
-}
-
-impl ImportedEventSource {
-    /// Opens the events of import `number`. `total` is their approximate count, for the progress bar.
-    pub async fn open(cluster: &ClusterClient, number: u32, total: u64) -> Result<ImportedEventSource> {
-        let request = v1::ExportEventsRequest { import: number, snapshot: None, pseudonymous: true };
-        let stream = cluster.call_idempotent(GrpcClient::export_events, request).await?;
-        Ok(ImportedEventSource {
-            name: format!("import {number}"),
-            stream,
-            page: Vec::new().into_iter(),
-            runtime: Handle::current(),
-            read_count: 0,
-            total,
-        })
-    }
-}
-
-impl ImportSource for ImportedEventSource {
-    type Record = v1::Event;
-
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn total_size(&self) -> u64 {
-        self.total
-    }
-
-    fn position(&self) -> u64 {
-        self.read_count
-    }
-
-    fn next_row(&mut self) -> Result<Option<SourceRow<v1::Event>>, IngestError> {
-        loop {
-            if let Some(event) = self.page.next() {
-                self.read_count += 1;
-                return Ok(Some(SourceRow { line: self.read_count, record: Ok(event) }));
-            }
-            match self.runtime.block_on(next_page(&mut self.stream)) {
-                Ok(Some(page)) => self.page = page.events.into_iter(),
-                Ok(None) => return Ok(None),
-                Err(error) => {
-                    let error = error.with_hint("some events may be left: run the command again");
-                    return Err(IngestError::External(Box::new(error)));
-                }
-            }
-        }
     }
 }

@@ -1159,11 +1159,12 @@ operations! {
                 .returns::<UploadProgress>("The rows are stored or rejected")
                 .error(Conflict, "The cursor is not that of an upload to this cluster; start again"),
         }
-        /// Deletes the events that an import added, and reverts its changes to items.
+        /// Deletes the events that an import added, and reverts its changes to items. Unless it was made by
+        /// `docent import items`, this also needs `export_events` and `delete_user_events`.
         UndoImport {
             name: "undo_import",
-            permission: write(&[Operate]).audit_admin(),
-            rpcs: [],
+            permission: write(&[Catalog, Operate]).audit_admin(),
+            rpcs: ["UndoImport"],
             UndoImport: post("/v1/imports:undo", "undo_import")
                 .summary("Run the next step of undoing an import")
                 .description(
@@ -1172,7 +1173,7 @@ operations! {
                 )
                 .body::<UndoImportRequest>()
                 .returns::<UndoImportProgress>("The step is done")
-                .error(NotFound, "The list of imports has no such number"),
+                .error(NotFound, "No import has this number"),
         }
         /// Looks for problems in a sample of the stored events and items.
         GetDataQuality {

@@ -17,6 +17,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use convert::{decode_list, encode_list, parse_item_id, parse_user_id};
+use docent_api::imports::UndoImportRequest;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::PageStream;
 use docent_proto::convert::error::to_status;
@@ -127,6 +128,12 @@ impl Docent for GrpcService {
             self.gateway.imports().import_user_updates(decode_list("updates", updates)?, options).await,
             Into::into,
         )
+    }
+
+    async fn undo_import(&self, request: v1::UndoImportRequest) -> GrpcResult<v1::UndoImportProgress> {
+        let v1::UndoImportRequest { number, cursor, dry_run } = request;
+        let request = UndoImportRequest { number, cursor: absent_if_empty(cursor), dry_run };
+        to_grpc_response(self.gateway.imports().undo_import(request).await, convert::encode_undo_progress)
     }
 
     async fn undo_item_import(&self, request: v1::UndoItemImportRequest) -> GrpcResult<v1::UndoItemImportResponse> {

@@ -33,6 +33,7 @@ use crate::import::undo;
 use crate::path_arguments::LocationParser;
 use docent_client::ClusterClient;
 use docent_storage::Location;
+use docent_types::import::ITEMS_SOURCE_PREFIX;
 use docent_types::limits::MAX_BATCH_SIZE;
 use files::FileCommand;
 use std::fmt;
@@ -170,10 +171,12 @@ impl ImportArgs {
 
     /// Returns the command and its files as the import registry records them.
     fn describe_source(&self) -> String {
-        match &self.source {
-            Some(source) => source.to_string(),
-            None => self.files.iter().map(Location::to_string).collect::<Vec<_>>().join(" "),
+        if let Some(source) = &self.source {
+            return source.to_string();
         }
+        let files = self.files.iter().map(Location::to_string).collect::<Vec<_>>().join(" ");
+        // A file such as `items sold.csv` must not pass for the subcommand, or an undo would leave its events.
+        if files.starts_with(ITEMS_SOURCE_PREFIX) { format!("./{files}") } else { files }
     }
 
     fn pipeline_options(&self) -> PipelineOptions {

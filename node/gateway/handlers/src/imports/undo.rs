@@ -1,4 +1,4 @@
-//! Undoes an import in steps, for clients that cannot stream its events as `docent imports undo` does.
+//! Undoes an import in steps, for `docent imports undo`, the console and the clients.
 //!
 //! The steps delete the import's events shard by shard, and then revert its changes to items. The position is in the
 //! client's cursor, so any node can run the next step, and every step can be repeated.
@@ -7,18 +7,18 @@ use super::ImportHandlers;
 use crate::event_deleter::EventDeleter;
 use docent_api::imports::{UndoCounts, UndoImportProgress, UndoImportRequest};
 use docent_api::operations::Operation;
+use docent_api::text::pluralize;
 use docent_gateway::data::export::{ShardExporter, unexpected_page_error};
 use docent_gateway::data::list_cursor::ListCursorCodec;
-use docent_gateway::routing::concurrent::try_join_all;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_runtime::Deadline;
 use docent_types::command::EventSelector;
 use docent_types::event::Event;
-use docent_types::import::ImportEntry;
+use docent_types::import::{ITEMS_SOURCE_PREFIX, ImportEntry};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, Slot};
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// How long a step deletes events before it may end in the middle of a shard.
 const MIN_DELETION_TIME: Duration = Duration::from_secs(2);
 /// The number of users whose events are deleted concurrently.
-const CONCURRENT_USERS: usize = 16;
+const CONCURRENT_USERS: usize = 32;
 
 /// The state of an undo between two requests. All slots before the two given ones are done.
 #[derive(Default, Serialize, Deserialize)]
@@ -40,8 +40,9 @@ impl<'a> ImportHandlers<'a> {
     /// Runs one step of undoing an import. The last one marks the import as undone, unless items could not be reverted.
     ///
     /// # Errors
-    /// `NotFound` if the import is not listed; `Invalid` for a damaged cursor; any error from the shards or the
-    /// coordinators, after which the same request can be sent again.
+    /// `NotFound` if there is no such import; `PermissionDenied` if it may have events that the caller may not read and
+    /// delete; `Invalid` for a damaged cursor; any error from the shards or the coordinators, after which the same
+    /// request can be sent again.
     pub fn undo_import(self, request: UndoImportRequest) -> BoxFuture<'a, Result<UndoImportProgress>> {
         Box::pin(async move {
             // A step scans a shard as an export does. Each of its writes is admitted by itself.
@@ -51,36 +52,52 @@ impl<'a> ImportHandlers<'a> {
     }
 
     async fn undo_step(self, request: UndoImportRequest) -> Result<UndoImportProgress> {
-        let number = request.number;
-        let Some(entry) = self.list_imports().await?.into_iter().find(|entry| entry.number == number) else {
-            return Err(Error::new(ErrorKind::NotFound, format!("import {number} is not in the list of imports")));
-        };
-        let cursors = ListCursorCodec::new(self.gateway, Operation::UndoImport).with_scope(&number.to_string());
-        let mut cursor = match &request.cursor {
+        let UndoImportRequest { number, cursor, dry_run: is_dry_run } = request;
+        let imports = self.list_imports().await?;
+        let entry = find_entry(&imports, number)?;
+        let has_only_items = entry.is_some_and(|entry| entry.source.starts_with(ITEMS_SOURCE_PREFIX));
+        // A real undo that continued a dry run would skip what that has only counted.
+        let scope = format!("{number} {is_dry_run}");
+        let cursors = ListCursorCodec::new(self.gateway, Operation::UndoImport).with_scope(&scope);
+        let mut cursor = match &cursor {
             Some(cursor) => cursors.decode(cursor)?,
             None => UndoCursor::default(),
         };
 
-        if cursor.user_slot < SLOTS {
-            self.undo_events_of_shard(number, &mut cursor).await?;
+        if cursor.user_slot < SLOTS && !has_only_items {
+            self.undo_events_of_shard(number, is_dry_run, &mut cursor).await?;
         } else if cursor.item_slot < SLOTS {
-            let step = self.undo_item_import(number, cursor.item_slot.into(), false).await?;
+            let step = self.undo_item_import(number, cursor.item_slot.into(), is_dry_run).await?;
             cursor.item_slot = step.next_slot;
             cursor.counts.reverted_items += step.reverted;
             cursor.counts.deleted_items += step.deleted;
             cursor.counts.changed_items += step.changed_since;
             cursor.counts.expired_items += step.expired;
         } else {
-            if cursor.counts.expired_items == 0 {
-                self.record_import(ImportEntry { undone_ms: Some(self.gateway.clock().now_ms()), ..entry }).await?;
+            let mut notes = if has_only_items { Vec::new() } else { describe_overlapping_imports(&imports, number) };
+            if entry.is_some_and(|entry| entry.finished_ms.is_none()) {
+                notes.push(format!(
+                    "import {number} has not finished: if it is still running, stop it and undo it again"
+                ));
             }
-            return Ok(UndoImportProgress { next_cursor: None, counts: cursor.counts });
+            if let Some(entry) = entry
+                && !is_dry_run
+                && cursor.counts.expired_items == 0
+            {
+                let undone = ImportEntry { undone_ms: Some(self.gateway.clock().now_ms()), ..entry.clone() };
+                self.record_import(undone).await.map_err(|error| {
+                    let message = format!("import {number} is undone, but not yet listed as such: {}", error.message);
+                    Error { message, ..error }
+                })?;
+            }
+            return Ok(UndoImportProgress { next_cursor: None, counts: cursor.counts, notes });
         }
-        Ok(UndoImportProgress { next_cursor: Some(cursors.encode(&cursor)), counts: cursor.counts })
+        Ok(UndoImportProgress { next_cursor: Some(cursors.encode(&cursor)), counts: cursor.counts, notes: Vec::new() })
     }
 
     /// Deletes the import's events in the cursor's shard, and advances the cursor if none are left there.
-    async fn undo_events_of_shard(self, number: u32, cursor: &mut UndoCursor) -> Result<()> {
+    async fn undo_events_of_shard(self, number: u32, is_dry_run: bool, cursor: &mut UndoCursor) -> Result<()> {
+        self.gateway.principal().authorize(Operation::ExportEvents)?;
         let view = self.gateway.metadata_view()?;
         let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
             return Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet"));
@@ -95,6 +112,10 @@ impl<'a> ImportHandlers<'a> {
         let mut deletion_time = Duration::ZERO;
         while let Some(page) = pages.try_next().await? {
             let ExportPage::Events(events) = page else { return Err(unexpected_page_error()) };
+            if is_dry_run {
+                cursor.counts.deleted_events += events.len() as u64;
+                continue;
+            }
             for batch in ids.present_events(events)?.chunks(MAX_BATCH_SIZE) {
                 let batch_start = clock.monotonic();
                 let deleted_count = self.undo_batch(batch).await?;
@@ -114,17 +135,18 @@ impl<'a> ImportHandlers<'a> {
     /// Deletes events that are grouped by user, and returns how many of them were still stored.
     async fn undo_batch(self, events: &[Event]) -> Result<u64> {
         let mut item_ids: BTreeSet<ItemId> = events.iter().map(|event| event.item_id.clone()).collect();
-        let events_by_user: Vec<&[Event]> = events.chunk_by(|first, second| first.user_id == second.user_id).collect();
-        let mut deleted_count = 0;
-        for users in events_by_user.chunks(CONCURRENT_USERS) {
-            let mut deletions = Vec::new();
-            for events in users {
-                // The first deletion names the items of the whole batch, so that each item shard gets a single write.
-                deletions.push(self.undo_events_of_user(events, std::mem::take(&mut item_ids)));
-            }
-            deleted_count += try_join_all(deletions).await?.into_iter().sum::<u64>();
+        let mut deletions = Vec::new();
+        for events in events.chunk_by(|first, second| first.user_id == second.user_id) {
+            // The first deletion names the items of the whole batch, so that each item shard gets a single write.
+            deletions.push(self.undo_events_of_user(events, std::mem::take(&mut item_ids)));
         }
-        Ok(deleted_count)
+        let mut deletions = deletions.into_iter();
+        // It also runs first, because after a failure the items of events that are already deleted cannot be found.
+        let Some(first) = deletions.next() else { return Ok(0) };
+        let first_count = first.await?;
+        let counts: Vec<u64> =
+            futures::stream::iter(deletions).buffer_unordered(CONCURRENT_USERS).try_collect().await?;
+        Ok(first_count + counts.iter().sum::<u64>())
     }
 
     async fn undo_events_of_user(self, events: &[Event], item_ids: BTreeSet<ItemId>) -> Result<u64> {
@@ -135,4 +157,29 @@ impl<'a> ImportHandlers<'a> {
             result => result,
         }
     }
+}
+
+/// Returns the entry of an import, or `None` if it is too old to be listed. Its events still carry its number then.
+fn find_entry(imports: &[ImportEntry], number: u32) -> Result<Option<&ImportEntry>> {
+    let entry = imports.iter().find(|entry| entry.number == number);
+    let is_older_than_list = imports.first().is_some_and(|oldest| (1..oldest.number).contains(&number));
+    if entry.is_none() && !is_older_than_list {
+        return Err(Error::new(ErrorKind::NotFound, format!("there is no import {number}")));
+    }
+    Ok(entry)
+}
+
+/// Names the later imports whose duplicates may be events of import `number`. An event records only its first import.
+fn describe_overlapping_imports(imports: &[ImportEntry], number: u32) -> Vec<String> {
+    let mut notes = Vec::new();
+    for later in imports {
+        if later.number > number && later.duplicate > 0 && later.undone_ms.is_none() {
+            notes.push(format!(
+                "import {} skipped {}, which may be events of import {number}: run it again to keep them",
+                later.number,
+                pluralize(later.duplicate, "duplicate")
+            ));
+        }
+    }
+    notes
 }

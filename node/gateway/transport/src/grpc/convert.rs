@@ -5,6 +5,7 @@
 use super::purges::encode_purge_status;
 use super::serving_state::encode_backup_status;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize, ExposureDay};
+use docent_api::imports::{UndoCounts, UndoImportProgress};
 use docent_gateway::data::events::{EventResult, IngestResponse};
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
 use docent_handlers::cluster::{ClusterStatus, ModelListing};
@@ -67,6 +68,15 @@ pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEven
         message: warning.message,
     });
     v1::IngestEventsResponse { results: encode_event_results(response.results), warnings: warnings.collect() }
+}
+
+pub(super) fn encode_undo_progress(progress: UndoImportProgress) -> v1::UndoImportProgress {
+    let UndoCounts { deleted_events, deleted_items, reverted_items, changed_items, expired_items } = progress.counts;
+    v1::UndoImportProgress {
+        next_cursor: progress.next_cursor.unwrap_or_default(),
+        counts: Some(v1::UndoCounts { deleted_events, deleted_items, reverted_items, changed_items, expired_items }),
+        notes: progress.notes,
+    }
 }
 
 pub(super) fn encode_replica_log_status(replica: ReplicaLogStatus) -> v1::ReplicaLogStatus {

@@ -492,7 +492,8 @@ mod tests {
     fn a_new_item_lands_among_the_items_that_share_its_rare_terms() {
         let terms: Vec<TermFrequencies> =
             (0..20).map(|item| vec![(item % 2, 1.0), (7, 1.0), (100 + item, 1.0)]).collect();
-        let vocabulary = fit(&terms, u32::MAX);
+        // Without the extension, as in a model of 0.1.0, unknown terms match nothing.
+        let vocabulary = Vocabulary { extension: None, ..fit(&terms, u32::MAX) };
         let new = vocabulary.vector(&vec![(1, 1.0), (7, 1.0), (100, 1.0)]);
         let [dissimilar, similar] =
             [0, 1].map(|item| similarity(&new, &content_profile(&[(&vocabulary.vector(&terms[item]), 3.0)], 9)));

@@ -69,10 +69,12 @@ fn large_scenarios_of_one_collection_do_not_stop_a_revocation() {
     let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
     let tenant = create_collection(&cluster, "tenant");
     let leaked = must(tenant.post("/v1/keys", &json!({ "roles": ["admin"] })));
-    let scenario = json!({ "window": "0".repeat(3_000_000) + "1d" });
-    must(tenant.put("/v1/scenarios/first", &scenario));
+    let scenario = json!({ "window": "0".repeat(500_000) + "1d" });
+    for number in 1..=8 {
+        must(tenant.put(&format!("/v1/scenarios/s{number}"), &scenario));
+    }
 
-    let (status, body) = tenant.put("/v1/scenarios/second", &scenario).unwrap();
+    let (status, body) = tenant.put("/v1/scenarios/s9", &scenario).unwrap();
     assert_eq!(status, 409);
     assert!(body.to_string().contains("bytes of metadata"), "{body}");
 

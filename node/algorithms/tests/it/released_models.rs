@@ -17,7 +17,7 @@ use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{PartBytes, RetrievalRequest, RowsByItem, ServableAlgorithm, ShardItems, UserFeedback};
 use docent_shard::Interaction;
 use docent_train::wire::ByteReader;
-use docent_train::{JobPlan, JobResult, ParentVersion, PartRef, VIRTUAL_WORKERS, WorkerAssignment};
+use docent_train::{JobPlan, JobResult, ParentVersion, PartRef, WorkerAssignment};
 use docent_types::item::{Item, ItemState};
 use docent_types::{ErrorKind, ItemId, Result, SLOTS, SlotRange};
 use serde_json::Value;
@@ -107,10 +107,9 @@ fn session_feedback(request: &Value) -> UserFeedback {
     UserFeedback { liked, ..UserFeedback::default() }
 }
 
-/// Returns `None` for a part without items.
-fn first_slot(part: &Bytes) -> Option<u16> {
+fn first_slot(part: &Bytes) -> u16 {
     let channels = CompositePart::decode(part).unwrap().channels;
-    VectorPart::decode(channels.get("vectors").unwrap()).unwrap().items.first().map(|item| item.slot)
+    VectorPart::decode(channels.get("vectors").unwrap()).unwrap().slots.0
 }
 
 struct ModelFiles {
@@ -227,12 +226,7 @@ fn store_part(cluster: &TrainingFixture, bytes: &[u8]) -> PartRef {
 async fn an_incremental_job_continues_from_a_parent_in_the_format_of_the_first_release() {
     let cluster = small_cluster();
     let released = ModelFiles::released(&HYBRID);
-    // The first part is the empty one, which all workers without items share.
-    let mut parts = vec![store_part(&cluster, &released.item_parts[0]); VIRTUAL_WORKERS.into()];
-    for part in &released.item_parts[1..] {
-        let worker = first_slot(part).unwrap() / (SLOTS / VIRTUAL_WORKERS);
-        parts[usize::from(worker)] = store_part(&cluster, part);
-    }
+    let parts: Vec<PartRef> = released.item_parts.iter().map(|part| store_part(&cluster, part)).collect();
     let snapshot_positions = vec![1; parts.len()];
     let parent = ParentVersion { parts, global: store_part(&cluster, &released.global), snapshot_positions };
 

@@ -26,7 +26,9 @@ const COLUMNS: Column<ImportRow>[] = [
 
 export function PastImports() {
   const isEnabled = useIsAllowed("list_imports");
-  const canUndo = useIsAllowed("undo_import");
+  // The role `catalog` alone cannot undo an upload, because that looks for its events.
+  const canReadEvents = useIsAllowed("export_events");
+  const canUndo = useIsAllowed("undo_import") && canReadEvents;
   const history = usePolled(["imports"], (signal) => client.imports.list({ signal }), { isEnabled });
   const uploads = new Map(useStore(importQueue).map(({ upload }) => [upload?.progress?.import, upload]));
   const [runToUndo, setRunToUndo] = useState<Import>();

@@ -5742,6 +5742,8 @@ export interface components {
       counts: components["schemas"]["UndoCounts"];
       /** @description `cursor` of the next request, which any node accepts. Absent after the last step. */
       next_cursor?: string | null;
+      /** @description In the last step, what may be left to do, such as repeating a later import of the same events. */
+      notes: string[];
     };
     /**
      * @description Body of `POST /v1/imports:undo`.
@@ -5752,9 +5754,11 @@ export interface components {
     UndoImportRequest: {
       /** @description `next_cursor` from the previous response. Absent in the first request. */
       cursor?: string | null;
+      /** @description Count the events and items without changing them. It must be the same in all steps. */
+      dry_run?: boolean;
       /**
        * Format: int32
-       * @description Number of the import in `GET /v1/imports`.
+       * @description Number of the import, which may be older than all that `GET /v1/imports` lists.
        */
       number: number;
     };

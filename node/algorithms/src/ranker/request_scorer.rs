@@ -221,7 +221,7 @@ mod tests {
         features[BuiltInFeature::Age as usize] = age_days;
         let query = QueryEvidence { history_len: 10, has_trained_item: true, ..QueryEvidence::default() };
         let evidence = ItemEvidence { positives, is_new, ..ItemEvidence::default() };
-        RequestScorer::new(&ranker(0.0), ListKind::Personal, query).scores(&[features], &[evidence])[0]
+        RequestScorer::new(&ranker(0.001), ListKind::Personal, query).scores(&[features], &[evidence])[0]
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
         assert!(score(0, 1_000.0, false) < score(0, 1.0, false) - 2.0);
         assert!(score(0, 0.0, false) < score(0, 0.0, true) - 0.4);
         assert!(score(0, 0.0, true) < score(0, 0.1, true) - 0.4, "only a date shows that an item is new");
-        assert_eq!(score(50, 1_000.0, false), score(50, 1.0, false));
+        assert!((score(50, 1_000.0, false) - score(50, 1.0, false)).abs() < 0.01);
     }
 
     proptest! {

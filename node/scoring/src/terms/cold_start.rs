@@ -5,7 +5,7 @@
 //! Those candidates are mostly popular, so the estimate is optimistic. That gives a new item its chance. An item that
 //! has had its chance loses a penalty, which the job fits.
 
-use super::freshness::age_days;
+use super::freshness::{self, FreshnessWeights, age_days};
 use crate::{ModelTerm, RankedCandidate, TermContext};
 use docent_model::arithmetic::{exp, ln};
 use docent_model::ranker::{BuiltInFeature, FeatureVector};
@@ -81,13 +81,13 @@ fn log_odds(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -> f32 {
 }
 
 /// Returns the log odds of an untrained item. As it gets likes, its odds are multiplied by 1 plus its popularity
-/// relative to that of a typical candidate, and its penalty fades.
+/// relative to that of a typical candidate.
 fn untrained_estimate(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -> f32 {
     let likes = (exp(f64::from(candidate.feature(BuiltInFeature::PopularityWeek))) - 1.0).max(0.0);
     let odds_factor = 1.0 + likes / exp(f64::from(context.cold_start_line.typical_log_likes));
     let from_likes = ln(odds_factor) as f32 + SURGE_WEIGHT * candidate.feature(BuiltInFeature::TrendSurge);
     let from_content = content_estimate(context, candidate, BuiltInFeature::EmbeddingCosine);
-    from_content + from_likes - unliked_penalty(context, candidate) / odds_factor as f32
+    from_content + from_likes - unliked_penalty(context, candidate)
 }
 
 /// Returns the log odds that a trained item with few likes would have without any, or `None` for another item. The
@@ -99,8 +99,9 @@ fn few_likes_floor(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -
     if candidate.feature(BuiltInFeature::Content) <= 0.0 || candidate.feature(BuiltInFeature::Repeat) != 0.0 {
         return None;
     }
-    let freshness = context.parameters.freshness.as_ref()?;
-    let lost_freshness = freshness.bonus(candidate.features, true) - freshness.bonus(candidate.features, false);
+    let weights = context.parameters.freshness.as_ref()?;
+    let lost_bonus = weights.bonus(candidate.features, true) - weights.bonus(candidate.features, false);
+    let lost_freshness = context.parameters.calibration.weight(freshness::TERM.name) * lost_bonus;
     let from_content = content_estimate(context, candidate, BuiltInFeature::ContentVector);
     Some(from_content + lost_freshness - unliked_penalty(context, candidate))
 }
@@ -119,8 +120,9 @@ fn unliked_penalty(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -
     let age_days = age_days(candidate.features).max(0.0);
     let mut fitted = context.parameters.calibration.unliked_penalty;
     if candidate.evidence.is_new {
-        // Without a date, an item that arrived after the training is as likely to be an old one that was imported late.
-        fitted = if age_days > 0.0 { 0.0 } else { fitted / 2.0 };
+        // It may be an old item that was imported late, unless the job has found that dates mean something to users.
+        let has_meaningful_date = age_days > 0.0 && context.parameters.freshness != Some(FreshnessWeights::default());
+        fitted = if has_meaningful_date { 0.0 } else { fitted / 2.0 };
     }
     let relative_age = age_days / (age_days + OLD_ITEM_DAYS);
     fitted + OLD_ITEM_PENALTY * relative_age * relative_age

@@ -8,8 +8,8 @@ use crate::ranker::{FittedRanker, ListKind, ModelRanker, ReplayedUser, RequestSc
 use docent_model::parallel;
 use docent_scoring::{TermCalibration, TermParameters, plan};
 
-/// The penalties for unliked items that are tried, in log odds.
-const PENALTIES: [f32; 7] = [0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0];
+/// The penalties for unliked items that are tried, in log odds. No boost or surge could overcome a larger one.
+const PENALTIES: [f32; 7] = [0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 8.0];
 /// The weights of a term that are tried.
 const WEIGHTS: [f32; 3] = [1.0, 0.5, 0.0];
 /// A term keeps its weight unless it costs this share of the NDCG. Terms serve new users and items, of which a holdout

@@ -124,11 +124,12 @@ impl MetricSums {
         *user_stratum = user_stratum.plus(metrics);
 
         let mut relevant_by_stratum = [0u32; STRATA.len()];
-        for item in user.relevant_items {
+        // An item without positives belongs to no stratum.
+        for item in user.relevant_items.iter().filter(|item| positives(**item) > 0) {
             relevant_by_stratum[stratum_index(positives(*item))] += 1;
         }
         let mut hits_by_stratum = [0u32; STRATA.len()];
-        for item in list.iter().filter(|item| is_hit(item)) {
+        for item in list.iter().filter(|item| is_hit(item) && positives(**item) > 0) {
             hits_by_stratum[stratum_index(positives(*item))] += 1;
         }
         for (stratum, [user_count, recall_sum]) in self.by_item.iter_mut().enumerate() {

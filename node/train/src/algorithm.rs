@@ -233,6 +233,11 @@ pub trait EvaluationRanker: Send + Sync {
         Ok(lists)
     }
 
+    /// Returns the numbers of the items that no list may have, not even that of the baseline.
+    fn excluded_items(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
     /// Returns another ranker for the comparison with the live version, if this one uses more than an
     /// [`AnonymousHistory`](crate::AnonymousHistory) tells that version.
     fn for_live_comparison(&self) -> Option<Arc<dyn EvaluationRanker>> {

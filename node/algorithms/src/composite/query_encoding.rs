@@ -56,7 +56,7 @@ query_sections! {
     "vectors" => [vector, recent_directions],
     "content" => [profile, recent_profile],
     "nearby" => [location, history_locations],
-    "priors" => [ preferred_terms],
+    "priors" => [preferred_terms],
     "popular" => [attributes, context],
     "trending" => [counts_time_ms],
     "repeats" => [past_likes, repeat_share],

@@ -108,7 +108,8 @@ impl TrainingSession {
             self.finish_unit_of_work(evaluation.users.side.virtual_workers.len());
         }
         let input = evaluation.clone();
-        let (sums, exposure_counts) = self.compute(move || input.measure(ranked)).await?;
+        let excluded = ranker.excluded_items();
+        let (sums, exposure_counts) = self.compute(move || input.measure(ranked, &excluded)).await?;
         let exposure_bytes: Vec<u8> = exposure_counts.into_iter().flat_map(u32::to_le_bytes).collect();
         self.state().exposure_counts = Some(exposure_bytes.into());
 
@@ -236,9 +237,9 @@ impl EvaluationInput {
     }
 
     /// Returns the partial sums of the lists' metrics and, per cutoff, how many lists contain each item.
-    fn measure(&self, ranked: Vec<RankedUsers>) -> (EvaluationSums, Vec<u32>) {
+    fn measure(&self, ranked: Vec<RankedUsers>, excluded: &[u32]) -> (EvaluationSums, Vec<u32>) {
         let mut exposure_counts = vec![0; self.cutoffs.len() * self.positives.len()];
-        let mut popular: Vec<u32> = (0..self.positives.len() as u32).collect();
+        let mut popular: Vec<u32> = (0..self.positives.len() as u32).filter(|item| !excluded.contains(item)).collect();
         popular.sort_by_key(|item| Reverse(self.positives[*item as usize]));
         let mut leaves = Vec::new();
         for ranked in ranked {

@@ -117,7 +117,7 @@ impl ContentIndex {
     /// Scores the champions of the first terms of `profile`. The choice of terms uses the vocabulary's counts and
     /// not this shard's, so that every shard uses the same terms.
     fn score_champions(&self, profile: &[(u32, f32)], item_count: usize) -> SparseScores {
-        let unknown_products = self.trained_unknown_terms.products(profile);
+        let unknown_products = self.trained_unknown_terms.products(profile, false);
         let mut lists = Vec::with_capacity(profile.len());
         let mut catalog_postings = 0;
         for &(term, factor) in profile {
@@ -164,7 +164,7 @@ impl ContentIndex {
             lists.push((postings, factor));
         }
 
-        let unknown_products = self.cold_start_unknown_terms.products(profile);
+        let unknown_products = self.cold_start_unknown_terms.products(profile, self.is_in_training);
         let posting_count: usize = lists.iter().map(|(postings, _)| postings.len()).sum();
         let mut scores = SparseScores::new(posting_count + unknown_products.len(), item_count);
         scores.add_all(&unknown_products, 1.0);

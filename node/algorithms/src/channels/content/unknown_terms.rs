@@ -47,12 +47,13 @@ impl UnknownTermPostings {
     }
 
     /// Returns an item's number and a part of its score for each of the strongest matches with `profile`, which must
-    /// have its strongest terms first.
-    pub(super) fn products(&self, profile: &[(u32, f32)]) -> Vec<(u32, f32)> {
+    /// have its strongest terms first. `reads_all` lifts the limit on the postings of a term.
+    pub(super) fn products(&self, profile: &[(u32, f32)], reads_all: bool) -> Vec<(u32, f32)> {
+        let max_postings = if reads_all { usize::MAX } else { MAX_POSTINGS_PER_TERM };
         let mut products = Vec::new();
         for (term, factor) in unknown_terms(profile).take(MAX_QUERY_TERMS) {
             if self.terms.contains(&term) {
-                let postings = self.strongest_postings(term).take(MAX_POSTINGS_PER_TERM);
+                let postings = self.strongest_postings(term).take(max_postings);
                 products.extend(postings.map(|posting| (posting.number, factor * posting.weight())));
             }
         }

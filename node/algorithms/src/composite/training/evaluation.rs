@@ -26,8 +26,8 @@ pub(super) struct CompositeRanker {
     /// The ranker for each of the two cross-validation folds of the users, fitted on the other fold.
     pub(super) rankers: [ModelRanker; 2],
     pub(super) event_types: EventTypeTable,
-    /// The fingerprints of the ancillary items, which no list has.
-    pub(super) ancillary_items: Vec<u64>,
+    /// The ancillary items, which no list has.
+    pub(super) ancillary_items: Arc<KnownItems>,
     /// If true, the model does without what the live version cannot be given: repeats, sessions and live counts.
     pub(super) is_for_live_comparison: bool,
 }
@@ -103,7 +103,7 @@ impl CompositeRanker {
         }
         let mut query = ReplayQuery::without_repeats(query);
         if !self.is_for_live_comparison {
-            query.exclude(&self.ancillary_items);
+            query.exclude(&Vec::from_iter(self.ancillary_items.keys().map(|id| fingerprint(id))));
         }
         Ok(query)
     }
@@ -155,6 +155,10 @@ impl EvaluationRanker for CompositeRanker {
             );
         }
         Ok(lists)
+    }
+
+    fn excluded_items(&self) -> Vec<u32> {
+        self.ancillary_items.values().filter_map(|item| item.number).collect()
     }
 
     fn for_live_comparison(&self) -> Option<Arc<dyn EvaluationRanker>> {

@@ -114,7 +114,7 @@ pub enum CompositeBlob {
     ParentSequenceGlobal,
     /// Served by the chief worker once it has fitted the ranker: where exported examples are split.
     SplitBoundaries,
-    /// Served by the chief worker: the fingerprints of the ancillary items, whether found or declared.
+    /// Served by the chief worker: the ids of the ancillary items, whether found or declared.
     AncillaryItems,
 }
 

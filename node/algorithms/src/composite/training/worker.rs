@@ -14,6 +14,7 @@ use super::example_export::{self, ExampleExport};
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
+use super::owners::RemoteOwners;
 use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, ReplayOutput, Replayer};
 use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
 use super::retained_bytes::RetainedBytes;
@@ -470,7 +471,7 @@ impl CompositeWorker {
             input: self.session.user_input()?,
             shown_lists,
             event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
-            ancillary_items: self.pull_ancillary_items().await?,
+            ancillary_items: self.pull_ancillary_items().await?.iter().map(|id| fingerprint(id)).collect(),
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
             uses_imported_vectors: self.do_vectors_predate_holdout(),
             options: self.options.clone(),
@@ -650,7 +651,7 @@ impl WorkerTrainer for CompositeWorker {
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
-        let ancillary_items = self.pull_ancillary_items().await?;
+        let ancillary_items = Arc::new(RemoteOwners(&self.session).look_up(self.pull_ancillary_items().await?).await?);
         let results = self.results.lock();
         let model = results.model.clone().ok_or_else(too_early)?;
         let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;

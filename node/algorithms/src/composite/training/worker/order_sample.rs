@@ -15,7 +15,8 @@ use docent_train::{TrainError, TrainResponse, wire};
 use docent_types::ancillary::{SAMPLED_ORDERS_METRIC, share_metric};
 use docent_types::product::product_id_for_value;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A virtual worker's sample ends at this many customers, or at the next number of order lines.
 const MAX_CUSTOMERS: usize = 256;
@@ -123,15 +124,14 @@ impl CompositeWorker {
             let product = product_id_for_value(name);
             ids.retain(|id| id != name && product.as_ref().is_none_or(|product| product.as_str() != id));
         }
-        let mut fingerprints: Vec<u64> = ids.iter().map(|id| fingerprint(id)).collect();
         for (id, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| **is_ancillary) {
-            fingerprints.push(fingerprint(input.product_id(id).as_deref().unwrap_or(id)));
+            ids.push(input.product_id(id).as_deref().unwrap_or(id).to_owned());
         }
-        self.serve(CompositeBlob::AncillaryItems, wire::encode(&fingerprints));
+        self.serve(CompositeBlob::AncillaryItems, wire::encode(&ids));
         Ok(TrainResponse::Algorithm(report.to_encoded()))
     }
 
-    pub(super) async fn pull_ancillary_items(&self) -> Result<Vec<u64>, TrainError> {
+    pub(super) async fn pull_ancillary_items(&self) -> Result<BTreeSet<Arc<str>>, TrainError> {
         self.pull(chief_worker(&self.session.request.assignment), CompositeBlob::AncillaryItems).await
     }
 }

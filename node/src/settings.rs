@@ -106,7 +106,7 @@ pub struct ServingSettings {
     /// The vector search engine: `auto`, `exact` or `hnsw`.
     pub engine: docent_index::SearchEngineKind,
     /// For measuring what a part of a score is worth: the names of terms, such as `clicks`, and of channels, such as
-    /// `channel.graph`, that this node serves without. Without `clicks` there are no trials either. Give all nodes the
+    /// `channel.fresh`, that this node serves without. Without `clicks` there are no trials either. Give all nodes the
     /// same value.
     pub disabled_scoring: Vec<String>,
 }

@@ -50,11 +50,14 @@ pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
         output::format_bytes(progress.bytes)
     )];
 
-    if headline(model).is_none() {
+    let mut notes: Vec<&str> = model.comparison.split("; ").collect();
+    if headline(model).is_some() {
+        // The first of the cluster's notes is the headline. It is printed last, where no number of notes can bury it.
+        notes.rotate_left(1);
+    } else {
         lines.extend(output::wrap_text(not_evaluated_message(model)));
     }
-    // The first of the cluster's notes is the headline.
-    lines.extend(model.comparison.split("; ").flat_map(output::wrap_text));
+    lines.extend(notes.into_iter().flat_map(output::wrap_text));
     lines.join("\n")
 }
 

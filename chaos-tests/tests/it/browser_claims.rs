@@ -1,6 +1,6 @@
 //! Tests that what a page claims is marked, is bounded, and decides no experiment.
 
-use crate::browsers::{BrowserTestCluster, send_events, sign_token};
+use crate::browsers::{BrowserTestCluster, now_ms, send_events, sign_token};
 use crate::experiment_results::{Visit, end, in_arm, send, totals, users, visit, wait_for_totals, with};
 use crate::experiments::poll_until;
 use crate::support::must;
@@ -86,6 +86,49 @@ fn a_page_stores_only_its_event_types_with_a_mark_and_within_a_quota() {
         assert_eq!(send_events(&page, json!(vec![&large; 100])).0, 200);
     }
     assert_eq!(must(shop.admin.get("/v1/users/publishable:bob"))["events"], 388);
+}
+
+#[test]
+fn a_pages_impression_counts_only_with_the_id_of_a_list_that_showed_the_item_to_that_visitor() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let [own, foreign] = ["visitor", "other"].map(|user| {
+        let request = json!({ "user_id": user, "shown": false });
+        poll_until(|| page.post("/v1/recommend", &request).unwrap().1, |list| list["items"][2].is_object())
+    });
+    let impression = |item: &str| json!({ "user_id": "visitor", "item_id": item, "type": "impression" });
+    let listed = with(impression("sofa"), "recommendation_id", own["recommendation_id"].clone());
+    let events = json!([
+        impression("desk"),
+        with(impression("desk"), "type", "click"),
+        with(impression("lamp"), "recommendation_id", foreign["recommendation_id"].clone()),
+        with(listed.clone(), "type", "click"),
+        listed,
+    ]);
+    assert_eq!(send_events(&page, events).0, 200);
+
+    // One user's batch is counted at once, so the other events cannot follow later.
+    let day = poll_until(|| must(shop.admin.get("/v1/data-quality"))["exposure_days"][0].clone(), Value::is_object);
+    assert!(day["showings"] == 1 && day["clicks"] == 1, "{day}");
+}
+
+#[test]
+fn neither_dates_nor_decoys_make_a_pages_visitors_established() {
+    const DAY_MS: i64 = 86_400_000;
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let history = |user: &str| -> Vec<Value> {
+        let view = |item: i64| json!({ "user_id": user, "item_id": item.to_string(), "timestamp": now_ms() - item % 5 * DAY_MS });
+        (0..10).map(view).collect()
+    };
+    send(&shop.admin, users("customer", 100).iter().flat_map(|user| history(user)));
+    for user in users("v", 12) {
+        let mut events = history(&user);
+        events.push(json!({ "user_id": user, "item_id": "sofa" }));
+        assert_eq!(send_events(&page, json!(events)).0, 200);
+    }
+    let warnings = || must(shop.admin.get("/v1/data-quality"))["warnings"].to_string();
+    poll_until(warnings, |warnings| warnings.contains("suspected_burst") && warnings.contains("sofa"));
 }
 
 #[test]

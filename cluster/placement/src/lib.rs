@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`hash`] | the slot of an id, and other hashes that must never change |
 //! | `experiment_hash` | the hashes that assign users to arms and mark recommendation ids |
+//! | `list_signature` | the signature by which a recommendation id proves its user and its items |
 //! | [`initial`] | the shards and replicas of a new cluster |
 //! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
 //! | [`leaders`] | the preferred leader of each shard |
@@ -18,8 +19,10 @@ mod flow;
 pub mod hash;
 pub mod initial;
 pub mod leaders;
+mod list_signature;
 pub mod moves;
 pub mod split;
 
 pub use experiment_hash::ExperimentHasher;
 pub use hash::SlotHasher;
+pub use list_signature::ListSigner;

@@ -6,7 +6,8 @@
 use crate::id::ItemId;
 use serde::{Deserialize, Serialize};
 
-/// An id with feedback on this many items is established even if its events are simultaneous, as imported ones can be.
+/// An id for which a backend reports feedback on this many items is established even if its events are simultaneous, as
+/// imported ones can be.
 const ESTABLISHING_ITEMS: usize = 8;
 /// An id whose events are this far apart has come back.
 const ESTABLISHING_SPAN_MS: i64 = 3_600_000;
@@ -24,18 +25,30 @@ const ODDS_TOLERANCE: i64 = 12;
 pub enum HistoryDepth {
     #[default]
     Established,
-    /// Feedback on a few items, all within an hour.
+    /// Feedback on several items, all within an hour.
     OneVisit,
     /// Feedback on one item at most.
     OneItem,
 }
 
-impl HistoryDepth {
-    /// Classifies an id with events on `items` items, and feedback on `feedback_items` of them. `span_ms` is the
-    /// time from its first event to its last.
-    pub fn new(items: usize, feedback_items: usize, span_ms: i64) -> HistoryDepth {
+/// What the [`HistoryDepth`] of an id follows from.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HistoryExtent {
+    /// The number of items with any event.
+    pub items: usize,
+    /// The number of those with a like or a dislike.
+    pub feedback_items: usize,
+    /// The number of those whose feedback a backend has reported. A page can claim any number at once.
+    pub reported_items: usize,
+    /// The time from the first event to the last. A browser's events count by their arrival.
+    pub span_ms: i64,
+}
+
+impl HistoryExtent {
+    pub fn depth(self) -> HistoryDepth {
+        let HistoryExtent { items, feedback_items, reported_items, span_ms } = self;
         let has_come_back = feedback_items > 0 && items > 1 && span_ms >= ESTABLISHING_SPAN_MS;
-        if has_come_back || feedback_items >= ESTABLISHING_ITEMS {
+        if has_come_back || reported_items >= ESTABLISHING_ITEMS {
             HistoryDepth::Established
         } else if feedback_items > 1 {
             HistoryDepth::OneVisit
@@ -146,12 +159,17 @@ mod tests {
         BurstRule::fit(&days, 200).iter().any(|rule| rule.is_burst(&CountsByDepth(item), 4))
     }
 
+    fn depth(items: usize, feedback_items: usize, span_ms: i64) -> HistoryDepth {
+        HistoryExtent { items, feedback_items, reported_items: 0, span_ms }.depth()
+    }
+
     #[test]
     fn an_id_is_established_by_coming_back_and_not_by_a_few_decoys() {
-        assert_eq!(HistoryDepth::new(2, 1, ESTABLISHING_SPAN_MS), HistoryDepth::Established);
-        assert_eq!(HistoryDepth::new(5, 5, 60_000), HistoryDepth::OneVisit);
-        assert_eq!(HistoryDepth::new(1, 1, i64::MAX), HistoryDepth::OneItem);
-        assert_eq!(HistoryDepth::new(500, 0, i64::MAX), HistoryDepth::OneItem);
+        assert_eq!(depth(100, 100, 0), HistoryDepth::OneVisit);
+        assert_eq!(depth(2, 1, ESTABLISHING_SPAN_MS), HistoryDepth::Established);
+        assert_eq!(depth(5, 5, 60_000), HistoryDepth::OneVisit);
+        assert_eq!(depth(1, 1, i64::MAX), HistoryDepth::OneItem);
+        assert_eq!(depth(500, 0, i64::MAX), HistoryDepth::OneItem);
     }
 
     #[test]

@@ -5,32 +5,90 @@
 //! as `docent.source = browser`, and an import of an export turns that into the mark again.
 
 use crate::event::Event;
-use crate::schema::Schema;
 
 /// The key of the mark in a stored context. It sorts before all other keys.
 pub const BROWSER_MARK_KEY: &str = "";
-/// The value of the mark if the event was a dislike when it was sent. A shard cannot read the schema while it applies a
-/// command. The value is empty for all other events.
-pub const DISLIKE_MARK_VALUE: &str = "-";
+
+/// The value of the mark consists of these flags in this order, and the time of arrival. Each part is optional.
+const DISLIKE_FLAG: char = '-';
+const LISTED_FLAG: char = '+';
+/// An event's own time stands for its arrival if they are at most this far apart, which keeps most marks short.
+const ARRIVAL_TOLERANCE_MS: u64 = 60_000;
 
 const PUBLIC_KEY: &str = "docent.source";
 const PUBLIC_VALUE: &str = "browser";
 
-impl Event {
-    /// Marks a validated event if a browser has sent it, or if a backend says that it came from one.
-    pub fn record_source(&mut self, is_sent_by_browser: bool, schema: &Schema) {
-        if is_sent_by_browser || self.context.get(PUBLIC_KEY).is_some_and(|source| source == PUBLIC_VALUE) {
-            self.context.remove(PUBLIC_KEY);
-            let is_dislike = schema.signal(&self.event_type, self.value) < 0.0;
-            let value = if is_dislike { DISLIKE_MARK_VALUE } else { "" };
-            self.context.insert(BROWSER_MARK_KEY.to_owned(), value.to_owned());
+/// What the gateway knew about a browser's event when it arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BrowserMark {
+    /// Whether the event was a dislike. A shard cannot read the schema while it applies a command.
+    pub is_dislike: bool,
+    /// Whether it had the signed id of a list that showed its item to its user (decision 0138).
+    pub is_listed: bool,
+    /// In Unix milliseconds, to within a minute.
+    pub arrival_ms: i64,
+}
+
+impl BrowserMark {
+    /// Reads the mark of an event whose own time is `timestamp_ms`.
+    pub fn decode(value: &str, timestamp_ms: i64) -> BrowserMark {
+        BrowserMark {
+            is_dislike: value.starts_with(DISLIKE_FLAG),
+            is_listed: value.contains(LISTED_FLAG),
+            arrival_ms: value.trim_start_matches([DISLIKE_FLAG, LISTED_FLAG]).parse().unwrap_or(timestamp_ms),
         }
+    }
+
+    fn encode(self, timestamp_ms: i64) -> String {
+        let mut value = String::new();
+        if self.is_dislike {
+            value.push(DISLIKE_FLAG);
+        }
+        if self.is_listed {
+            value.push(LISTED_FLAG);
+        }
+        if self.arrival_ms.abs_diff(timestamp_ms) > ARRIVAL_TOLERANCE_MS {
+            value.push_str(&self.arrival_ms.to_string());
+        }
+        value
+    }
+}
+
+impl Event {
+    /// Returns true if a backend says that this event came from a browser.
+    pub fn is_relayed_from_browser(&self) -> bool {
+        self.context.get(PUBLIC_KEY).is_some_and(|source| source == PUBLIC_VALUE)
+    }
+
+    /// Marks a validated event as a browser's claim.
+    pub fn set_browser_mark(&mut self, mark: BrowserMark) {
+        self.context.remove(PUBLIC_KEY);
+        self.context.insert(BROWSER_MARK_KEY.to_owned(), mark.encode(self.timestamp_ms));
     }
 
     /// Replaces the mark by the entry that clients see.
     pub fn present_source(&mut self) {
         if self.context.remove(BROWSER_MARK_KEY).is_some() {
             self.context.insert(PUBLIC_KEY.to_owned(), PUBLIC_VALUE.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_keeps_its_flags_and_its_arrival() {
+        for (is_dislike, is_listed, arrival_ms, value) in [
+            (false, false, 5, ""),
+            (true, false, 90_000, "-90000"),
+            (false, true, 5, "+"),
+            (true, true, 90_000, "-+90000"),
+        ] {
+            let mark = BrowserMark { is_dislike, is_listed, arrival_ms };
+            assert_eq!(mark.encode(5), value);
+            assert_eq!(BrowserMark::decode(value, 5), mark);
         }
     }
 }

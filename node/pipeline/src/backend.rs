@@ -36,7 +36,13 @@ pub trait PipelineBackend: Sync {
     fn reasons_per_item(&self) -> u32;
 
     /// Returns a new recommendation id, unique in the cluster, that has the mark of `experiment`.
-    fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String;
+    /// With a user, it proves that `items` were served to them.
+    fn next_recommendation_id(
+        &self,
+        user_id: Option<&UserId>,
+        items: &[RecommendedItem],
+        experiment: Option<ExperimentId>,
+    ) -> String;
 
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;

@@ -9,7 +9,6 @@ use crate::record::{EventRecord, EventSequence, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
-use docent_types::event_source::{BROWSER_MARK_KEY, DISLIKE_MARK_VALUE};
 use docent_types::{Result, UserId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -104,7 +103,7 @@ fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<E
             let candidate = EvictionCandidate {
                 key: key.to_vec(),
                 event_type: event.event_type.to_owned(),
-                is_dislike: event.context.contains(&(BROWSER_MARK_KEY, DISLIKE_MARK_VALUE)),
+                is_dislike: event.browser_mark().is_some_and(|mark| mark.is_dislike),
                 timestamp_ms: event.timestamp_ms,
                 sequence: event.sequence,
                 usage,
@@ -147,11 +146,8 @@ mod tests {
     use docent_placement::SlotHasher;
     use docent_types::command::UserCommand;
     use docent_types::event::Event;
-    use docent_types::schema::Schema;
+    use docent_types::event_source::BrowserMark;
     use docent_types::{EventId, ItemId};
-    use std::sync::LazyLock;
-
-    static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::default);
 
     fn event(timestamp_ms: i64, event_type: &str, is_sent_by_browser: bool) -> Event {
         let mut event = Event {
@@ -167,7 +163,10 @@ mod tests {
             context: BTreeMap::new(),
             import: None,
         };
-        event.record_source(is_sent_by_browser, &SCHEMA);
+        if is_sent_by_browser {
+            let is_dislike = event_type == "dislike";
+            event.set_browser_mark(BrowserMark { is_dislike, is_listed: false, arrival_ms: timestamp_ms });
+        }
         event
     }
 

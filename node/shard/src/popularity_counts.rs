@@ -15,7 +15,7 @@ use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
-use docent_types::burst::HistoryDepth;
+use docent_types::burst::{HistoryDepth, HistoryExtent};
 use docent_types::error::Result;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
@@ -257,6 +257,9 @@ struct PopularityEvent {
     /// For a purchase or a dislike, the fingerprint of the item's own id. The variants of a product share their `item`.
     variant: Option<u64>,
     timestamp_ms: i64,
+    /// See [`EventRecord::trusted_time_ms`].
+    trusted_time_ms: i64,
+    is_from_browser: bool,
     /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
     is_like: Option<bool>,
     /// True for any like or dislike, also of a type that does not count towards popularity.
@@ -282,6 +285,8 @@ impl PopularityEvent {
             item,
             variant: is_purchase_or_dislike.then(|| fingerprint(event.item_id)),
             timestamp_ms: event.timestamp_ms,
+            trusted_time_ms: event.trusted_time_ms(),
+            is_from_browser: event.is_from_browser(),
             is_like,
             is_feedback: is_like.is_some() || signal > 0.0,
             shows_exposure: is_impression || (signal > 0.0 && event.recommendation_id.is_some()),
@@ -413,15 +418,16 @@ fn user_of_key(suffix: &[u8]) -> Result<UserId> {
 
 /// Classifies a user by all of their events, which must be sorted by item.
 fn history_depth(events: &[PopularityEvent]) -> HistoryDepth {
-    let mut items = 0;
-    let mut feedback_items = 0;
+    let first_ms = events.iter().map(|event| event.trusted_time_ms).min().unwrap_or(0);
+    let last_ms = events.iter().map(|event| event.trusted_time_ms).max().unwrap_or(0);
+    let mut extent = HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), ..HistoryExtent::default() };
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
-        items += 1;
-        feedback_items += usize::from(item_events.iter().any(|event| event.is_feedback));
+        let has_reported_feedback = item_events.iter().any(|event| event.is_feedback && !event.is_from_browser);
+        extent.items += 1;
+        extent.feedback_items += usize::from(item_events.iter().any(|event| event.is_feedback));
+        extent.reported_items += usize::from(has_reported_feedback);
     }
-    let first_ms = events.iter().map(|event| event.timestamp_ms).min().unwrap_or(0);
-    let last_ms = events.iter().map(|event| event.timestamp_ms).max().unwrap_or(0);
-    HistoryDepth::new(items, feedback_items, last_ms.saturating_sub(first_ms))
+    extent.depth()
 }
 
 /// Aggregates one user's events by item, visits each aggregate, and empties `user_events`.
@@ -494,6 +500,8 @@ mod tests {
                 item: 7,
                 variant: None,
                 timestamp_ms: time_ms(period),
+                trusted_time_ms: time_ms(period),
+                is_from_browser: false,
                 is_like,
                 is_feedback: is_like.is_some(),
                 shows_exposure: false,

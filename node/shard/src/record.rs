@@ -10,7 +10,7 @@ use bytes::Bytes;
 use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
-use docent_types::event_source::BROWSER_MARK_KEY;
+use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark};
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
 use docent_types::user::Consent;
@@ -140,7 +140,23 @@ impl<'a> EventRecord<'a> {
 
     /// Returns true if the event is the claim of a browser, and not the report of a backend.
     pub fn is_from_browser(&self) -> bool {
-        self.context.first().is_some_and(|(key, _)| *key == BROWSER_MARK_KEY)
+        self.browser_mark().is_some()
+    }
+
+    /// Returns `None` for the report of a backend.
+    pub(crate) fn browser_mark(&self) -> Option<BrowserMark> {
+        let (_, value) = self.context.first().filter(|(key, _)| *key == BROWSER_MARK_KEY)?;
+        Some(BrowserMark::decode(value, self.timestamp_ms))
+    }
+
+    /// Returns false for a browser's event without the signed id of a list that showed its item to its user.
+    pub(crate) fn counts_for_rates(&self) -> bool {
+        self.browser_mark().is_none_or(|mark| mark.is_listed)
+    }
+
+    /// Returns the time by which the user's age is judged: a backend's timestamp, or the arrival of a browser's event.
+    pub(crate) fn trusted_time_ms(&self) -> i64 {
+        self.browser_mark().map_or(self.timestamp_ms, |mark| mark.arrival_ms)
     }
 
     /// Returns the same bytes as [`encode`], with a single allocation.

@@ -12,6 +12,7 @@ use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
+use docent_types::burst::{HistoryDepth, HistoryExtent};
 use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
@@ -45,6 +46,8 @@ pub struct TrainingUser {
     /// One pair for each liked item, sorted by item number. Never empty.
     pub positives: Vec<PositivePair>,
     pub side_features: UserSideFeatures,
+    /// How much history the user's likes make up.
+    pub depth: HistoryDepth,
 }
 
 /// How the items of events are identified in training input.
@@ -167,6 +170,9 @@ struct TrainingEvent {
     item: u32,
     signal: f32,
     timestamp_ms: i64,
+    /// See [`EventRecord::trusted_time_ms`].
+    trusted_time_ms: i64,
+    is_from_browser: bool,
     log_index: u64,
     details: EventDetails,
 }
@@ -213,6 +219,8 @@ impl TrainingUserBuilder {
             item: 0,
             signal,
             timestamp_ms: event.timestamp_ms,
+            trusted_time_ms: event.trusted_time_ms(),
+            is_from_browser: event.is_from_browser(),
             log_index: event.sequence.log_index,
             details: self.details.encode(event, schema),
         });
@@ -256,6 +264,7 @@ impl TrainingUserBuilder {
             return Ok(None);
         }
         self.events.sort_by_key(|event| event.item);
+        let depth = history_depth(&self.events);
         let mut positives = Vec::with_capacity(self.events.len());
         let mut repeated_events = Vec::new();
         for item_events in self.events.chunk_by(|a, b| a.item == b.item) {
@@ -290,8 +299,22 @@ impl TrainingUserBuilder {
             user_id: check_stored_id(UserId::new(user_id))?,
             positives,
             side_features,
+            depth,
         }))
     }
+}
+
+/// Classifies a user by their likes, which must be sorted by item.
+fn history_depth(likes: &[TrainingEvent]) -> HistoryDepth {
+    let first_ms = likes.iter().map(|like| like.trusted_time_ms).min().unwrap_or(0);
+    let last_ms = likes.iter().map(|like| like.trusted_time_ms).max().unwrap_or(0);
+    let mut extent = HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), ..HistoryExtent::default() };
+    for item_likes in likes.chunk_by(|a, b| a.item == b.item) {
+        extent.items += 1;
+        extent.feedback_items += 1;
+        extent.reported_items += usize::from(item_likes.iter().any(|like| !like.is_from_browser));
+    }
+    extent.depth()
 }
 
 /// Returns the index of the newest of an item's events. Among equally new ones, the first that has a context wins.

@@ -3,7 +3,6 @@
 //! Each virtual worker judges its own users, who are a random 64th of all. That needs no exchange, and gives the same
 //! model on any number of nodes. The price is that a few dozen ids of a burst can remain.
 
-use crate::time_split::event_times;
 use crate::{Positive, UserHistory};
 use docent_types::burst::{BurstRule, CountsByDepth, HistoryDepth};
 use std::collections::{BTreeMap, HashMap};
@@ -18,12 +17,6 @@ fn allowance(rule: &BurstRule) -> i64 {
     if rule.depth == HistoryDepth::OneItem { 1 } else { 2 }
 }
 
-fn history_depth(user: &UserHistory) -> HistoryDepth {
-    let first_ms = event_times(user).min().unwrap_or(0);
-    let last_ms = event_times(user).max().unwrap_or(0);
-    HistoryDepth::new(user.positives.len(), user.positives.len(), last_ms.saturating_sub(first_ms))
-}
-
 fn day(positive: &Positive) -> i64 {
     positive.last_ts_ms.div_euclid(DAY_MS)
 }
@@ -31,7 +24,7 @@ fn day(positive: &Positive) -> i64 {
 /// Removes those of one virtual worker's users who are suspects in a burst, and returns their number.
 pub(crate) fn remove_burst_users(users: &mut Vec<UserHistory>) -> usize {
     let mut by_item_and_day: HashMap<(u32, i64), CountsByDepth> = HashMap::new();
-    for user in users.iter().filter(|user| history_depth(user) != HistoryDepth::Established) {
+    for user in users.iter().filter(|user| user.depth != HistoryDepth::Established) {
         for positive in &user.positives {
             by_item_and_day.insert((positive.item, day(positive)), CountsByDepth::default());
         }
@@ -42,11 +35,10 @@ pub(crate) fn remove_burst_users(users: &mut Vec<UserHistory>) -> usize {
 
     let mut by_day: BTreeMap<i64, CountsByDepth> = BTreeMap::new();
     for user in users.iter() {
-        let depth = history_depth(user);
         for positive in &user.positives {
-            by_day.entry(day(positive)).or_default().add(depth, 1);
+            by_day.entry(day(positive)).or_default().add(user.depth, 1);
             if let Some(counts) = by_item_and_day.get_mut(&(positive.item, day(positive))) {
-                counts.add(depth, 1);
+                counts.add(user.depth, 1);
             }
         }
     }
@@ -56,7 +48,7 @@ pub(crate) fn remove_burst_users(users: &mut Vec<UserHistory>) -> usize {
     for rule in BurstRule::fit(&days, MIN_OTHER_LIKES) {
         users.retain(|user| {
             let mut liked = user.positives.iter().filter_map(|like| by_item_and_day.get(&(like.item, day(like))));
-            !rule.applies_to(history_depth(user)) || !liked.any(|counts| rule.is_burst(counts, allowance(&rule)))
+            !rule.applies_to(user.depth) || !liked.any(|counts| rule.is_burst(counts, allowance(&rule)))
         });
     }
     user_count - users.len()
@@ -65,6 +57,7 @@ pub(crate) fn remove_burst_users(users: &mut Vec<UserHistory>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::burst::HistoryExtent;
 
     /// Returns a user who likes each item on the given day.
     fn user(likes: &[(u32, i64)]) -> UserHistory {
@@ -75,7 +68,10 @@ mod tests {
             first_log_index: 1,
             details: Default::default(),
         });
-        UserHistory { slot: 0, id: "u".into(), positives: positives.collect(), side_features: None }
+        let items = likes.len();
+        let span_ms = (likes[items - 1].1 - likes[0].1) * DAY_MS;
+        let depth = HistoryExtent { items, feedback_items: items, reported_items: items, span_ms }.depth();
+        UserHistory { slot: 0, id: "u".into(), positives: positives.collect(), side_features: None, depth }
     }
 
     #[test]

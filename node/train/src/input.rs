@@ -1,5 +1,6 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
+use docent_types::burst::HistoryDepth;
 use docent_types::{
     CollectionId, ItemId,
     clicked_lists::TrainingExposure,
@@ -48,6 +49,8 @@ pub struct UserHistory {
     pub positives: Vec<Positive>,
     /// `None` for a user without attributes, contexts and repeated events.
     pub side_features: Option<Arc<UserSideFeatures>>,
+    /// Decides whether the user can be a suspect in a burst.
+    pub depth: HistoryDepth,
 }
 
 impl UserHistory {

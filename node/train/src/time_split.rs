@@ -33,7 +33,7 @@ pub struct TimeSample {
 }
 
 /// Returns the times of all of a user's events, in no particular order.
-pub(crate) fn event_times(user: &UserHistory) -> impl Iterator<Item = i64> + Clone {
+fn event_times(user: &UserHistory) -> impl Iterator<Item = i64> + Clone {
     let repeated = user.side_features.iter().flat_map(|features| &features.repeated_events);
     user.positives.iter().map(|positive| positive.last_ts_ms).chain(repeated.map(|event| event.timestamp_ms))
 }
@@ -210,6 +210,7 @@ mod tests {
             id: "u".into(),
             positives: (0..).zip(times).map(positive).collect(),
             side_features: None,
+            depth: Default::default(),
         }
     }
 

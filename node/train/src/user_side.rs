@@ -669,6 +669,7 @@ mod tests {
             id: "u".into(),
             positives: times.iter().enumerate().map(positive).collect(),
             side_features: None,
+            depth: Default::default(),
         }
     }
 

@@ -285,7 +285,13 @@ impl DatasetView {
             contexts: contexts.collect(),
             repeated_events: Vec::new(),
         };
-        Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(side_features)) })
+        Ok(UserHistory {
+            slot: user.slot,
+            id: user.id,
+            positives,
+            side_features: Some(Arc::new(side_features)),
+            depth: Default::default(),
+        })
     }
 
     fn data(&self) -> &TestDataset {

@@ -66,8 +66,16 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.settings().reasons_per_item
     }
 
-    fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String {
-        let id = self.gateway.id_generator().next_id();
+    fn next_recommendation_id(
+        &self,
+        user_id: Option<&UserId>,
+        items: &[RecommendedItem],
+        experiment: Option<ExperimentId>,
+    ) -> String {
+        let mut id = self.gateway.id_generator().next_id();
+        if let Some(user_id) = user_id {
+            id = self.view.list_signer(user_id).sign(&id, items.iter().map(|item| &item.item_id));
+        }
         match experiment {
             Some(experiment) => self.view.mark_recommendation_id(experiment, id),
             None => id,

@@ -30,6 +30,7 @@ use docent_runtime::Deadline;
 use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::event_source::BrowserMark;
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
@@ -245,8 +246,20 @@ impl<'a> EventConverter<'a> {
             import: input.import,
         };
         event.validate(self.now_ms)?;
-        event.record_source(self.browser_scope.is_some(), &self.schema);
+        if self.browser_scope.is_some() || event.is_relayed_from_browser() {
+            event.set_browser_mark(self.browser_mark(&event));
+        }
         Ok(event)
+    }
+
+    fn browser_mark(&self, event: &Event) -> BrowserMark {
+        let signer = self.view.list_signer(&event.user_id);
+        BrowserMark {
+            is_dislike: self.schema.signal(&event.event_type, event.value) < 0.0,
+            is_listed: event.recommendation_id.as_ref().is_some_and(|id| signer.has_listed(id, &event.item_id)),
+            // A backend or an import may pass an event on much later, and answers for its time.
+            arrival_ms: if self.browser_scope.is_some() { self.now_ms } else { event.timestamp_ms },
+        }
     }
 }
 

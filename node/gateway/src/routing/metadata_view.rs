@@ -1,6 +1,6 @@
 //! One request's view of the cluster metadata: the shard of each id, the replicas of each shard, and the model version.
 
-use docent_placement::{ExperimentHasher, SlotHasher};
+use docent_placement::{ExperimentHasher, ListSigner, SlotHasher};
 use docent_types::collection::CollectionState;
 use docent_types::experiment::ExperimentId;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
@@ -105,6 +105,11 @@ impl MetadataView {
     /// Returns the keyed hashes of an experiment.
     pub fn experiment_hasher(&self, experiment: ExperimentId) -> ExperimentHasher {
         ExperimentHasher::new(&self.hasher, experiment)
+    }
+
+    /// Returns the signer of a user's recommendation ids.
+    pub fn list_signer(&self, user_id: &UserId) -> ListSigner {
+        ListSigner::new(&self.hasher, self.collection.id, user_id)
     }
 
     /// Gives a new recommendation id the mark of an experiment. Outside `default`, the id also ends with the number of

@@ -28,7 +28,7 @@ pub(crate) fn record_recommendation(
 ) -> String {
     let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
-    let recommendation_id = context.backend.next_recommendation_id(experiment);
+    let recommendation_id = context.backend.next_recommendation_id(context.request.user_id(), items, experiment);
     let is_shown_to_user = context.is_recommendation() && !context.is_preview;
     if is_shown_to_user && !items.is_empty() {
         store_or_hold(context, query, &recommendation_id, items, report);

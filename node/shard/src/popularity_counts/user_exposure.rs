@@ -34,7 +34,9 @@ impl UserShard {
             let event: EventRecord<'_> = decode("event", value)?;
             let item = item_number(event.item_id);
             all_events.push(PopularityEvent::new(&event, item, schema));
-            exposure_events.extend(ExposureEvent::new(&event, item, schema));
+            if event.counts_for_rates() {
+                exposure_events.extend(ExposureEvent::new(&event, item, schema));
+            }
             Ok(ControlFlow::Continue(()))
         })?;
         all_events.sort_unstable_by_key(|event| event.item);

@@ -14,9 +14,9 @@ use docent_types::Keyspace;
 use docent_types::command::{
     ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
 };
+use docent_types::event_source::BrowserMark;
 use docent_types::import::{ItemUpdate, UpdateOptions};
 use docent_types::item::{Item, ItemChange};
-use docent_types::schema::Schema;
 use docent_types::user::{Consent, UserProfile};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ fn some_users() -> InMemoryView {
 #[test]
 fn an_event_from_a_browser_is_still_marked_after_a_restore() {
     let mut claim = event(1, 1, 1, 1, None, 1);
-    claim.record_source(true, &Schema::default());
+    claim.set_browser_mark(BrowserMark { is_dislike: false, is_listed: true, arrival_ms: 1 });
     let mut source = InMemoryView::default();
     apply_user_command(&mut source, 1, append(vec![claim]));
 

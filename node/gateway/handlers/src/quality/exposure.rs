@@ -31,7 +31,8 @@ pub(super) fn advice(report: &ExposureReport) -> Option<DataQualityWarning> {
         pluralize(report.days.iter().map(|day| day.clicks).sum(), "click")
     );
     let fix = "send each click with the `recommendation_id` of its list, and if you can, an `impression` event with a \
-               `position` for each item that was seen";
+               `position` for each item that was seen; a page's events count only with the id of a list that was \
+               requested for the same user";
     Some(warning("no_exposure", message, fix))
 }
 

@@ -282,7 +282,7 @@ async fn a_response_reports_model_coverage_and_reasons() {
         (&response["model"]["version"], &response["coverage"]["answered"]),
         (&Value::from(VERSION), &Value::from(4))
     );
-    assert!(response["recommendation_id"].as_str().unwrap().len() == 32 && response["took_ms"].is_number());
+    assert!(response["recommendation_id"].as_str().unwrap().len() >= 32 && response["took_ms"].is_number());
     assert_eq!(send(&gateway, "GET", "/v1/items/i1/similar?n=2", "").await.1["items"].as_array().unwrap().len(), 2);
     assert_eq!(send(&gateway, "GET", "/v1/popular?n=2", "").await.1["items"][0]["source"], "popular");
 }

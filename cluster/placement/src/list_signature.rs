@@ -1,0 +1,125 @@
+//! Signs recommendation ids, so that any node can check which items a list had for whom (decision 0138).
+//!
+//! A signed id keeps the first 24 of a new id's 32 hexadecimal digits. Then come 8 digits of a message authentication
+//! code, and a tag of two letters or digits for each item. Both are SipHash-2-4 under the cluster's placement key. The
+//! code covers the collection, the user and all tags. It leaves out the first 8 digits and anything from a hyphen on,
+//! which an experiment uses for its mark.
+
+use crate::SlotHasher;
+use docent_types::limits::MAX_STORED_ITEMS;
+use docent_types::{CollectionId, ItemId, UserId};
+use siphasher::sip::SipHasher24;
+use std::hash::Hasher;
+use std::ops::Range;
+
+/// The digits of an id that make each list's tags different.
+const NONCE: Range<usize> = 8..24;
+const AUTHENTICATION_CODE: Range<usize> = 24..32;
+const TAG_ALPHABET: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+
+/// Signs and verifies the recommendation ids of one user in one collection.
+#[derive(Clone, Copy, Debug)]
+pub struct ListSigner {
+    state: SipHasher24,
+}
+
+impl ListSigner {
+    /// Creates the signer from the cluster's placement key, which clients do not know.
+    pub fn new(placement: &SlotHasher, collection: CollectionId, user_id: &UserId) -> ListSigner {
+        let mut state = SipHasher24::new_with_key(&placement.key());
+        // Ids are UTF-8, which never contains this byte, so it sets this use of the key apart and ends the user's id.
+        state.write(b"\xfelist");
+        state.write(&collection.0.to_be_bytes());
+        state.write(user_id.as_str().as_bytes());
+        state.write(b"\xfe");
+        ListSigner { state }
+    }
+
+    /// Returns the id of a list with these items, of which the first 100 are signed.
+    ///
+    /// # Panics
+    /// Panics unless `new_id` begins with 24 ASCII characters.
+    pub fn sign<'a>(&self, new_id: &str, item_ids: impl Iterator<Item = &'a ItemId>) -> String {
+        let nonce = &new_id[NONCE];
+        let tag_bytes = item_ids.take(MAX_STORED_ITEMS).flat_map(|item_id| self.item_tag(nonce, item_id));
+        let tags: String = tag_bytes.map(char::from).collect();
+        format!("{}{:08x}{tags}", &new_id[..NONCE.end], self.authentication_code(nonce, &tags))
+    }
+
+    /// Returns true if the list with this id was served to the user and had the item.
+    ///
+    /// An invented id passes with a probability of 2^-32. With a real id, another item passes with a probability of 1
+    /// in 3,844 for each item of the list.
+    pub fn has_listed(&self, recommendation_id: &str, item_id: &ItemId) -> bool {
+        let id = recommendation_id.split_once('-').map_or(recommendation_id, |(id, _)| id);
+        if !id.is_ascii() || id.len() < AUTHENTICATION_CODE.end {
+            return false;
+        }
+        let nonce = &id[NONCE];
+        let tags = &id[AUTHENTICATION_CODE.end..];
+        if u32::from_str_radix(&id[AUTHENTICATION_CODE], 16) != Ok(self.authentication_code(nonce, tags)) {
+            return false;
+        }
+        let (item_tags, _) = tags.as_bytes().as_chunks();
+        item_tags.contains(&self.item_tag(nonce, item_id))
+    }
+
+    fn authentication_code(&self, nonce: &str, tags: &str) -> u32 {
+        self.hash(b'c', nonce, tags) as u32
+    }
+
+    fn item_tag(&self, nonce: &str, item_id: &ItemId) -> [u8; 2] {
+        let hash = self.hash(b'i', nonce, item_id.as_str());
+        let base = TAG_ALPHABET.len() as u64;
+        [hash % base, hash / base % base].map(|digit| TAG_ALPHABET[digit as usize])
+    }
+
+    fn hash(&self, purpose: u8, nonce: &str, text: &str) -> u64 {
+        let mut state = self.state;
+        state.write(&[purpose]);
+        state.write(nonce.as_bytes());
+        state.write(text.as_bytes());
+        state.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ExperimentHasher;
+    use docent_types::experiment::ExperimentId;
+    use docent_types::limits::MAX_ID_BYTES;
+
+    const NEW_ID: &str = "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34";
+
+    fn signer(collection: u32, user: &str) -> ListSigner {
+        ListSigner::new(&SlotHasher::new(&[1; 16]), CollectionId(collection), &UserId::new(user).unwrap())
+    }
+
+    fn items(count: usize) -> Vec<ItemId> {
+        (0..count).map(|number| ItemId::new(number.to_string()).unwrap()).collect()
+    }
+
+    #[test]
+    fn an_id_proves_only_its_own_items_for_its_own_user_and_collection() {
+        let items = items(11);
+        let ann = signer(0, "ann");
+        let id = ann.sign(NEW_ID, items[..10].iter());
+        assert!(items[..10].iter().all(|item| ann.has_listed(&id, item)));
+        assert!(!ann.has_listed(&id, &items[10]));
+        assert!(!signer(0, "bob").has_listed(&id, &items[0]));
+        assert!(!signer(1, "ann").has_listed(&id, &items[0]));
+        for other in [NEW_ID, "", "-", &id[..40], &format!("{id}00"), &"€".repeat(20)] {
+            assert!(!ann.has_listed(other, &items[0]), "{other}");
+        }
+    }
+
+    #[test]
+    fn the_id_of_a_long_list_in_an_experiment_is_valid_in_an_event() {
+        let items = items(1_000);
+        let ann = signer(u32::MAX, "ann");
+        let id = format!("{}-{}", ann.sign(NEW_ID, items.iter()), u32::MAX);
+        let marked = ExperimentHasher::new(&SlotHasher::new(&[1; 16]), ExperimentId(1)).mark(&id);
+        assert!(marked.len() <= MAX_ID_BYTES && ann.has_listed(&marked, &items[99]));
+    }
+}

@@ -43,6 +43,8 @@ const MAX_UNKNOWN_ITEM_TERMS: usize = 64;
 /// The limit on the norm of an item's unknown terms, relative to that of its other terms or of an average item. A new
 /// word can outweigh a known one, but unique values such as addresses and serial numbers cannot drown the rest.
 const MAX_UNKNOWN_NORM_RATIO: f32 = 1.25;
+/// Embeddings keep this share of their weight, so that they still decide where items have only a broad category.
+const MIN_EMBEDDING_FACTOR: f32 = 0.25;
 
 /// Returns true if the term with this number is not in the vocabulary.
 pub fn is_unknown_term(term: u32) -> bool {
@@ -159,12 +161,14 @@ struct ItemWeights {
 
 impl Vocabulary {
     /// Builds the vocabulary of a catalog from the `counts` of all its terms and from a random `sample` of its
-    /// `trained_count` trained items. Each term gets about `max_champions` champions at most.
+    /// `trained_count` trained items. Each term gets about `max_champions` champions at most. The hashes below
+    /// `axis_count` are the axes of embeddings.
     pub fn fit(
         counts: TermCounts,
         trained_count: usize,
         sample: &[SampledItem<'_>],
         untrained: UntrainedItems<'_>,
+        axis_count: u64,
         max_champions: u32,
     ) -> Vocabulary {
         let item_count = trained_count + untrained.count;
@@ -195,6 +199,7 @@ impl Vocabulary {
         let mut vocabulary =
             Vocabulary { terms, champion_counts, dropped_term_count, row_norm, extension, ..Vocabulary::default() };
         let sampled_terms = sample.iter().map(|item| item.terms).chain(untrained.sample);
+        vocabulary.limit_embedding_weight(sampled_terms.clone(), axis_count);
         vocabulary.pivot = mean_nonzero_norm(sampled_terms.map(|terms| norm(&vocabulary.tf_idf(terms).known)));
         vocabulary.centroids = vocabulary.centroids(sample);
         let common_term_count = counts.iter().rposition(|(_, count)| *count > max_champions).map_or(0, |last| last + 1);
@@ -207,6 +212,23 @@ impl Vocabulary {
             }
         }
         vocabulary
+    }
+
+    /// Lowers the weight of the embeddings' axes to that of a typical item's other terms, if it is higher. Words and
+    /// embeddings make different mistakes, which cancel only if neither outweighs the other.
+    fn limit_embedding_weight<'a>(&mut self, sample: impl Iterator<Item = &'a TermFrequencies>, axis_count: u64) {
+        let mut embedding_norms = Vec::new();
+        let mut other_norms = Vec::new();
+        for terms in sample.filter(|terms| terms.iter().any(|(hash, _)| *hash < axis_count)) {
+            let (axes, others): (TermFrequencies, TermFrequencies) =
+                terms.iter().copied().partition(|(hash, _)| *hash < axis_count);
+            embedding_norms.push(norm(&self.tf_idf(&axes).known));
+            other_norms.push(norm(&self.tf_idf(&others).known));
+        }
+        let ratio = mean_nonzero_norm(other_norms.into_iter()) / mean_nonzero_norm(embedding_norms.into_iter());
+        for (_, _, idf) in self.terms.iter_mut().take_while(|(hash, ..)| *hash < axis_count) {
+            *idf *= ratio.clamp(MIN_EMBEDDING_FACTOR, 1.0);
+        }
     }
 
     /// Returns, for each of the first `term_count` terms, the impact that `champion_count` items of the sample
@@ -430,15 +452,26 @@ mod tests {
             terms.len(),
             &sample,
             UntrainedItems::default(),
+            0,
             max_champions,
         )
+    }
+
+    #[test]
+    fn an_embedding_weighs_no_more_than_a_short_title() {
+        let terms: Vec<TermFrequencies> =
+            (0..40).map(|item| vec![(0, if item < 20 { 10.0 } else { -10.0 }), (100 + item / 2, 1.0)]).collect();
+        let untrained = UntrainedItems { count: terms.len(), sample: &terms };
+        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], untrained, 1, u32::MAX);
+        let [(_, axis), (_, word)] = vocabulary.vector(&terms[0])[..] else { panic!("expected two terms") };
+        assert!((axis - word).abs() < 1e-4, "{axis} and {word}");
     }
 
     #[test]
     fn unknown_terms_match_each_other_and_do_not_drown_the_known_ones() {
         let terms: Vec<TermFrequencies> = (0..20).map(|item| vec![(item % 4, 1.0), (FRAGMENT_BIT, 1.0)]).collect();
         let untrained = UntrainedItems { count: terms.len(), sample: &terms };
-        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], untrained, u32::MAX);
+        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], untrained, 0, u32::MAX);
         assert!(vocabulary.is_valid(64));
         assert_eq!((vocabulary.whole_term_count(), vocabulary.term_count()), (4, 5));
 
@@ -469,11 +502,12 @@ mod tests {
     fn terms_beyond_the_limit_are_counted() {
         let counts = TermCounts((0..MIN_TERM_LIMIT as u64 + 5).map(|hash| (hash, 2)).collect());
         assert_eq!(
-            Vocabulary::fit(counts.clone(), 10, &[], UntrainedItems::default(), u32::MAX).dropped_term_count(),
+            Vocabulary::fit(counts.clone(), 10, &[], UntrainedItems::default(), 0, u32::MAX).dropped_term_count(),
             5
         );
         assert_eq!(
-            Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], UntrainedItems::default(), u32::MAX).dropped_term_count(),
+            Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], UntrainedItems::default(), 0, u32::MAX)
+                .dropped_term_count(),
             0
         );
     }

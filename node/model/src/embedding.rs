@@ -19,8 +19,8 @@ const ORTHOGONAL_ITERATIONS: usize = 24;
 /// The minimum fraction of the total variance that an axis must explain. A weaker axis is dropped, because it holds
 /// mostly quantization noise.
 const MIN_VARIANCE_RATIO: f32 = 1e-4;
-/// The norm of an embedding among an item's terms, about that of one rare word. On citeulike, twice this value
-/// outweighs the tags.
+/// The largest norm of an embedding among an item's terms, about that of one rare word. On citeulike, twice this value
+/// outweighs the tags. The vocabulary lowers it for a catalog with little text.
 const TERMS_NORM: f32 = 20.0;
 
 /// The direction of an item's vector attributes, with eight bits per component. It is empty if the item has none.
@@ -109,6 +109,11 @@ impl PcaProjection {
         add_scaled(&mut centered, -1.0, &self.mean);
         // An axis's index serves as its term hash. A word is very unlikely to hash to so small a number.
         (0..).zip(with_norm(matrix_vector_product(&self.axes, &centered), TERMS_NORM)).collect()
+    }
+
+    /// Returns the number of axes. Their terms have the hashes below it.
+    pub fn axis_count(&self) -> u64 {
+        self.axes.len() as u64
     }
 
     /// Returns true if every number is finite and all axes have the length of the mean.

@@ -233,7 +233,14 @@ pub(super) fn fit_statistics(
     let term_counts = TermCounts::merge(term_counts.into_iter());
     let untrained_terms: Vec<TermFrequencies> = untrained_sample.into_iter().map(|content| content.terms).collect();
     let untrained = UntrainedItems { count: item_count - positives.len(), sample: &untrained_terms };
-    let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, untrained, limits.max_champions());
+    let vocabulary = Vocabulary::fit(
+        term_counts,
+        positives.len(),
+        &sample,
+        untrained,
+        projection.axis_count(),
+        limits.max_champions(),
+    );
 
     let mut liked_terms = Vec::with_capacity(sample.len());
     for (item, (fingerprint, positives)) in sample.iter().zip(sampled_positives) {

@@ -44,11 +44,14 @@ async fn excluded_items_count_as_misses_and_users_without_items_are_no_error() {
     for plan in [PLANS.to_vec(), vec![blend_plan]].concat() {
         let plain = with_evaluation(plan(WorkerAssignment::single_node(1)), true);
         let unselected = run(&data, plain.clone()).await;
+        // Excluded items are served by their categories. Only the evaluation of a composite model replays that.
+        let is_composite = plain.settings.algorithm.name == "blend";
         let few = run(&data, with_item_selection(plain, 1, Some(12))).await;
         assert!((1..=12).contains(&few.counts.items), "{:?}", few.counts);
         assert_eq!(few.counts.users, unselected.counts.users);
         let [unselected, few] = [&unselected.reports[1].means, &few.reports[1].means];
-        assert!(few.users <= unselected.users && few.recall < unselected.recall / 2.0, "{unselected:?} {few:?}");
+        assert!(few.users <= unselected.users, "{unselected:?} {few:?}");
+        assert_eq!(few.recall >= unselected.recall / 2.0, is_composite, "{unselected:?} {few:?}");
         // The metrics are the same with checkpoints, duplicate requests and other workers.
         let other =
             with_item_selection(with_evaluation(with_checkpoints(plan(random_assignment(3, 1)), 3), true), 1, Some(12));

@@ -10,6 +10,7 @@ Use it after a change that must not affect any list. It exits with status 1 if a
 """
 
 import argparse
+import math
 import shutil
 import statistics
 import sys
@@ -49,13 +50,21 @@ QUERIES_PER_TURN = 5
 
 def report_differences(name: str, requests: list[Any], old_lists: list[Any], new_lists: list[Any]) -> bool:
     """Prints how many lists are identical, and one that is not. Returns true if all are."""
-    different = [(request, old, new) for request, old, new in zip(requests, old_lists, new_lists) if old != new]
+    compared = zip(requests, old_lists, new_lists)
+    different = [(request, old, new) for request, old, new in compared if not is_same_list(old, new)]
     print(f"{name}: {len(requests) - len(different)} of {len(requests)} lists are identical", flush=True)
     if different:
         reordered = [(request, old, new) for request, old, new in different if item_ids(old) != item_ids(new)]
         request, old, new = (reordered or different)[0]
         print(f"  {len(reordered)} have other items or another order\n  {request}\n    old: {old}\n    new: {new}")
     return not different
+
+
+def is_same_list(old: list[Any], new: list[Any]) -> bool:
+    """Returns true if the rows differ at most by rounding, which follows the order in which a score is summed."""
+    if item_ids(old) != item_ids(new):
+        return False
+    return all(a[2:] == b[2:] and math.isclose(a[1], b[1], rel_tol=1e-6, abs_tol=1e-5) for a, b in zip(old, new))
 
 
 def item_ids(rows: list[Any]) -> list[str]:

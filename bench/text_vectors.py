@@ -42,7 +42,8 @@ def encode_titles(titles: dict[str, str]) -> dict[str, str]:
 
 
 def load_catalog(cluster: SmallCluster, titles: dict[str, str], vectors: dict[str, str]) -> None:
-    cluster.extend_schema('\n[item_attributes]\ntext = "vector 384"\n')
+    schema = cluster.call("GET", "/v1/schema")
+    cluster.call("PUT", "/v1/schema", schema | {"item_attributes": {"text": "vector 384"}})
     items = []
     for item, title in titles.items():
         items.append({"item_id": item, "title": title, "attributes": {"text": vectors[item]} if vectors else {}})

@@ -121,9 +121,7 @@ fn unliked_penalty(context: &TermContext<'_>, candidate: &RankedCandidate<'_>) -
     let mut fitted = context.parameters.calibration.unliked_penalty;
     if candidate.evidence.is_new {
         // It may be an old item that was imported late, unless the job has found that dates mean something to users.
-        let has_meaningful_date = age_days > 0.0
-            && context.parameters.freshness != Some(FreshnessWeights::default())
-            && context.parameters.calibration.weight(freshness::TERM.name) > 0.0;
+        let has_meaningful_date = age_days > 0.0 && context.parameters.freshness != Some(FreshnessWeights::default());
         fitted = if has_meaningful_date { 0.0 } else { fitted / 2.0 };
     }
     let relative_age = age_days / (age_days + OLD_ITEM_DAYS);

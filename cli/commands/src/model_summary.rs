@@ -51,9 +51,10 @@ pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
     )];
 
     let mut notes: Vec<&str> = model.comparison.split("; ").collect();
-    if headline(model).is_some() {
-        // The first of the cluster's notes is the headline. It is printed last, where no number of notes can bury it.
-        notes.rotate_left(1);
+    if let Some(headline) = headline(model) {
+        // The cluster's notes begin with the headline and its warnings. They are printed last, where a reader looks.
+        let headline_note_count = (1 + headline.warnings.len()).min(notes.len());
+        notes.rotate_left(headline_note_count);
     } else {
         lines.extend(output::wrap_text(not_evaluated_message(model)));
     }

@@ -48,7 +48,7 @@ fn an_import_changes_only_its_columns_and_can_be_undone() {
     assert_eq!(get("items/new").0, 404);
 
     let printed = docent("docent import items stock.csv --replace");
-    assert!(printed.contains("2 lines: --replace removed stored values"), "{printed}");
+    assert!(printed.contains("2 lines: replacing records removed stored values"), "{printed}");
     assert_eq!(get("items/bulb").1["attributes"], json!({ "in_stock": "true" }));
     assert_eq!(get("items/new").0, 200);
     docent("docent import items stock.csv --undo");

@@ -130,7 +130,7 @@ impl BatchResult {
         }
         let mut warnings = Vec::new();
         if response.removals > 0 {
-            let cause = if replace { "--replace" } else { "an empty cell or a null" };
+            let cause = if replace { "replacing records" } else { "an empty cell or a null" };
             warnings.push((format!("{cause} removed stored values"), u64::from(response.removals)));
         }
         Ok(BatchResult { outcomes, warnings })

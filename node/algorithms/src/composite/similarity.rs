@@ -31,6 +31,9 @@ const CONTENT_WEIGHT: f32 = 0.1;
 const FALLBACK_CONTENT_WEIGHT: f32 = 0.35;
 /// The score of behavior that is assumed for a new item with identical content. The closest neighbours have about this.
 const NEW_ITEM_BEHAVIOR: f32 = 0.75;
+/// How much behavior counts if it consists of purchases. People compare alternatives by viewing them, but what the same
+/// people buy is mostly unrelated.
+const PURCHASE_BEHAVIOR_SHARE: f32 = 0.25;
 /// The edge in the orders channel at which behavior counts half.
 const ORDERS_UNIT: f32 = 0.08;
 /// The numbers of likes at which the behavior of the viewed item, and that of a candidate, counts half.
@@ -125,7 +128,10 @@ impl SimilarityScorer {
             assumed = (NEW_ITEM_BEHAVIOR * capped_similarity - observed).max(0.0);
         }
 
-        let behavior_share = shrinkage_factor(viewed_positives, VIEWED_SHRINKAGE) * complement_discount(scores);
+        let mut behavior_share = shrinkage_factor(viewed_positives, VIEWED_SHRINKAGE) * complement_discount(scores);
+        if self.catalog.are_likes_purchases {
+            behavior_share *= PURCHASE_BEHAVIOR_SHARE;
+        }
         let behavior_weight = behavior_share * (1.0 + AGREEMENT_WEIGHT * capped_similarity * capped_similarity);
         let fallback = (1.0 - behavior_share) * FALLBACK_CONTENT_WEIGHT * content_similarity;
         SimilarityScore {

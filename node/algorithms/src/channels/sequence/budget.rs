@@ -27,9 +27,12 @@ const SECONDS_PER_NEGATIVE: f64 = 6e-9;
 /// the oldest events.
 const MIN_EPOCHS: u16 = 3;
 const USUAL_EPOCHS: u16 = 4;
-const MAX_EPOCHS: u16 = 8;
-/// Small data gets more than the usual epochs, until the run predicts this many events in all.
+const MAX_EPOCHS: u16 = 16;
+/// Small data gets more than the usual epochs, until the run predicts this many events in all, or has
+/// twice the usual ones.
 const SMALL_RUN_EVENTS: u64 = 500_000;
+/// Dense data gets an epoch for this many events per item, because its model keeps improving for longer.
+const ITEM_EVENTS_PER_EPOCH: u64 = 16;
 /// The epochs of a run that continues an earlier model. Its minimum is one.
 const MAX_CONTINUED_EPOCHS: u16 = 2;
 /// A larger catalog needs more negatives for some of them to be similar to the target.
@@ -94,7 +97,10 @@ impl RunBudget {
     pub(crate) fn schedule(&self, item_count: u64, event_count: u64) -> RunSchedule {
         let epoch_seconds = event_count.max(1) as f64 * seconds_per_event(item_count);
         let affordable = (self.cpu_seconds / epoch_seconds) as u16;
-        let useful = u16::try_from(SMALL_RUN_EVENTS / event_count.max(1)).unwrap_or(u16::MAX).max(USUAL_EPOCHS);
+        let usual = u64::from(USUAL_EPOCHS);
+        let for_size = (SMALL_RUN_EVENTS / event_count.max(1)).clamp(usual, 2 * usual);
+        let for_density = event_count / (ITEM_EVENTS_PER_EPOCH * item_count.max(MIN_NEGATIVES));
+        let useful = u16::try_from(for_size.max(for_density)).unwrap_or(u16::MAX);
         let epochs = affordable.min(useful).clamp(self.min_epochs, self.max_epochs);
         let cpu_seconds = f64::from(epochs) * epoch_seconds;
         RunSchedule { epochs, negatives: negative_count(item_count), event_count, cpu_seconds }
@@ -126,7 +132,8 @@ mod tests {
     fn larger_data_gets_fewer_epochs_and_then_fewer_events_within_the_budget() {
         let [small, medium, large] = [150_000, 4_000_000, 50_000_000].map(|events| schedule(None, events));
         assert_eq!((small.epochs, small.event_count), (USUAL_EPOCHS, 150_000));
-        assert_eq!(schedule(None, 50_000).epochs, MAX_EPOCHS);
+        assert_eq!(schedule(None, 50_000).epochs, 2 * USUAL_EPOCHS);
+        assert_eq!(BUDGET.for_run(None).schedule(3_500, 1_000_000).epochs, MAX_EPOCHS, "dense data");
         assert!(medium.epochs < USUAL_EPOCHS && medium.event_count == 4_000_000 && medium.negatives > small.negatives);
         assert_eq!((BUDGET.status(50_000_000), large.epochs), (SequenceStatus::Kept, MIN_EPOCHS));
         let refit = schedule(Some(Continuation::Refit), 50_000_000);

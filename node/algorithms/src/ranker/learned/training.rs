@@ -165,9 +165,14 @@ fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2]
 }
 
 /// Returns true if most examples are shown lists, and too few others tell how to rank the whole catalog.
-pub(super) fn has_mostly_shown_lists(users: &[ReplayedUser]) -> bool {
-    let list_count: usize = users.iter().map(|user| user.logged.len()).sum();
-    list_count > users.iter().map(|user| user.examples.len()).sum::<usize>()
+pub(super) fn has_mostly_shown_lists<'a>(users: impl IntoIterator<Item = &'a ReplayedUser>) -> bool {
+    let mut list_count = 0;
+    let mut other_count = 0;
+    for user in users {
+        list_count += user.logged.len();
+        other_count += user.examples.len();
+    }
+    list_count > other_count
 }
 
 /// Gives the default weights a share of [`DEFAULT_WEIGHTS_SHARE`].
@@ -234,11 +239,21 @@ fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [VisitRankers; 2] {
 }
 
 /// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
+///
+/// Shown lists count only if they are most of the examples. Their NDCG is many times that in the whole catalog, and the
+/// noise of a few hundred would hide a fitted ranker's gain.
 pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2]) -> Vec<f64> {
+    let counts_lists = has_mostly_shown_lists(users.iter().copied());
     let mut means = Vec::with_capacity(users.len());
     for user in users {
-        let example_count = f64::from(user.replay_point_count) + user.logged.len() as f64;
-        means.push(weighted_ndcg_sum(user, rankers) / example_count.max(1.0));
+        let lists = if counts_lists { user.logged.as_slice() } else { &[] };
+        let ranker = &rankers[usize::from(user.half % 2)];
+        let mut sum = 0.0;
+        for example in user.examples.iter().chain(lists.iter().map(|list| &list.example)) {
+            sum += example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates.unpack()));
+        }
+        let example_count = f64::from(user.replay_point_count) + lists.len() as f64;
+        means.push(sum / example_count.max(1.0));
     }
     means
 }
@@ -263,16 +278,6 @@ pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
         gain.add(NdcgGain { user_count: 1.0, sum: difference, sum_of_squares: difference * difference });
     }
     gain
-}
-
-/// Sums the propensity-weighted NDCG of a user's examples under the ranker for the user's half.
-fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[VisitRankers; 2]) -> f64 {
-    let ranker = &rankers[usize::from(user.half % 2)];
-    user.all_examples()
-        .map(|example| {
-            example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates.unpack()))
-        })
-        .sum()
 }
 
 /// Returns the NDCG of an example under each of the [`STANDALONE_CHANNELS`] alone. A channel retrieves only the items

@@ -91,6 +91,8 @@ CASES = [
     RuleCase(["DocentListsBackfilled"], 65, {lists("ranked"): Rising(10), lists("backfilled"): Rising(90)}),
     RuleCase(["DocentListsNarrow"], 65, {of_node("docent_exposure_narrow"): "1x30 stale _x9 1x30"}),
     RuleCase([], 65, {of_node("docent_exposure_narrow"): "1x30 0x35"}),
+    RuleCase(["DocentFirstPlaceTaken"], 65, {of_node("docent_exposure_first_place_taken"): "1x65"}),
+    RuleCase(["DocentGoalDeclined"], 65, {of_node("docent_exposure_goal_declined"): "1x65"}),
     RuleCase(["DocentDiskFillingUp"], 20, {of_node("docent_disk_free_bytes"): 1, of_node("docent_disk_size_bytes"): 9}),
     RuleCase(["DocentReplicasDiverged"], 2, {f'docent_digest_comparisons_total{{{NODE}, outcome="divergent"}}': "0 1"}),
     RuleCase(["DocentDataCorrupted"], 5, {of_node("docent_store_rebuilds_total"): "0 1x5"}),

@@ -75,6 +75,11 @@ fn plan_training(
     let mut due = Vec::new();
     if expired_live_version(collection, time.wall_ms).is_some() {
         due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
+    } else if collection.is_daily_training_due(time.wall_ms)
+        && state.metadata().is_format_initialized()
+        && liveness.total_event_count(collection).is_some_and(|events| collection.has_untrained_events(events))
+    {
+        due.push(CoordinatorCommand::QueueDailyJob { now_ms: time.wall_ms });
     }
     due.extend(plan_scheduled_jobs(collection, liveness, time.wall_ms));
     due.extend(plan_study_trials(collection, time.wall_ms));

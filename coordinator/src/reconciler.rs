@@ -215,6 +215,9 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
+        CoordinatorCommand::QueueDailyJob { .. } => {
+            tracing::info!("queueing the daily job of a collection without a schedule")
+        }
         CoordinatorCommand::QueueFullRun { .. } => {
             tracing::info!("queueing a full training run, because the last one is older than full_run_hours")
         }

@@ -1471,7 +1471,8 @@ pub struct HealthProblem {
     /// One of `no_writes`, `under_replicated`, `replica_lagging`, `member_down`, `slow_move`, `split_stalled`,
     /// `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `certificate_overdue`,
     /// `secret_rotation`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`,
-    /// `upgrade_not_finalized`, `empty_catalog`, `coordinators_unreachable` and `coordinators_foreign`.
+    /// `upgrade_not_finalized`, `empty_catalog`, `first_place_taken`, `goal_declined`, `coordinators_unreachable` and
+    /// `coordinators_foreign`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The affected shard. Empty if the problem does not concern a shard.
@@ -2541,6 +2542,22 @@ pub struct Schema {
         ::prost::alloc::string::String,
         bool,
     >,
+    /// The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
+    /// strongest outcome that the collection has in useful numbers.
+    #[prost(string, optional, tag = "47")]
+    pub goal: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether users and items share their ids, as where people follow people. No list then has its own user.
+    /// Default: false.
+    #[prost(bool, optional, tag = "48")]
+    pub users_are_items: ::core::option::Option<bool>,
+    /// Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
+    /// parts that the user has not reached.
+    #[prost(string, repeated, tag = "49")]
+    pub series: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a collection without a schedule trains again a day after its last job, if it has new events.
+    /// Default: true.
+    #[prost(bool, optional, tag = "50")]
+    pub daily_training: ::core::option::Option<bool>,
 }
 /// How the collector turns one kind of tracked event into events.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2610,6 +2627,9 @@ pub struct EventType {
     /// Days, 1 to 36,500, after which events of this type are deleted. Defaults to `default_keep_days`.
     #[prost(uint32, optional, tag = "9")]
     pub keep_days: ::core::option::Option<u32>,
+    /// What the values measure, if they are to set the strength of a like: `amount` or `share`.
+    #[prost(string, optional, tag = "10")]
+    pub measure: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaChange {

@@ -68,6 +68,9 @@ pub(crate) fn compare_with_formula(
         let log_length = (history_length / 20.0).ln();
         let graph_scores = history.scores(&weights);
         let score = |(item, row): (&String, &Vec<f32>)| -> f64 {
+            if !history.has_repeats && history.positives.contains(item) {
+                return 0.0;
+            }
             let neighbours = graph_scores.get(item.as_str()).unwrap_or(&0.0);
             let cosine = f64::from(dot(&softmax_export.users[user], row));
             (1.0 + neighbours / (history_length * unit)).ln()

@@ -15,6 +15,8 @@ pub(crate) struct ReferenceHistories {
     pub(crate) seen: BTreeSet<String>,
     pub(crate) positives: BTreeSet<String>,
     pub(crate) dislikes: BTreeSet<String>,
+    /// True if the user has liked an item twice since last disliking it.
+    pub(crate) has_repeats: bool,
 }
 
 impl ReferenceHistories {
@@ -39,8 +41,8 @@ impl ReferenceHistories {
 
 pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, ReferenceHistories>> {
     let mut histories: BTreeMap<String, ReferenceHistories> = BTreeMap::new();
-    // The timestamps of the latest like and the latest dislike for each user and item.
-    let mut latest: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
+    // The timestamps of the likes and of the dislikes for each user and item.
+    let mut times: BTreeMap<(String, String), [Vec<i64>; 2]> = BTreeMap::new();
     for line in cluster.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
@@ -51,13 +53,14 @@ pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, Refere
         }
         // In the default schema a rating below 3.5 is a dislike, and every other generated event is a like.
         let is_dislike = event["type"] == "rating" && event["value"].as_f64().is_some_and(|value| value < 3.5);
-        let newest = latest.entry((text("user_id"), text("item_id"))).or_insert([-1; 2]);
-        newest[usize::from(is_dislike)] =
-            newest[usize::from(is_dislike)].max(event["timestamp"].as_i64().unwrap_or_default());
+        let pair_times = times.entry((text("user_id"), text("item_id"))).or_default();
+        pair_times[usize::from(is_dislike)].push(event["timestamp"].as_i64().unwrap_or_default());
     }
-    for ((user, item), [liked_at, disliked_at]) in latest {
+    for ((user, item), [liked_at, disliked_at]) in times {
         let history = histories.entry(user).or_default();
-        if liked_at > disliked_at {
+        let like_count = liked_at.iter().filter(|time| Some(*time) > disliked_at.iter().max()).count();
+        history.has_repeats |= like_count > 1;
+        if like_count > 0 {
             history.positives.insert(item);
         } else {
             history.dislikes.insert(item);

@@ -14,7 +14,7 @@ fn event(customer: u64, item: &str, event_type: &str, day: u64) -> Value {
     json!({ "user_id": format!("u{customer}"), "item_id": item, "type": event_type, "timestamp": timestamp_ms })
 }
 
-fn set_in_schema(client: &NodeClient, key: &str, value: Value) {
+pub(crate) fn set_in_schema(client: &NodeClient, key: &str, value: Value) {
     let mut schema = must(client.get("/v1/schema"));
     schema[key] = value;
     must(client.put("/v1/schema", &schema));

@@ -27,6 +27,7 @@ use docent_types::model_import::{ModelImportKind, ModelUploadChange};
 use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
+use docent_types::schema::measure::ValueMeasure;
 use docent_types::schema::{FeedbackKind, HidePolicy};
 use docent_types::split::{
     SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitProgressStep, SplitReport, SplitState, SplitTarget,
@@ -76,7 +77,8 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         HidePolicy,
         FeatureScope,
         FeatureMeasure,
-        FeedbackKind
+        FeedbackKind,
+        ValueMeasure
     );
     inner!(
         SplitTarget,

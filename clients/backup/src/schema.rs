@@ -138,7 +138,7 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
          # meaning: positive, negative, neutral or impression. hides: never, always or a number of days.\n\
          # Optional: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (derived from the scale), \
          counts_as_popular,\n\
-         # keep_days (default_keep_days above [types], or else unlimited).\n\n",
+         # measure (amount or share), keep_days (default_keep_days above [types], or else unlimited).\n\n",
         spec.revision.unwrap_or_default()
     );
     if let Some(users) = spec.anonymity_threshold {
@@ -149,6 +149,17 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     }
     if let Some(attribute) = &spec.product_attribute {
         let _ = writeln!(text, "product_attribute = {}\n", toml_string(attribute));
+    }
+    if let Some(goal) = &spec.goal {
+        let _ = writeln!(text, "goal = {}\n", toml_string(goal));
+    }
+    if let Some([name, part]) = &spec.series {
+        let _ = writeln!(text, "series = [{}, {}]\n", toml_string(name), toml_string(part));
+    }
+    for (name, flag) in [("users_are_items", spec.users_are_items), ("daily_training", spec.daily_training)] {
+        if let Some(flag) = flag {
+            let _ = writeln!(text, "{name} = {flag}\n");
+        }
     }
     text.push_str("[types]\n");
     let names: Vec<String> = spec.types.keys().map(|name| toml_key(name)).collect();
@@ -225,6 +236,7 @@ fn event_type_fields(event_type: &EventTypeSpec) -> Vec<String> {
         number("dislikes_below", event_type.dislikes_below),
         event_type.hides.map(|hides| format!("hides = \"{}\"", hides.0)),
         event_type.counts_as_popular.map(|counts| format!("counts_as_popular = {counts}")),
+        event_type.measure.map(|measure| format!("measure = \"{}\"", measure.name())),
         event_type.keep_days.map(|days| format!("keep_days = {days}")),
     ];
     fields.into_iter().flatten().collect()

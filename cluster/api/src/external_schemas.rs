@@ -4,6 +4,7 @@
 //! variant appears here automatically. Only the descriptions are written by hand.
 
 use crate::serde_names;
+use docent_types::schema::measure::ValueMeasure;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
 use docent_types::{experiment, health, list_kind, metadata, placement, quality, query, reason, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, SchemaType, Type};
@@ -167,6 +168,14 @@ fn hides() -> RefOr<Schema> {
     AnyOfBuilder::new().item(String::schema()).item(u32::schema()).item(null).description(Some(description)).into()
 }
 
+fn measure() -> RefOr<Schema> {
+    let description = "positive types: what the values measure, if they are to set the strength of a like";
+    let names =
+        ObjectBuilder::new().schema_type(Type::String).enum_values(Some(ValueMeasure::ALL.map(ValueMeasure::name)));
+    let null = ObjectBuilder::new().schema_type(Type::Null);
+    AnyOfBuilder::new().item(names).item(null).description(Some(description)).into()
+}
+
 fn keep_days() -> RefOr<Schema> {
     let description = "Days after which events of this type are deleted. Default: `default_keep_days`";
     ObjectBuilder::new().schema_type(nullable(Type::Integer)).description(Some(description)).into()
@@ -179,6 +188,7 @@ impl PartialSchema for EventType {
             .property("scale", scale())
             .property("hides", hides())
             .property("keep_days", keep_days())
+            .property("measure", measure())
             .required("meaning")
             .description(Some("Meaning of the events of a type."))
             .into()

@@ -221,6 +221,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", LABEL),
+    ("Schema", "goal", LABEL),
+    ("Schema", "series", All(&[Entries(2, 2), Unique, Each(&LABEL)])),
     ("Schema", "ancillary_items", All(&[Entries(0, MAX_ANCILLARY_ITEMS), Keys(&Text(1, MAX_ID_BYTES))])),
     (
         "Schema",

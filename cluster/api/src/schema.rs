@@ -54,6 +54,22 @@ pub struct Schema {
     /// show one variant of each product, hide whole products, and learn from all variants together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub product_attribute: Option<String>,
+    /// The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
+    /// strongest outcome that the collection has in useful numbers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<String>,
+    /// Whether users and items share their ids, as where people follow people. No list then has its own user.
+    /// Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users_are_items: Option<bool>,
+    /// Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
+    /// parts that the user has not reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<[String; 2]>,
+    /// Whether a collection without a schedule trains again a day after its last job, if it has new events.
+    /// Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub daily_training: Option<bool>,
     /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
     /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -92,6 +108,10 @@ impl From<SchemaSpec> for Schema {
             default_keep_days,
             product_attribute,
             ancillary_items,
+            goal,
+            users_are_items,
+            series,
+            daily_training,
             collector,
         } = spec;
         let features = features
@@ -110,6 +130,10 @@ impl From<SchemaSpec> for Schema {
             default_keep_days,
             product_attribute,
             ancillary_items,
+            goal,
+            users_are_items,
+            series,
+            daily_training,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
@@ -129,6 +153,10 @@ impl From<Schema> for SchemaSpec {
             default_keep_days,
             product_attribute,
             ancillary_items,
+            goal,
+            users_are_items,
+            series,
+            daily_training,
             collector,
             ..
         } = schema;
@@ -147,6 +175,10 @@ impl From<Schema> for SchemaSpec {
             default_keep_days,
             product_attribute,
             ancillary_items,
+            goal,
+            users_are_items,
+            series,
+            daily_training,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }

@@ -402,6 +402,26 @@ groups:
           summary: Nearly all places in lists go to a small part of the catalog.
           runbook_url: docs/runbooks.md#docentlistsnarrow
 
+      - alert: DocentFirstPlaceTaken
+        expr: max by (cluster_id, cluster, namespace, collection) (docent_exposure_first_place_taken) == 1
+        for: 1h
+        labels:
+          severity: warning
+          problem: first_place_taken
+        annotations:
+          summary: One item has come to be first in most lists.
+          runbook_url: docs/runbooks.md#docentfirstplacetaken
+
+      - alert: DocentGoalDeclined
+        expr: max by (cluster_id, cluster, namespace, collection) (docent_exposure_goal_declined) == 1
+        for: 1h
+        labels:
+          severity: warning
+          problem: goal_declined
+        annotations:
+          summary: Lists reach the goal less often since a new model version went live.
+          runbook_url: docs/runbooks.md#docentgoaldeclined
+
   - name: docent.data-protection
     rules:
       - alert: DocentBackupOverdue

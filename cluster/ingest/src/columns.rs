@@ -80,13 +80,38 @@ const TYPE_SYNONYMS: &[&str] = &[
     "interactiontype",
 ];
 
+/// Common column names for how much of an item a user has consumed.
+const SHARE_SYNONYMS: &[&str] = &["watchratio", "playratio", "completionrate", "completion", "sharewatched"];
+const TIME_SPENT_SYNONYMS: &[&str] = &[
+    "playduration",
+    "watchtime",
+    "watchduration",
+    "playtime",
+    "playtimems",
+    "msplayed",
+    "secondswatched",
+    "dwelltime",
+];
+const PLAY_COUNT_SYNONYMS: &[&str] = &["playcount", "plays", "listencount"];
+/// Common column names for an item's length in a file of events.
+const ITEM_LENGTH_SYNONYMS: &[&str] =
+    &["videoduration", "videolength", "trackduration", "itemduration", "durationms", "duration"];
+
 /// The fields of an event, with the column names that map to each.
 pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
     ("event_id", &[&["eventid"]]),
     ("user_id", &[USER_ID_SYNONYMS]),
     ("item_id", &[ITEM_ID_SYNONYMS]),
     ("type", &[TYPE_SYNONYMS]),
-    ("value", &[&["value", "rating", "score", "stars", "overall", "bookrating", "eventvalue"]]),
+    (
+        "value",
+        &[
+            &["value", "rating", "score", "stars", "overall", "bookrating", "eventvalue"],
+            SHARE_SYNONYMS,
+            TIME_SPENT_SYNONYMS,
+            PLAY_COUNT_SYNONYMS,
+        ],
+    ),
     ("timestamp", &[TIMESTAMP_SYNONYMS]),
     ("session_id", &[&["sessionid", "session", "usersession"]]),
     ("recommendation_id", &[&["recommendationid"]]),
@@ -255,6 +280,17 @@ impl ColumnMapping {
         self.header.get(*self.index_by_field.get(field)?).map(String::as_str)
     }
 
+    /// Returns the index of the column with the item's length, if the value is the time that the user spent on it and
+    /// the two names suggest the same unit.
+    pub(crate) fn item_length_column(&self) -> Option<usize> {
+        let time_spent = normalize_name(self.column_name("value")?);
+        if !TIME_SPENT_SYNONYMS.contains(&time_spent.as_str()) {
+            return None;
+        }
+        let mut names = ITEM_LENGTH_SYNONYMS.iter().filter(|name| name.contains("ms") == time_spent.contains("ms"));
+        names.find_map(|name| find_column(&self.header, name))
+    }
+
     /// Returns every mapped field with the name of its column, in column order.
     pub fn mapped_fields(&self) -> Vec<(&'static str, String)> {
         let mut fields: Vec<(usize, &'static str)> =
@@ -321,13 +357,34 @@ fn find_column(header: &[String], synonym: &str) -> Option<usize> {
     header.iter().position(|name| normalize_name(name) == synonym)
 }
 
+/// Returns true if a column with this name says how much of an item a user has consumed.
+pub(crate) fn is_consumption_column(column: &str) -> bool {
+    [SHARE_SYNONYMS, TIME_SPENT_SYNONYMS, PLAY_COUNT_SYNONYMS].concat().contains(&normalize_name(column).as_str())
+}
+
 /// Guesses from its name whether a value column holds ratings. A column chosen with `--map` does, unless its name
 /// suggests an amount.
 pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
     const RATING_WORDS: [&str; 5] = ["rating", "star", "score", "overall", "grade"];
-    const AMOUNT_WORDS: [&str; 16] = [
-        "price", "amount", "revenue", "cost", "total", "quantity", "qty", "count", "plays", "duration", "second",
-        "minute", "hour", "weight", "time", "percent",
+    const AMOUNT_WORDS: [&str; 18] = [
+        "price",
+        "amount",
+        "revenue",
+        "cost",
+        "total",
+        "quantity",
+        "qty",
+        "count",
+        "plays",
+        "duration",
+        "second",
+        "minute",
+        "hour",
+        "weight",
+        "time",
+        "percent",
+        "ratio",
+        "completion",
     ];
     let name = normalize_name(column);
     let suggests_rating = RATING_WORDS.iter().any(|word| name.contains(word));

@@ -84,6 +84,10 @@ pub struct CsvEventSource {
     multi_item: MultiItemFormat,
     /// Whether the value column holds ratings.
     has_ratings: bool,
+    /// Whether the value column was recognized as saying how much the user has consumed.
+    has_consumption: bool,
+    /// The index of the column by which values are divided, so that they become shares of their items.
+    item_length_column: Option<usize>,
     /// The events of the current record that have not been returned yet.
     pending: CellEvents,
     /// The line on which the current record starts.
@@ -114,6 +118,9 @@ impl CsvEventSource {
         let value_column = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
         let has_ratings = value_column.is_some_and(|(_, column)| columns::is_rating_column(&column, is_value_mapped));
         Ok(CsvEventSource {
+            has_consumption: !is_value_mapped
+                && columns.column_name("value").is_some_and(columns::is_consumption_column),
+            item_length_column: columns.item_length_column().filter(|_| !is_value_mapped),
             file: EventFileContext::new(input, defaults),
             records,
             columns,
@@ -135,7 +142,7 @@ impl CsvEventSource {
             user_id: unescape_csv_id(columns.cell_or_empty(fields, "user_id")),
             item_id: unescape_csv_id(columns.cell_or_empty(fields, "item_id")),
             r#type: unescape_csv_id(columns.cell_or_empty(fields, "type")),
-            value: parse_number(columns.cell(fields, "value"), "value")?,
+            value: self.parse_value(fields)?,
             timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.cell(fields, "timestamp"))?,
             session_id: unescape_csv_id(columns.cell_or_empty(fields, "session_id")),
             recommendation_id: unescape_csv_id(columns.cell_or_empty(fields, "recommendation_id")),
@@ -143,6 +150,31 @@ impl CsvEventSource {
             context,
             import: 0,
         })
+    }
+
+    /// An amount consumed is no part of a derived id, so that a file with higher counts adds no second event.
+    fn complete_event(&self, mut event: Event) -> SourceRow<Event> {
+        let consumed = event.value.take_if(|value| self.has_consumption && value.is_finite());
+        let mut row = self.file.complete_event(event, self.has_ratings, self.line);
+        if let Ok(event) = &mut row.record {
+            event.value = event.value.or(consumed);
+        }
+        row
+    }
+
+    fn parse_value(&self, fields: &[String]) -> Result<Option<f32>, RejectReason> {
+        let value = parse_number::<f32>(self.columns.cell(fields, "value"), "value");
+        if self.has_consumption && value.is_err() {
+            self.file.warnings.record("the amount consumed is not a number, so the event has no value");
+            return Ok(None);
+        }
+        let value = value?;
+        let (Some(time_spent), Some(column)) = (value, self.item_length_column) else { return Ok(value) };
+        let length = fields[column].trim().parse::<f32>().ok().filter(|length| *length > 0.0);
+        if length.is_none() {
+            self.file.warnings.record("the item's length is not a positive number, so the event has no value");
+        }
+        Ok(length.map(|length| time_spent / length))
     }
 
     /// Merges the JSON object in the `context` column with the columns that are kept as context.
@@ -209,9 +241,11 @@ impl ImportSource for CsvEventSource {
             notes.push(self.file.missing_type_note());
         }
         let mut unused = Vec::new();
-        for (column, _) in self.columns.unmapped_columns() {
+        for (column, index) in self.columns.unmapped_columns() {
             let is_context = self.context_columns.iter().any(|(context_column, _)| *context_column == column);
-            if !is_context {
+            if Some(index) == self.item_length_column {
+                notes.push(format!("{name}: each value is divided by {column}, which must have the same unit"));
+            } else if !is_context {
                 unused.push(column);
             }
         }
@@ -228,7 +262,7 @@ impl ImportSource for CsvEventSource {
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         loop {
             match self.pending.next(&self.multi_item) {
-                Some(Ok(event)) => return Ok(Some(self.file.complete_event(event, self.has_ratings, self.line))),
+                Some(Ok(event)) => return Ok(Some(self.complete_event(event))),
                 Some(Err(reason)) => return Ok(Some(SourceRow { line: self.line, record: Err(reason) })),
                 None => {}
             }
@@ -331,7 +365,7 @@ mod tests {
         let rows = read_csv("who\titem\tweather\tcity\nu\ti\tsunny\tBonn\n", &dialect);
         let event = rows[0].record.as_ref().unwrap();
         assert_eq!(event.user_id, "u");
-        assert_eq!(event.context, BTreeMap::from([("weather".to_owned(), "sunny".to_owned())]));
+        assert_eq!(event.context, BTreeMap::from([("undated".into(), "1".into()), ("weather".into(), "sunny".into())]));
     }
 
     #[test]

@@ -15,7 +15,9 @@ use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_flo
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
+use docent_types::context::UNDATED_KEY;
 use docent_types::id::user_or_visitor;
+use docent_types::limits::MAX_ATTRIBUTES;
 use docent_types::schema::{INTERACTION, RATING};
 use std::collections::{HashMap, VecDeque};
 
@@ -95,7 +97,15 @@ impl EventFileContext {
 
     /// Completes an event as [`EventDefaults::complete_event`] does, with the file's modification time as the fallback.
     pub(crate) fn complete_event(&self, event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
-        let record = self.defaults.complete_event(event, is_rating, self.input.modified_ms(), &self.warnings);
+        let is_undated = event.timestamp_ms.is_none();
+        let mut record = self.defaults.complete_event(event, is_rating, self.input.modified_ms(), &self.warnings);
+        // Without the mark, the events of a whole file would seem to have come at once, as those of fake accounts do.
+        if is_undated
+            && let Ok(event) = &mut record
+            && event.context.len() < MAX_ATTRIBUTES
+        {
+            event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
+        }
         SourceRow { line, record }
     }
 

@@ -14,6 +14,7 @@
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
+//! | [`schema_hints`] | lines of the schema that the data suggests |
 //! | [`attributes`] | describing the types of the sampled attributes |
 //! | [`folders`] | finding the files of an import: folders, partitions and table formats |
 //! | [`file_system`] | the trait through which folders and files are read, and its local implementation |
@@ -89,6 +90,7 @@ pub mod properties;
 pub mod rating_scale;
 pub mod records;
 pub mod row;
+pub mod schema_hints;
 pub mod stream;
 mod table;
 #[cfg(test)]

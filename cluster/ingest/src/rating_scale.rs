@@ -1,9 +1,11 @@
 //! Compares the values of a source's first events with the rating scales of the schema, and infers a missing scale.
+//! For values that say how much was consumed, it infers their measure.
 
 use crate::messages::{format_count, pluralize};
 use docent_proto::v1::Event;
 use docent_types::Error;
-use docent_types::schema::{EventType, RatingScale, Schema, defaults};
+use docent_types::schema::measure::ValueMeasure;
+use docent_types::schema::{EventType, FeedbackKind, INTERACTION, RatingScale, Schema, defaults};
 use std::collections::BTreeMap;
 
 /// The number of events that are sampled. It is large because sources are often sorted by user, and one user may give
@@ -11,6 +13,11 @@ use std::collections::BTreeMap;
 pub const PREVIEW_EVENTS: usize = 10_000;
 /// The minimum number of values that justify a warning that none reaches the top of the scale.
 const MIN_VALUES_FOR_SCALE_WARNING: usize = 10;
+
+/// The event types whose values are taken for how much of the item the user has consumed.
+const CONSUMPTION_TYPES: [&str; 5] = [INTERACTION, "listen", "play", "stream", "watch"];
+/// Values are shares if some have fractions and nine in ten are below this. Looped videos exceed their length.
+const MAX_USUAL_SHARE: f32 = 3.0;
 
 /// Groups the values of events by event type. Events without a value are left out.
 pub fn values_by_type<'a>(events: impl Iterator<Item = &'a Event>) -> BTreeMap<String, Vec<f32>> {
@@ -35,10 +42,10 @@ pub enum RatingScaleAction {
 
 /// Compares sampled values with the rating scale that the schema declares for their event type.
 pub fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> RatingScaleAction {
-    // The values of other types are not ratings, but amounts such as seconds or prices.
-    let Some(declared) = schema.types.get(event_type).filter(|declared| declared.is_conditional()) else {
-        return RatingScaleAction::Accept;
-    };
+    let Some(declared) = schema.types.get(event_type) else { return RatingScaleAction::Accept };
+    if !declared.is_conditional() {
+        return check_measure(declared, event_type, values);
+    }
     let value_count = pluralize(values.len() as u64, "value");
     if let Some(scale) = declared.scale {
         return check_declared_scale(scale, event_type, values);
@@ -56,6 +63,27 @@ pub fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> 
             let rated = EventType::for_rating_scale(scale, declared.hides);
             RatingScaleAction::Declare(Box::new(EventType { keep_days: declared.keep_days, ..rated }))
         }
+    }
+}
+
+/// Infers what values other than ratings measure, and warns if the schema declares something else.
+fn check_measure(declared: &EventType, event_type: &str, values: &[f32]) -> RatingScaleAction {
+    let is_consumption = declared.meaning == FeedbackKind::Positive && CONSUMPTION_TYPES.contains(&event_type);
+    if values.len() < MIN_VALUES_FOR_SCALE_WARNING || values.iter().all(|value| *value == values[0]) {
+        return RatingScaleAction::Accept;
+    }
+    let small_count = values.iter().filter(|value| **value < MAX_USUAL_SHARE).count();
+    let are_shares = 10 * small_count >= 9 * values.len() && values.iter().any(|value| value.fract() != 0.0);
+    let inferred = if are_shares { ValueMeasure::Share } else { ValueMeasure::Amount };
+    match declared.measure {
+        None if is_consumption => {
+            RatingScaleAction::Declare(Box::new(EventType { measure: Some(inferred), ..declared.clone() }))
+        }
+        Some(measure) if measure != inferred => RatingScaleAction::Warn(format!(
+            "the first values of {event_type} look like {}s, but the schema declares: {declared}",
+            inferred.name()
+        )),
+        _ => RatingScaleAction::Accept,
     }
 }
 

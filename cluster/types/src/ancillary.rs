@@ -47,13 +47,13 @@ impl CollectionState {
     pub fn describe_ancillary_items(&self, model: &RegisteredModel) -> Option<String> {
         let mut descriptions = Vec::new();
         for item in self.detected_ancillary_items(model) {
-            descriptions.push(format!("{:?} (in {:.0} % of orders)", item.name, 100.0 * item.order_share));
+            descriptions.push(format!("{:?} (in {:.0} % of them)", item.name, 100.0 * item.order_share));
         }
         if descriptions.is_empty() {
             return None;
         }
         Some(format!(
-            "lists leave out these ancillary items, which accompany orders as postage does: {}",
+            "lists leave out these ancillary items, which accompany orders or visits like postage or a home page: {}",
             descriptions.join(", ")
         ))
     }

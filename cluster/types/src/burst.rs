@@ -42,13 +42,15 @@ pub struct HistoryExtent {
     pub reported_items: usize,
     /// The time from the first event to the last. A browser's events count by their arrival.
     pub span_ms: i64,
+    /// True if an event was imported without its time, so that nothing is known about the id's age.
+    pub is_undated: bool,
 }
 
 impl HistoryExtent {
     pub fn depth(self) -> HistoryDepth {
-        let HistoryExtent { items, feedback_items, reported_items, span_ms } = self;
+        let HistoryExtent { items, feedback_items, reported_items, span_ms, is_undated } = self;
         let has_come_back = feedback_items > 0 && items > 1 && span_ms >= ESTABLISHING_SPAN_MS;
-        if has_come_back || reported_items >= ESTABLISHING_ITEMS {
+        if has_come_back || is_undated || reported_items >= ESTABLISHING_ITEMS {
             HistoryDepth::Established
         } else if feedback_items > 1 {
             HistoryDepth::OneVisit
@@ -160,7 +162,7 @@ mod tests {
     }
 
     fn depth(items: usize, feedback_items: usize, span_ms: i64) -> HistoryDepth {
-        HistoryExtent { items, feedback_items, reported_items: 0, span_ms }.depth()
+        HistoryExtent { items, feedback_items, reported_items: 0, span_ms, is_undated: false }.depth()
     }
 
     #[test]

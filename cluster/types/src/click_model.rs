@@ -20,9 +20,9 @@ pub enum ClickFeature {
     Popularity,
     /// `ln(1 + likes)` in a list that no model ranked.
     FallbackPopularity,
-    /// The logarithm of the item's clicks over its expected clicks.
+    /// The logarithm of how often the item has led to the goal, relative to what was expected.
     ItemRate,
-    /// The share of that rate that comes from the prior, from 0 to 1. Its weight is the prior's logarithmic mean.
+    /// How little is known about that rate, from 0 to 1. Its weight is the prior's logarithmic mean.
     Uncertainty,
     /// The logarithm of the user's clicks over expected clicks in the item's categories.
     CategoryRate,

@@ -12,6 +12,8 @@ pub const LOCATION_KEY: &str = "place";
 pub const HOUR_KEY: &str = "hour";
 /// The context key for one of the [`WEEKDAYS`].
 pub const WEEKDAY_KEY: &str = "weekday";
+/// The context key with which an import marks the events that had no time of their own. It is no feature.
+pub const UNDATED_KEY: &str = "undated";
 /// Values of [`WEEKDAY_KEY`].
 pub const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
@@ -36,7 +38,9 @@ pub struct EventDetails {
     /// The event's context, as an index into [`UserSideFeatures::contexts`] plus 1, or 0 if it has none.
     pub context_number: u32,
     /// The event's type, as its index among the schema's types in order of their names.
-    pub event_type: u16,
+    pub event_type: u8,
+    /// True for a like with a recommendation id, and for those of the same item that are attributed to it.
+    pub is_recommended: bool,
     /// The event's session, as a number from 1 that is unique among the user's sessions, or 0 if it has none. A user's
     /// sessions beyond the 65,535th share the last number.
     pub session: u16,
@@ -61,6 +65,8 @@ pub struct UserSideFeatures {
     pub contexts: Vec<EncodedContext>,
     /// All positive events except the newest of each item, sorted by fingerprint and time.
     pub repeated_events: Vec<RepeatedEvent>,
+    /// True for a newcomer whose likes are all the claims of pages. Anybody can make up such users.
+    pub is_unproven: bool,
 }
 
 impl UserSideFeatures {

@@ -60,6 +60,10 @@ pub enum HealthProblemKind {
     CoordinatorsForeign,
     /// A cluster that is in use has no item that it may recommend.
     EmptyCatalog,
+    /// One item has come to be first in most lists. The responding node detects this and the next.
+    FirstPlaceTaken,
+    /// Lists reach the goal less often than under the version before.
+    GoalDeclined,
 }
 
 impl Ord for HealthProblemKind {
@@ -115,6 +119,8 @@ impl HealthProblemKind {
             HealthProblemKind::UpgradeNotFinalized => "upgrade_not_finalized",
             HealthProblemKind::CoordinatorsForeign => "coordinators_foreign",
             HealthProblemKind::EmptyCatalog => "empty_catalog",
+            HealthProblemKind::FirstPlaceTaken => "first_place_taken",
+            HealthProblemKind::GoalDeclined => "goal_declined",
         }
     }
 
@@ -173,6 +179,12 @@ impl HealthProblemKind {
             }
             HealthProblemKind::CoordinatorsForeign => {
                 "Start the coordinators with their own data directories and secret, or run `docent recover` for a plan."
+            }
+            HealthProblemKind::FirstPlaceTaken => {
+                "Unless the item is pinned or is today's news, look for a boost that favours it, or take it down."
+            }
+            HealthProblemKind::GoalDeclined => {
+                "Check that the goal's events still arrive. If they do, run `docent models rollback`."
             }
             HealthProblemKind::EmptyCatalog => {
                 "Import the items, or undo the import that removed them with `docent imports undo NUMBER`."

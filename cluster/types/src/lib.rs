@@ -15,6 +15,7 @@
 //! | [`user_export`] | the export of everything about one person |
 //! | [`user_vector`] | user vectors that were computed elsewhere |
 //! | [`ancillary`] | postage, bags and fees, which lists leave out |
+//! | [`goal`] | the outcome at which lists aim |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
@@ -75,6 +76,7 @@ pub mod error;
 pub mod event;
 pub mod event_source;
 pub mod experiment;
+pub mod goal;
 pub mod health;
 pub mod history_items;
 pub mod id;

@@ -237,7 +237,7 @@ pub struct TrainingJob {
     pub id: u64,
     pub state: JobState,
     pub settings: TrainSettings,
-    /// If the job continues from an earlier version, its algorithm as requested, before it took over that version's.
+    /// The algorithm as requested, if the job has since derived settings from the data or taken over its parent's.
     pub requested_algorithm: Option<AlgorithmSettings>,
     /// Why the job trains from scratch although its settings ask to continue from an earlier version.
     pub full_run_reason: Option<String>,
@@ -258,6 +258,9 @@ pub struct TrainingJob {
     /// The nodes on which the current attempt is short of CPU time, each with the CPU time that training gets there, as
     /// a percentage of what it could use.
     pub low_cpu_shares: BTreeMap<NodeId, u8>,
+    /// Whether the cluster has queued the job because the collection has no schedule.
+    #[serde(with = "FieldSince34::<14>")]
+    pub is_daily: bool,
 }
 
 /// Progress of a running job.

@@ -302,6 +302,7 @@ impl CollectionState {
     pub fn describe_comparison(&self, model: &RegisteredModel) -> Option<String> {
         let descriptions = [
             model.describe_quality(),
+            self.describe_goal(model),
             model.describe_increment(),
             imported_vectors::describe(&model.metrics),
             self.compare_with_live(model).map(QualityVerdict::into_text),

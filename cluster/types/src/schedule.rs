@@ -1,11 +1,16 @@
 //! Training schedules, which queue a job at an interval or after a number of new events.
 
+use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of schedules in a cluster.
 pub const MAX_SCHEDULES: usize = 100;
+/// The metric with the number of events that the collection had accepted when a version's job read them.
+pub const ACCEPTED_EVENTS_METRIC: &str = "accepted_events";
+/// The time after its last job at which a collection without a schedule trains again.
+const DAILY_INTERVAL_MS: i64 = 86_400_000;
 /// The maximum length of a schedule's name.
 const MAX_NAME_BYTES: usize = 64;
 /// The shortest allowed interval between two jobs of a schedule.
@@ -77,6 +82,30 @@ pub fn check_name(name: &str) -> Result<()> {
         "name",
         format!("the name {name:?} is invalid: it must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _"),
     ))
+}
+
+impl CollectionState {
+    /// Returns true if the collection has no schedule, and is to train at `now_ms` provided that it has new events.
+    ///
+    /// Once an operator has chosen an older version, this is false until a newer one has gone live. It is also false
+    /// during an experiment, whose arms must stay what they were, and while an uploaded model is live.
+    pub fn is_daily_training_due(&self, now_ms: i64) -> bool {
+        let (Some(live), Some(model)) = (self.live, self.live_model()) else { return false };
+        let last_job_ms = self.jobs.values().next_back().map_or(model.created_ms, |job| job.created_ms);
+        !self.schema.is_daily_training_off
+            && self.schedules.is_empty()
+            && model.settings.upload_id().is_none()
+            && now_ms.saturating_sub(last_job_ms) >= DAILY_INTERVAL_MS
+            && live.auto_activate_above <= live.version
+            && self.requested_rollback_target().is_none()
+            && self.running_experiments().next().is_none()
+            && self.jobs.values().all(|job| job.state.is_finished())
+    }
+
+    /// Returns false if a version has read all `accepted_events` of the collection.
+    pub fn has_untrained_events(&self, accepted_events: u64) -> bool {
+        !self.models.values().any(|model| model.metrics.get(ACCEPTED_EVENTS_METRIC) == Some(&(accepted_events as f64)))
+    }
 }
 
 impl ScheduleState {

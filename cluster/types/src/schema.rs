@@ -8,6 +8,7 @@
 //! | [`collector`] | the mappings of tracked events to event types |
 //! | [`defaults`] | the event types of a new cluster |
 //! | [`feature`] | the ranker's time-window features |
+//! | [`measure`] | values that set the strength of a like |
 //! | `privacy` | the settings that only an operator may change |
 //! | [`recommendation_store`] | the settings of the recommendation store |
 //! | [`spec`] | the schema as users write it in JSON and TOML |
@@ -16,6 +17,7 @@ pub mod attribute;
 pub mod collector;
 pub mod defaults;
 pub mod feature;
+pub mod measure;
 mod privacy;
 pub mod recommendation_store;
 pub mod spec;
@@ -29,6 +31,7 @@ use crate::retention::validate_keep_days;
 use attribute::AttributeType;
 use collector::CollectorMappings;
 use feature::WindowFeatures;
+use measure::ValueMeasure;
 use recommendation_store::RecommendationStoreSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -73,6 +76,26 @@ pub struct Schema {
     /// Whether the item with each id is ancillary, whatever training finds. See [`crate::ancillary`].
     #[serde(default, with = "FieldSince34::<10>")]
     pub ancillary_items: BTreeMap<String, bool>,
+    /// A positive event type, or `TYPE.value`. See [`crate::goal`].
+    #[serde(default, with = "FieldSince34::<11>")]
+    pub goal: Option<String>,
+    /// Whether an item with a user's id is that user, and so stays out of their lists.
+    #[serde(default, with = "FieldSince34::<12>")]
+    pub users_are_items: bool,
+    #[serde(default, with = "FieldSince34::<13>")]
+    pub series: Option<SeriesAttributes>,
+    /// Whether a collection without a schedule trains only on request.
+    #[serde(default, with = "FieldSince34::<14>")]
+    pub is_daily_training_off: bool,
+}
+
+/// The item attributes that make items the parts of a series, which users consume in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeriesAttributes {
+    /// The attribute whose value the parts have in common.
+    pub name: String,
+    /// The attribute with a part's number, from 1.
+    pub part: String,
 }
 
 /// Declared attributes, by name.
@@ -100,6 +123,9 @@ pub struct EventType {
     pub counts_as_popular: bool,
     /// The number of days after its timestamp at which an event is deleted. See [`crate::retention`].
     pub keep_days: Option<u32>,
+    /// What the values measure, if they set the strength of a like. An event without a value is an ordinary like.
+    #[serde(default, with = "FieldSince34::<9>")]
+    pub measure: Option<ValueMeasure>,
 }
 
 /// The feedback that an event gives on its item.
@@ -148,6 +174,10 @@ impl Default for Schema {
             product_attribute: None,
             collector: CollectorMappings::new(),
             ancillary_items: BTreeMap::new(),
+            goal: None,
+            users_are_items: false,
+            series: None,
+            is_daily_training_off: false,
         }
     }
 }
@@ -192,6 +222,8 @@ impl Schema {
         }
         self.validate_product_attribute()?;
         self.validate_ancillary_items()?;
+        self.validate_goal()?;
+        self.validate_series()?;
         collector::validate(&self.collector)?;
         feature::validate(&self.features, items)
     }
@@ -205,6 +237,18 @@ impl Schema {
         if self.ancillary_items.keys().any(|id| id.is_empty() || id.len() > MAX_ID_BYTES) {
             let message = format!("an id in ancillary_items must have 1 to {MAX_ID_BYTES} bytes");
             return Err(Error::invalid("ancillary_items", message));
+        }
+        Ok(())
+    }
+
+    fn validate_series(&self) -> Result<()> {
+        let Some(SeriesAttributes { name, part }) = &self.series else { return Ok(()) };
+        for attribute in [name, part] {
+            event::validate_name("series", attribute)?;
+        }
+        if name == part || [name, part].iter().any(|attribute| BUILT_IN_ITEM_FIELDS.contains(&attribute.as_str())) {
+            let message = "series must name two attributes of items: that of the series, and that of a part's number";
+            return Err(Error::invalid("series", message));
         }
         Ok(())
     }
@@ -279,11 +323,24 @@ impl Schema {
                 new.product_attribute.as_deref().unwrap_or("none")
             ));
         }
-        if self.default_keep_days != new.default_keep_days {
-            let old_period = describe_period(self.default_keep_days);
-            changes.push(format!("default_keep_days: {old_period} -> {}", describe_period(new.default_keep_days)));
+        for ((name, old_value), (_, new_value)) in self.plain_settings().into_iter().zip(new.plain_settings()) {
+            if old_value != new_value {
+                changes.push(format!("{name}: {old_value} -> {new_value}"));
+            }
         }
         changes
+    }
+
+    /// Returns the names and values of the settings whose changes need no explanation.
+    fn plain_settings(&self) -> [(&'static str, String); 5] {
+        let series = self.series.as_ref().map(|series| format!("{} and {}", series.name, series.part));
+        [
+            ("default_keep_days", describe_period(self.default_keep_days)),
+            ("goal", self.goal.as_deref().unwrap_or("automatic").to_owned()),
+            ("users_are_items", self.users_are_items.to_string()),
+            ("series", series.unwrap_or_else(|| "none".to_owned())),
+            ("daily_training", (!self.is_daily_training_off).to_string()),
+        ]
     }
 
     /// Returns a line for each item attribute that gets the type `user`, because stored values are not converted.
@@ -358,6 +415,7 @@ impl EventType {
             hides,
             counts_as_popular: meaning == FeedbackKind::Positive,
             keep_days: None,
+            measure: None,
         }
     }
 
@@ -381,6 +439,7 @@ impl EventType {
         match (self.meaning, value) {
             (FeedbackKind::Neutral | FeedbackKind::Impression, _) => 0.0,
             (FeedbackKind::Negative, _) => -self.weight,
+            (FeedbackKind::Positive, _) if self.is_negligible(value) => 0.0,
             (FeedbackKind::Positive, _) if !self.is_conditional() => self.weight,
             (FeedbackKind::Positive, None) => 0.0,
             (FeedbackKind::Positive, Some(value)) if self.likes_from.is_some_and(|from| value >= from) => self.weight,
@@ -407,7 +466,11 @@ impl EventType {
     }
 
     fn makes_popular(&self, value: Option<f32>) -> bool {
-        self.counts_as_popular && (!self.is_conditional() || self.signal(value) > 0.0)
+        self.counts_as_popular && (self.meaning != FeedbackKind::Positive || self.signal(value) > 0.0)
+    }
+
+    fn is_negligible(&self, value: Option<f32>) -> bool {
+        self.measure.zip(value).is_some_and(|(measure, value)| measure.is_negligible(value))
     }
 
     fn validate(&self) -> Result<()> {
@@ -415,6 +478,12 @@ impl EventType {
             return Err(Error::invalid("weight", "weight must be a finite number above 0"));
         }
         validate_keep_days("keep_days", self.keep_days)?;
+        if self.measure.is_some() && self.meaning != FeedbackKind::Positive {
+            return Err(Error::invalid(
+                "measure",
+                "measure can be set only on an event type with meaning = \"positive\"",
+            ));
+        }
         if matches!(self.hides, HidePolicy::Days(days) if !(1..=MAX_HIDE_DAYS).contains(&days)) {
             return Err(Error::invalid(
                 "hides",
@@ -539,6 +608,9 @@ impl fmt::Display for EventType {
         }
         if let Some(scale) = self.scale {
             write!(f, ", scale {scale}")?;
+        }
+        if let Some(measure) = self.measure {
+            write!(f, ", stronger with the {} in its value", measure.name())?;
         }
         if self.weight != 1.0 {
             write!(f, ", weight {}", self.weight)?;

@@ -242,6 +242,8 @@ pub enum CoordinatorCommand {
     ChangeModelUploads { change: ModelUploadChange, now_ms: i64 },
     /// Applies a command about one collection, unless it makes that collection's metadata grow beyond `max_bytes`.
     WithSizeLimit { max_bytes: u64, command: Box<CoordinatorCommand> },
+    /// Trains with the live version's settings, if that is due at this time, by the proposer's clock.
+    QueueDailyJob { now_ms: i64 },
 }
 
 impl CoordinatorCommand {

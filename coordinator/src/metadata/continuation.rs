@@ -81,19 +81,24 @@ impl CollectionEditor<'_> {
         let Some(live) = expired_live_version(&self.collection, now_ms) else {
             return Err(conflict("no full run is due"));
         };
-        let algorithm = live.requested_algorithm.clone().unwrap_or_else(|| live.settings.algorithm.without_parent());
+        let settings = retraining_settings(live);
         let reason = format!(
             "the cluster queued it because live version {} goes back to a full run that is older than \
              full_run_hours ({})",
             live.version,
-            algorithm.full_run_hours()
+            settings.algorithm.full_run_hours()
         );
-        let settings = TrainSettings { algorithm, activate: true, ..live.settings.clone() };
         self.queue_job(settings, now_ms)?;
         let job = self.job_mut(self.last_job_id)?;
         job.full_run_reason = Some(reason);
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
     }
+}
+
+/// Returns the settings that a version's job had asked for, for a job that is to replace that version.
+pub(super) fn retraining_settings(model: &RegisteredModel) -> TrainSettings {
+    let algorithm = model.requested_algorithm.clone().unwrap_or_else(|| model.settings.algorithm.without_parent());
+    TrainSettings { algorithm, activate: true, ..model.settings.clone() }
 }
 
 fn set_parent(job: &mut TrainingJob, parent: &RegisteredModel) {

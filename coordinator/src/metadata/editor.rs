@@ -47,6 +47,7 @@ impl CollectionEditor<'_> {
         match command {
             CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
             CoordinatorCommand::QueueFullRun { now_ms } => self.queue_full_run(now_ms),
+            CoordinatorCommand::QueueDailyJob { now_ms } => self.queue_daily_job(now_ms),
             CoordinatorCommand::RecordJobStep { attempt, step } => self.record_job_step(attempt, step),
             CoordinatorCommand::SetLowCpuShare { attempt, node, percent } => {
                 self.set_low_cpu_share(attempt, node, percent)

@@ -56,6 +56,7 @@ impl CollectionEditor<'_> {
             created_ms: now_ms,
             schema_revision: self.collection.schema.revision,
             low_cpu_shares: Default::default(),
+            is_daily: false,
         };
         // The job fails rather than the command, so that a schedule shows the reason and waits for its next turn.
         if let Err(error) = self.collection.resolve_imports(&mut job.settings) {
@@ -141,9 +142,14 @@ impl CollectionEditor<'_> {
             return Err(Error::invalid("algorithm", "a setting has not been derived from the data yet"));
         }
         settings.validate()?;
+        // The log entries of release 0.1.0 did not keep the request.
+        let keeps_request = self.cluster.is_format_initialized();
         let job = self.job_mut(attempt.job)?;
         if !job.settings.algorithm.is_unresolved() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        if keeps_request && job.requested_algorithm.is_none() {
+            job.requested_algorithm = Some(job.settings.algorithm.clone());
         }
         job.settings = settings;
         Ok(CommandEffect::Changed(CommandOutput::Done))

@@ -145,6 +145,7 @@ impl CollectionEditor<'_> {
         model.activate = false;
         // A node may have unloaded it since its last heartbeat. The others report it again with their next one.
         model.staged.clear();
+        self.hold_back_daily_job();
         // If a waiting version went live during the reload, the target's parts would be released.
         let last_version = self.bookkeeping.last_version;
         if let Some(live) = &mut self.collection_mut().live {
@@ -205,6 +206,9 @@ impl CollectionEditor<'_> {
     /// that none of them overrides the choice.
     pub(super) fn activate_manually(&mut self, version: u64) -> ApplyResult {
         let effect = self.activate(version)?;
+        if matches!(effect, CommandEffect::Changed(_)) {
+            self.hold_back_daily_job();
+        }
         let last_version = self.bookkeeping.last_version;
         match self.collection.live {
             Some(live) if live.auto_activate_above < last_version => {

@@ -1,5 +1,6 @@
 //! Recurring training. The planner decides when a job is due; this module ensures that each run is queued once.
 
+use super::continuation::retraining_settings;
 use super::experiments::check_schedule_stays_apart;
 use super::jobs::{can_queue_job, job_state_name as state_name};
 use super::studies::is_job_finished;
@@ -7,6 +8,7 @@ use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflic
 use docent_types::Error;
 use docent_types::collection::CollectionState;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
+use docent_types::training::TrainSettings;
 
 impl CollectionEditor<'_> {
     /// Creates or replaces a schedule. A replaced schedule keeps counting time and events from its last job.
@@ -42,6 +44,24 @@ impl CollectionEditor<'_> {
         self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
         self.collection_mut().schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    pub(super) fn queue_daily_job(&mut self, now_ms: i64) -> ApplyResult {
+        let Some(live) = self.collection.live_model().filter(|_| self.collection.is_daily_training_due(now_ms)) else {
+            return Err(conflict("no daily job is due"));
+        };
+        // A team that approves each version itself keeps doing so.
+        self.queue_job(TrainSettings { activate: live.settings.activate, ..retraining_settings(live) }, now_ms)?;
+        let job = self.job_mut(self.last_job_id)?;
+        job.is_daily = true;
+        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
+    }
+
+    /// Keeps an unfinished daily job from replacing the version that an operator has just chosen.
+    pub(super) fn hold_back_daily_job(&mut self) {
+        for job in self.collection_mut().jobs.values_mut().filter(|job| job.is_daily && !job.state.is_finished()) {
+            job.settings.activate = false;
+        }
     }
 
     pub(super) fn queue_scheduled_job(

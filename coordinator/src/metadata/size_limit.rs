@@ -58,6 +58,7 @@ impl CoordinatorCommand {
             | Self::SetAlive(_)
             | Self::PlaceShards
             | Self::QueueFullRun { .. }
+            | Self::QueueDailyJob { .. }
             | Self::AssignJob { .. }
             | Self::RecordJobStep { .. }
             | Self::SetLowCpuShare { .. }

@@ -668,3 +668,55 @@ fn a_pause_of_the_coordinator_does_not_count_towards_timeouts() {
     }
     assert_eq!(fixture.next(101_001), [CoordinatorCommand::SetAlive(vec![(NodeId(103), false)])]);
 }
+
+const DAY_MS: u64 = 86_400_000;
+
+impl PlannerFixture {
+    /// Returns a cluster whose live version 2 was trained before any event.
+    fn with_two_versions() -> PlannerFixture {
+        let mut fixture = PlannerFixture::placed(2);
+        fixture.log.expect_ok(CoordinatorCommand::InitializeFormat(docent_types::codec::FORMAT_VERSION));
+        for seed in [1, 2] {
+            let settings = TrainSettings { seed, ..TrainSettings::default() };
+            let version = fixture.log.train_with_metrics(settings, &[("accepted_events", 0.0)]);
+            fixture.log.stage_everywhere(version);
+            fixture.run_until_stable(0);
+        }
+        fixture
+    }
+
+    fn daily_job(&mut self, at: u64, events_per_shard: u64) -> Option<CoordinatorCommand> {
+        for shard in self.log.collection().shards.keys() {
+            self.liveness.record_event_count(*shard, events_per_shard);
+        }
+        self.next(at).into_iter().find(|command| matches!(command, CoordinatorCommand::QueueDailyJob { .. }))
+    }
+}
+
+#[test]
+fn a_collection_without_a_schedule_trains_daily_on_new_events_unless_that_is_off() {
+    let mut fixture = PlannerFixture::with_two_versions();
+    assert_eq!(fixture.daily_job(2 * DAY_MS, 0), None);
+    assert_eq!(fixture.daily_job(DAY_MS - 1, 5), None);
+    let command = fixture.daily_job(2 * DAY_MS, 5).unwrap();
+    fixture.log.expect_ok(command.clone());
+    assert_eq!(fixture.log.collection().jobs[&3].settings.seed, 2);
+    fixture.end_job(3);
+    assert!(fixture.log.apply(command).is_err());
+    assert!(fixture.daily_job(3 * DAY_MS, 5).is_some());
+
+    let schema = docent_types::schema::Schema { is_daily_training_off: true, ..Default::default() };
+    fixture.log.expect_ok(CoordinatorCommand::SetSchema(schema));
+    assert_eq!(fixture.daily_job(3 * DAY_MS, 5), None);
+}
+
+#[test]
+fn daily_training_never_undoes_a_rollback() {
+    let mut fixture = PlannerFixture::with_two_versions();
+    let command = fixture.daily_job(2 * DAY_MS, 5).unwrap();
+    fixture.log.expect_ok(command);
+    fixture.log.expect_ok(CoordinatorCommand::Rollback);
+    assert!(!fixture.log.collection().jobs[&3].settings.activate);
+    fixture.end_job(3);
+    assert_eq!(fixture.daily_job(9 * DAY_MS, 5), None);
+}

@@ -39,6 +39,7 @@ use docent_runtime::{Clock, Deadline, RecentAlerts};
 use docent_security::data_key::DataKey;
 use docent_types::api_key::Role;
 use docent_types::collection::CollectionState;
+use docent_types::health::HealthProblem;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::traffic::TrafficHistory;
 use docent_types::training::AlgorithmRegistry;
@@ -81,12 +82,12 @@ pub trait CoordinatorClient: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<coordinator::CoordinatorResponse>>;
 
     /// Returns a problem if the coordinators that last responded to this node's heartbeat lack its cluster metadata.
-    fn foreign_coordinators_problem(&self) -> Option<docent_types::health::HealthProblem> {
+    fn foreign_coordinators_problem(&self) -> Option<HealthProblem> {
         None
     }
 
     /// Returns a problem if this node's certificate is overdue for renewal. It is shown while no leader can report it.
-    fn certificate_problem(&self) -> Option<docent_types::health::HealthProblem> {
+    fn certificate_problem(&self) -> Option<HealthProblem> {
         None
     }
 }
@@ -295,6 +296,11 @@ impl Gateway {
 
     pub fn recent_unused_input(&self) -> &Mutex<RecentUnusedInput> {
         &self.context.recent_unused_input
+    }
+
+    /// Returns the problems in this node's latest complete report on what the collection's lists have shown.
+    pub fn list_problems(&self) -> &Mutex<Vec<HealthProblem>> {
+        &self.context.list_problems
     }
 
     pub fn item_bytes_estimate(&self) -> &AtomicUsize {

@@ -94,6 +94,8 @@ pub struct ItemLikeTrend {
     pub surge: f32,
     /// The number of likes that the item would have if it had always had its share of the last week.
     pub likes_at_weekly_share: f32,
+    /// The most of those that the item's own likes support. One like in a quiet week must not make it a best seller.
+    pub max_supported_likes: f32,
 }
 
 impl ItemLikeTrend {
@@ -123,7 +125,10 @@ impl ItemLikeTrend {
         let week = Horizon::Week as usize;
         let weekly_likes = recent_likes[week] + WEEKLY_SHARE_SMOOTHING * overall_share;
         let weekly_share = weekly_likes / (catalog.decayed[week] + WEEKLY_SHARE_SMOOTHING);
+        let expected = overall_share * catalog.decayed[week];
+        let max_lift = (recent_likes[week].max(expected) + 1.0) / (expected + 1.0);
         trend.likes_at_weekly_share = (weekly_share * catalog.total) as f32;
+        trend.max_supported_likes = (max_lift * item.total) as f32;
         trend
     }
 }
@@ -169,5 +174,16 @@ mod tests {
         for horizon in [Horizon::Hours, Horizon::Day, Horizon::Week, Horizon::Month] {
             assert!((renewed.log_level(horizon) - single.log_level(horizon)).abs() < 1e-9);
         }
+    }
+
+    #[test]
+    fn one_like_after_a_gap_at_most_doubles_the_popularity_of_a_rare_item() {
+        let [item, catalog] = [(4.0, 1.0), (50_000.0, 14.0)].map(|(imported, new)| {
+            let mut likes = DecayedLikes::default();
+            likes.add(0, imported);
+            likes.add(90 * 24 * HOUR_MS as i64, new);
+            likes
+        });
+        assert!(ItemLikeTrend::new(&item, &catalog).max_supported_likes <= 10.0);
     }
 }

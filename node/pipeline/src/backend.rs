@@ -53,6 +53,9 @@ pub trait PipelineBackend: Sync {
     /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
     fn pseudonymize_owner(&self, named: &str) -> Result<String>;
 
+    /// Returns the plain id of a stored user. It must not reach the caller.
+    fn reveal_user_id(&self, user_id: &UserId) -> Result<String>;
+
     /// Encrypts a cursor so that any node can open it, but only in this collection.
     fn seal_cursor(&self, plain: &[u8]) -> Vec<u8>;
 

@@ -20,7 +20,7 @@ use docent_runtime::traces::InSpan;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::product::product_id;
-use docent_types::query::{ExplainVerdict, ItemExplanation, ItemSource, ModelRef, RecommendedItem};
+use docent_types::query::{ExplainVerdict, ItemExplanation, ItemSource, ModelRef, QuerySubject, RecommendedItem};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 
 /// The reason why the item is or is not in the list.
@@ -151,7 +151,11 @@ fn find_exclusion(
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {
         Finding::new(ExplainVerdict::Excluded, "it is not a candidate")
     } else if !query.subject_filter.allows(item, popularity) {
-        Finding::new(ExplainVerdict::Excluded, "the user has not bought it, or has rejected it since")
+        let message = match request.subject {
+            QuerySubject::BuyAgain(..) => "the user has not bought it, or has rejected it since",
+            _ => "the user has not reached this part of its series",
+        };
+        Finding::new(ExplainVerdict::Excluded, message)
     } else if context.cursor.delivered().any(|delivered| delivered == item_fingerprint) {
         Finding::new(ExplainVerdict::Excluded, "it was on an earlier page")
     } else if query.excluded.contains(item_id) {

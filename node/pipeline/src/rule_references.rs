@@ -1,6 +1,6 @@
 //! Reads the user's attributes, the history and the viewed item, and inserts them into the rules that name them.
 
-mod history;
+pub(crate) mod history;
 mod viewed_item;
 
 use crate::backend::PipelineBackend;

@@ -20,6 +20,7 @@ enum CountKind {
     Likes,
     Dislikes,
     FirstLikes,
+    OrganicLikes,
 }
 
 impl CountKind {
@@ -28,6 +29,7 @@ impl CountKind {
             CountKind::Likes => &mut bucket.likes,
             CountKind::Dislikes => &mut bucket.dislikes,
             CountKind::FirstLikes => &mut bucket.first_likes,
+            CountKind::OrganicLikes => &mut bucket.organic_likes,
         }
     }
 
@@ -83,7 +85,7 @@ pub(crate) fn discount(buckets: &[BucketCounts], rules: &[BurstRule]) -> Option<
 }
 
 fn discount_span(span: &mut [BucketCounts], rule: &BurstRule) {
-    for kind in [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes] {
+    for kind in [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes, CountKind::OrganicLikes] {
         let counts = kind.sum(span);
         if !rule.is_burst(&counts, NEWCOMER_ALLOWANCE) {
             continue;

@@ -17,7 +17,7 @@ mod model;
 mod proposals;
 mod user_exposure;
 
-pub(crate) use item_rate::ItemRate;
+pub(crate) use item_rate::{ItemOutcomes, ItemRate};
 pub(crate) use item_rows::{ItemRow, ItemRows};
 pub(crate) use model::ClickModel;
 pub(crate) use proposals::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, ProposalKey, proposal_keys};

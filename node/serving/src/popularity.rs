@@ -282,14 +282,14 @@ fn day_number(period: i32) -> i32 {
     period.div_euclid(PERIODS_PER_DAY)
 }
 
-/// Returns the buckets that have likes, or none if there are fewer likes than `anonymity_threshold`.
+/// Returns the buckets that have organic likes, or none if there are fewer such than `anonymity_threshold`.
 fn like_buckets(buckets: &[BucketCounts], anonymity_threshold: u32) -> Vec<LikeBucket> {
-    if at_least_threshold(buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) == 0 {
+    if at_least_threshold(buckets.iter().map(|bucket| bucket.organic_likes), anonymity_threshold) == 0 {
         return Vec::new();
     }
-    let liked = buckets.iter().filter(|bucket| bucket.likes > 0);
+    let liked = buckets.iter().filter(|bucket| bucket.organic_likes > 0);
     liked
-        .map(|bucket| LikeBucket { time_ms: i64::from(bucket.start) * PERIOD_MS, likes: bucket.likes as u64 })
+        .map(|bucket| LikeBucket { time_ms: i64::from(bucket.start) * PERIOD_MS, likes: bucket.organic_likes as u64 })
         .collect()
 }
 
@@ -523,7 +523,7 @@ impl PopularityIndex {
             if entry.status == ItemStatus::Unknown {
                 clicks.rows.remove(&fingerprint(id.as_str()));
             } else {
-                clicks.rows.insert(fingerprint(id.as_str()), entry.click_row(&self.category_hashes));
+                clicks.rows.insert(fingerprint(id.as_str()), entry.click_row(&self.category_hashes, self.now));
             }
         }
         self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
@@ -753,6 +753,7 @@ mod tests {
                 likes,
                 dislikes,
                 first_likes: likes,
+                organic_likes: likes,
                 ..BucketCounts::default()
             });
         }

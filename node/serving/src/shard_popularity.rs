@@ -92,6 +92,7 @@ impl LatestCounts {
     fn can_update(&self, input: CountInput, changed: &ChangedUsers) -> bool {
         let (Some(previous), Some(baseline)) = (self.input, &self.baseline) else { return false };
         previous.schema_revision == input.schema_revision
+&& previous.roles_hash == input.roles_hash
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
             // Exposure decays by whole days.
@@ -142,6 +143,8 @@ pub struct CountInput {
     /// The log index of the last change to a user.
     pub change_index: u64,
     pub schema_revision: u64,
+    /// A hash of [`CountRules::roles`].
+    pub roles_hash: u64,
     /// See [`CountedProducts::generation`].
     pub products_generation: u64,
     pub layout: BucketLayout,

@@ -18,7 +18,7 @@ pub(crate) struct EventDetailsEncoder {
     /// The number of the previous event's session, which is 0 at the start of a user.
     previous_session_number: u16,
     /// The event types seen so far with their indexes. There are few, and walking the schema's map is slow.
-    event_types: Vec<(String, u16)>,
+    event_types: Vec<(String, u8)>,
     /// The context of the previous event as it was sent and as it was encoded. Most events repeat it, and comparing it
     /// is much faster than hashing it.
     previous_pairs: Vec<(String, String)>,
@@ -31,6 +31,7 @@ impl EventDetailsEncoder {
         EventDetails {
             context_number: self.context_number(event),
             event_type: self.event_type_index(event.event_type, schema),
+            is_recommended: event.recommendation_id.is_some(),
             session: event.session_id.map_or(0, |id| self.session_number(id)),
         }
     }
@@ -43,11 +44,11 @@ impl EventDetailsEncoder {
         self.contexts.drain(..).collect()
     }
 
-    fn event_type_index(&mut self, name: &str, schema: &Schema) -> u16 {
+    fn event_type_index(&mut self, name: &str, schema: &Schema) -> u8 {
         if let Some((_, index)) = self.event_types.iter().find(|(known, _)| known == name) {
             return *index;
         }
-        let index = schema.types.keys().position(|declared| declared == name).unwrap_or_default() as u16;
+        let index = schema.types.keys().position(|declared| declared == name).unwrap_or_default() as u8;
         self.event_types.push((name.to_owned(), index));
         index
     }

@@ -17,10 +17,10 @@ mod user_summary;
 
 pub use counts::{
     Additive, COUNT_UNIT, CatalogExposure, ClickSums, DailyExposure, ExposureCell, ExposureCounts, ExposureGroup,
-    POSITION_BUCKETS, SparseSums, UserExposureCounts,
+    POSITION_BUCKETS, SparseSums, UserExposureCounts, VersionOutcomes,
 };
 pub use regression::RegressionSums;
-pub use showings::{ExposureEvent, Showing, ShowingSource, join_showings};
+pub use showings::{ExposureEvent, GoalEvent, Showing, ShowingSource, join_showings};
 pub use user_summary::{RecentExposureEvents, ShownItem};
 
 use docent_types::click_model::EXPOSURE_DAYS;

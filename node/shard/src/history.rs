@@ -6,7 +6,7 @@
 use crate::context_features::attribute_features;
 use crate::exposure::{ExposureEvent, RecentExposureEvents, day_number, window_start_ms};
 use crate::fatigue::{self, IgnoredItems};
-use crate::feedback::aggregate_dislikes;
+use crate::feedback::{LikeStrengths, aggregate_dislikes};
 use crate::key::{self, RecordKind};
 use crate::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
 use crate::user::UserShard;
@@ -413,6 +413,7 @@ fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Res
 struct HistoryAggregator {
     item_id_buffer: String,
     events: Vec<HistoryEvent>,
+    strengths: LikeStrengths,
     /// The recent impressions and likes. An item's number is the index of the same event in `events`.
     exposure_events: Vec<ExposureEvent>,
     /// See [`Schema::fatigue_threshold`].
@@ -467,6 +468,7 @@ impl HistoryAggregator {
             let index = self.events.len() as u32;
             self.exposure_events.extend(ExposureEvent::new(event, index, interpretation.schema));
         }
+        self.strengths.add(self.events.len(), event, interpretation.schema);
         self.events.push(HistoryEvent {
             item_id_range,
             signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
@@ -481,7 +483,10 @@ impl HistoryAggregator {
 
     /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
     fn finish(self) -> Result<UserHistoryView> {
-        let HistoryAggregator { item_id_buffer, mut events, exposure_events, fatigue_threshold } = self;
+        let HistoryAggregator { item_id_buffer, mut events, strengths, exposure_events, fatigue_threshold } = self;
+        for (index, factor) in strengths.into_factors() {
+            events[index].signal *= factor;
+        }
         let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
         let mut history = UserHistoryView::default();
         if exposure_events.iter().any(|event| event.is_impression || event.recommendation != 0) {

@@ -11,12 +11,14 @@ pub use segment::{decode_segments, encode_segment};
 
 use crate::UserShard;
 use crate::exposure::ExposureCounts;
+use crate::feedback::{ListClicks, extent_in_time};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
-use docent_types::burst::{HistoryDepth, HistoryExtent};
+use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
+use docent_types::goal::EventRoles;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
@@ -104,6 +106,10 @@ pub struct BucketCounts {
     /// Users who still like the item, and whose oldest like is in this bucket. A repeated like does not move it, so
     /// these counts can be compared between two spans of time.
     pub first_likes: i32,
+    /// Users who still like the item, and whose newest *organic* like is in this bucket: one that Docent's lists did
+    /// not cause, of a type that [makes trends](EventRoles::makes_trends). Only [`encode_segment`] encodes it.
+    #[serde(skip)]
+    pub organic_likes: i32,
     /// How much history these users have now. Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub depth: HistoryDepth,
@@ -141,15 +147,19 @@ impl PopularityCounts {
         self.event_count += signal.event_count as i64 * i64::from(weight);
         let empty = BucketCounts { depth: signal.depth, ..BucketCounts::default() };
         match signal.feedback {
-            Some(TimedFeedback::Like { first_ms, newest_ms }) => {
+            Some(TimedFeedback::Like { first_ms, newest_ms, organic_ms }) => {
                 let start = layout.bucket_start(period_number(newest_ms));
-                let first_start = layout.bucket_start(period_number(first_ms));
-                if first_start == start {
-                    self.add_bucket(BucketCounts { start, likes: weight, first_likes: weight, ..empty });
-                } else {
-                    self.add_bucket(BucketCounts { start, likes: weight, ..empty });
-                    self.add_bucket(BucketCounts { start: first_start, first_likes: weight, ..empty });
+                let mut newest = BucketCounts { start, likes: weight, ..empty };
+                match layout.bucket_start(period_number(first_ms)) {
+                    start if start == newest.start => newest.first_likes = weight,
+                    start => self.add_bucket(BucketCounts { start, first_likes: weight, ..empty }),
                 }
+                match organic_ms.map(|time_ms| layout.bucket_start(period_number(time_ms))) {
+                    Some(start) if start == newest.start => newest.organic_likes = weight,
+                    Some(start) => self.add_bucket(BucketCounts { start, organic_likes: weight, ..empty }),
+                    None => {}
+                }
+                self.add_bucket(newest);
             }
             Some(TimedFeedback::Dislike { newest_ms }) => {
                 let start = layout.bucket_start(period_number(newest_ms));
@@ -183,6 +193,7 @@ impl PopularityCounts {
             bucket.likes = -bucket.likes;
             bucket.dislikes = -bucket.dislikes;
             bucket.first_likes = -bucket.first_likes;
+            bucket.organic_likes = -bucket.organic_likes;
         }
         if let Some(exposure) = self.exposure.take() {
             self.add_exposure(&exposure, -1);
@@ -203,7 +214,8 @@ impl PopularityCounts {
                 bucket.likes += other.likes;
                 bucket.dislikes += other.dislikes;
                 bucket.first_likes += other.first_likes;
-                if bucket.likes == 0 && bucket.dislikes == 0 && bucket.first_likes == 0 {
+                bucket.organic_likes += other.organic_likes;
+                if bucket.likes == 0 && bucket.dislikes == 0 && bucket.first_likes == 0 && bucket.organic_likes == 0 {
                     self.buckets.remove(index);
                 }
             }
@@ -246,7 +258,7 @@ pub struct UserItemSignal {
 /// the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimedFeedback {
-    Like { first_ms: i64, newest_ms: i64 },
+    Like { first_ms: i64, newest_ms: i64, organic_ms: Option<i64> },
     Dislike { newest_ms: i64 },
 }
 
@@ -258,7 +270,7 @@ struct PopularityEvent {
     variant: Option<u64>,
     timestamp_ms: i64,
     /// See [`EventRecord::trusted_time_ms`].
-    trusted_time_ms: i64,
+    trusted_time_ms: Option<i64>,
     is_from_browser: bool,
     /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
     is_like: Option<bool>,
@@ -266,10 +278,12 @@ struct PopularityEvent {
     is_feedback: bool,
     /// True for an impression, and for a like with a recommendation id.
     shows_exposure: bool,
+    /// See [`EventRoles::makes_trends`].
+    makes_trends: bool,
 }
 
 impl PopularityEvent {
-    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema) -> PopularityEvent {
+    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventRoles) -> PopularityEvent {
         let event_type = schema.types.get(event.event_type);
         let signal = event_type.map_or(0.0, |declared| declared.signal(event.value));
         let is_impression = event_type.is_some_and(|declared| declared.meaning == FeedbackKind::Impression);
@@ -290,16 +304,18 @@ impl PopularityEvent {
             is_like,
             is_feedback: is_like.is_some() || signal > 0.0,
             shows_exposure: is_impression || (signal > 0.0 && event.recommendation_id.is_some()),
+            makes_trends: roles.makes_trends(event.event_type),
         }
     }
 
     fn decode(
         value: &[u8],
         schema: &Schema,
+        roles: &EventRoles,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<PopularityEvent> {
         let event: EventRecord<'_> = decode("event", value)?;
-        Ok(PopularityEvent::new(&event, item_number(event.item_id)?, schema))
+        Ok(PopularityEvent::new(&event, item_number(event.item_id)?, schema, roles))
     }
 
     fn shows_exposure_since(&self, since_ms: i64) -> bool {
@@ -336,12 +352,13 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         schema: &Schema,
+        roles: &EventRoles,
         exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
         let mut events: Vec<PopularityEvent> = Vec::new();
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            events.push(PopularityEvent::decode(value, schema, item_number)?);
+            events.push(PopularityEvent::decode(value, schema, roles, item_number)?);
             Ok(ControlFlow::Continue(()))
         })?;
         let may_have_exposure = events.iter().any(|event| event.shows_exposure_since(exposure_since_ms))
@@ -364,6 +381,7 @@ pub fn scan_user_item_signals(
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
+    roles: &EventRoles,
     exposure_since_ms: i64,
     item_number: &mut dyn FnMut(&str) -> Result<u32>,
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
@@ -399,7 +417,7 @@ pub fn scan_user_item_signals(
             current_user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
         }
 
-        let event = PopularityEvent::decode(value, schema, item_number)?;
+        let event = PopularityEvent::decode(value, schema, roles, item_number)?;
         if !current_user_has_exposure && event.shows_exposure_since(exposure_since_ms) {
             current_user_has_exposure = true;
             with_exposure.insert(user_of_key(parsed.suffix)?);
@@ -418,9 +436,7 @@ fn user_of_key(suffix: &[u8]) -> Result<UserId> {
 
 /// Classifies a user by all of their events, which must be sorted by item.
 fn history_depth(events: &[PopularityEvent]) -> HistoryDepth {
-    let first_ms = events.iter().map(|event| event.trusted_time_ms).min().unwrap_or(0);
-    let last_ms = events.iter().map(|event| event.trusted_time_ms).max().unwrap_or(0);
-    let mut extent = HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), ..HistoryExtent::default() };
+    let mut extent = extent_in_time(events.iter().map(|event| event.trusted_time_ms));
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
         let has_reported_feedback = item_events.iter().any(|event| event.is_feedback && !event.is_from_browser);
         extent.items += 1;
@@ -451,10 +467,22 @@ fn timed_feedback(events: &[PopularityEvent]) -> Option<TimedFeedback> {
     let newest_like_ms = timestamps_ms(events, true).max();
     let newest_dislike_ms = timestamps_ms(events, false).max();
     if newest_like_ms > newest_dislike_ms || keeps_a_variant(events) {
-        Some(TimedFeedback::Like { first_ms: timestamps_ms(events, true).min()?, newest_ms: newest_like_ms? })
+        Some(TimedFeedback::Like {
+            first_ms: timestamps_ms(events, true).min()?,
+            newest_ms: newest_like_ms?,
+            organic_ms: newest_organic_like_ms(events),
+        })
     } else {
         Some(TimedFeedback::Dislike { newest_ms: newest_dislike_ms? })
     }
+}
+
+/// See [`BucketCounts::organic_likes`].
+fn newest_organic_like_ms(events: &[PopularityEvent]) -> Option<i64> {
+    let clicks = events.iter().filter(|event| event.is_feedback && event.shows_exposure);
+    let clicks = ListClicks::new(clicks.map(|event| event.timestamp_ms));
+    let likes = events.iter().filter(|event| event.is_like == Some(true) && event.makes_trends);
+    likes.map(|like| like.timestamp_ms).filter(|time_ms| !clicks.have_caused(*time_ms)).max()
 }
 
 /// Returns true if the user has bought a variant and has not rejected it since. Whoever returns one size and keeps
@@ -487,7 +515,11 @@ mod tests {
     }
 
     fn like_at(period: i32) -> UserItemSignal {
-        let feedback = TimedFeedback::Like { first_ms: time_ms(period), newest_ms: time_ms(period) };
+        let feedback = TimedFeedback::Like {
+            first_ms: time_ms(period),
+            newest_ms: time_ms(period),
+            organic_ms: Some(time_ms(period)),
+        };
         UserItemSignal { event_count: 1, feedback: Some(feedback), depth: HistoryDepth::Established }
     }
 
@@ -500,7 +532,8 @@ mod tests {
                 item: 7,
                 variant: None,
                 timestamp_ms: time_ms(period),
-                trusted_time_ms: time_ms(period),
+                trusted_time_ms: Some(time_ms(period)),
+                makes_trends: true,
                 is_from_browser: false,
                 is_like,
                 is_feedback: is_like.is_some(),

@@ -8,6 +8,7 @@ use crate::event_deletion::DeletedEvent;
 use crate::event_view::EventView;
 use bytes::Bytes;
 use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
+use docent_types::context::UNDATED_KEY;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark};
@@ -155,8 +156,12 @@ impl<'a> EventRecord<'a> {
     }
 
     /// Returns the time by which the user's age is judged: a backend's timestamp, or the arrival of a browser's event.
-    pub(crate) fn trusted_time_ms(&self) -> i64 {
-        self.browser_mark().map_or(self.timestamp_ms, |mark| mark.arrival_ms)
+    /// It is `None` for an event that was imported without a time.
+    pub(crate) fn trusted_time_ms(&self) -> Option<i64> {
+        match self.browser_mark() {
+            Some(mark) => Some(mark.arrival_ms),
+            None => self.context.iter().all(|(key, _)| *key != UNDATED_KEY).then_some(self.timestamp_ms),
+        }
     }
 
     /// Returns the same bytes as [`encode`], with a single allocation.

@@ -7,12 +7,12 @@
 use crate::UserShard;
 use crate::context_features;
 use crate::event_details::EventDetailsEncoder;
-use crate::feedback::aggregate_likes;
+use crate::feedback::{LikeStrengths, ListClicks, aggregate_likes, extent_in_time};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
-use docent_types::burst::{HistoryDepth, HistoryExtent};
+use docent_types::burst::HistoryDepth;
 use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
@@ -159,6 +159,7 @@ struct TrainingUserBuilder {
     /// The concatenated item ids of `events`.
     item_id_buffer: String,
     events: Vec<TrainingEvent>,
+    strengths: LikeStrengths,
     has_dislikes: bool,
     details: EventDetailsEncoder,
 }
@@ -171,7 +172,7 @@ struct TrainingEvent {
     signal: f32,
     timestamp_ms: i64,
     /// See [`EventRecord::trusted_time_ms`].
-    trusted_time_ms: i64,
+    trusted_time_ms: Option<i64>,
     is_from_browser: bool,
     log_index: u64,
     details: EventDetails,
@@ -186,6 +187,7 @@ impl TrainingUserBuilder {
             attributes: Vec::new(),
             item_id_buffer: String::new(),
             events: Vec::new(),
+            strengths: LikeStrengths::default(),
             has_dislikes: false,
             details: EventDetailsEncoder::default(),
         }
@@ -214,6 +216,7 @@ impl TrainingUserBuilder {
 
         let start = self.item_id_buffer.len();
         self.item_id_buffer.push_str(event.item_id);
+        self.strengths.add(self.events.len(), event, schema);
         self.events.push(TrainingEvent {
             item_id_range: start..self.item_id_buffer.len(),
             item: 0,
@@ -249,6 +252,9 @@ impl TrainingUserBuilder {
 
     /// Returns the current user, or `None` if they have no positives, and clears the buffers for the next one.
     fn finish(&mut self, naming: &mut ItemNaming<'_>) -> Result<Option<TrainingUser>> {
+        for (index, factor) in std::mem::take(&mut self.strengths).into_factors() {
+            self.events[index].signal *= factor;
+        }
         self.drop_retracted_likes();
         for event in &mut self.events {
             if let Some(product_id) = (naming.product_id)(&self.item_id_buffer[event.item_id_range.clone()]) {
@@ -265,9 +271,11 @@ impl TrainingUserBuilder {
         }
         self.events.sort_by_key(|event| event.item);
         let depth = history_depth(&self.events);
+        let is_unproven = depth != HistoryDepth::Established && self.events.iter().all(|like| like.is_from_browser);
         let mut positives = Vec::with_capacity(self.events.len());
         let mut repeated_events = Vec::new();
-        for item_events in self.events.chunk_by(|a, b| a.item == b.item) {
+        for item_events in self.events.chunk_by_mut(|a, b| a.item == b.item) {
+            attribute_to_lists(item_events);
             if let Some((confidence, last_ms)) =
                 aggregate_likes(item_events.iter().map(|event| (event.signal, event.timestamp_ms)))
             {
@@ -293,7 +301,7 @@ impl TrainingUserBuilder {
 
         let (user_id, _) = key::split_id(&self.user_key)?;
         let attribute_features = std::mem::take(&mut self.attributes);
-        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events };
+        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events, is_unproven };
         Ok(Some(TrainingUser {
             slot: self.slot,
             user_id: check_stored_id(UserId::new(user_id))?,
@@ -304,11 +312,17 @@ impl TrainingUserBuilder {
     }
 }
 
+/// Marks those of an item's likes as recommended that follow a click in one of Docent's lists.
+fn attribute_to_lists(likes: &mut [TrainingEvent]) {
+    let clicks = ListClicks::new(likes.iter().filter(|like| like.details.is_recommended).map(|like| like.timestamp_ms));
+    for like in likes {
+        like.details.is_recommended = clicks.have_caused(like.timestamp_ms);
+    }
+}
+
 /// Classifies a user by their likes, which must be sorted by item.
 fn history_depth(likes: &[TrainingEvent]) -> HistoryDepth {
-    let first_ms = likes.iter().map(|like| like.trusted_time_ms).min().unwrap_or(0);
-    let last_ms = likes.iter().map(|like| like.trusted_time_ms).max().unwrap_or(0);
-    let mut extent = HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), ..HistoryExtent::default() };
+    let mut extent = extent_in_time(likes.iter().map(|like| like.trusted_time_ms));
     for item_likes in likes.chunk_by(|a, b| a.item == b.item) {
         extent.items += 1;
         extent.feedback_items += 1;

@@ -4,6 +4,7 @@ use crate::replicas::local_collection::LocalCollection;
 use docent_gateway::Gateway;
 use docent_gateway::data::exposure::ExposureReport;
 use docent_runtime::telemetry::GaugePage;
+use docent_types::health::HealthProblemKind;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Result};
 use parking_lot::Mutex;
@@ -56,6 +57,9 @@ impl ExposureGauges {
 
     fn add_report(page: &mut GaugePage, labels: &[(&'static str, &str)], report: &ExposureReport) {
         page.set("docent_exposure_missing_shards", labels, report.missing_shards.len() as f64);
+        let kinds = Vec::from_iter(report.problems.iter().map(|problem| problem.kind));
+        page.set_flag("docent_exposure_first_place_taken", labels, kinds.contains(&HealthProblemKind::FirstPlaceTaken));
+        page.set_flag("docent_exposure_goal_declined", labels, kinds.contains(&HealthProblemKind::GoalDeclined));
         let Some(day) = &report.current_day else { return };
         page.set("docent_exposure_catalog_coverage", labels, day.catalog_coverage);
         page.set("docent_exposure_click_rate", labels, day.click_rate);

@@ -81,11 +81,13 @@ impl PopularityCounter {
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
         let schema = collection.state().schema.clone();
+        let roles = collection.state().event_roles();
         let layout = BucketLayout::at(self.clock.now_ms());
         let products = self.current_products(collection, &mut budget_used_until);
         let input = CountInput {
             change_index,
             schema_revision: schema.revision,
+            roles_hash: hash_of(&roles),
             products_generation: products.generation,
             layout,
         };
@@ -105,7 +107,13 @@ impl PopularityCounter {
                     .run_blocking(move || {
                         let _permit = permit;
                         let started_at = counter.clock.monotonic();
-                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
+                        let rules = CountRules {
+                            hasher: counter.hasher,
+                            schema: &schema,
+                            roles: &roles,
+                            layout,
+                            products: &products,
+                        };
                         let popularity = users.services.get::<ShardPopularity>();
                         let method = popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();
@@ -146,6 +154,7 @@ impl PopularityCounter {
         let input = CountInput {
             change_index: users.changes.last_change_index(),
             schema_revision: state.schema.revision,
+            roles_hash: hash_of(&state.event_roles()),
             products_generation: products.generation,
             layout: BucketLayout::at(self.clock.now_ms()),
         };
@@ -153,9 +162,7 @@ impl PopularityCounter {
         if !users.services.get::<ShardPopularity>().confirm_current(input, self.clock.monotonic(), pin_state) {
             return None;
         }
-        let mut hasher = DefaultHasher::new();
-        (recorded_index, input).hash(&mut hasher);
-        Some(hasher.finish())
+        Some(hash_of(&(recorded_index, input)))
     }
 
     /// Returns the products to count by. New ones cost a full scan of every shard, so changes to single items are taken
@@ -203,6 +210,12 @@ impl PopularityCounter {
             .await?;
         Ok(current)
     }
+}
+
+fn hash_of(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 fn node_stopping_error() -> Error {

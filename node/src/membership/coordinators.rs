@@ -516,7 +516,8 @@ impl HeartbeatSender {
                 Duration::from_millis(heartbeat.replicas.len() as u64 / REPLICAS_PER_PAUSE_MS).min(HEARTBEAT_INTERVAL);
             self.send_heartbeat(heartbeat).await;
             self.coordinators.offer_metadata_if_wanted(self.nonce).await;
-            let needs_event_counts = has_schedule_triggered_by_events(&cluster_metadata.borrow());
+            let needs_event_counts =
+                does_training_wait_for_events(&cluster_metadata.borrow(), self.gateway.clock().now_ms());
             if needs_event_counts {
                 self.report_event_counts().await;
             }
@@ -595,7 +596,8 @@ impl HeartbeatSender {
     }
 }
 
-fn has_schedule_triggered_by_events(cluster_metadata: &ClusterMetadata) -> bool {
+fn does_training_wait_for_events(cluster_metadata: &ClusterMetadata, now_ms: i64) -> bool {
     let mut schedules = cluster_metadata.collections.active().flat_map(|collection| collection.schedules.values());
     schedules.any(|state| state.schedule.after_events.is_some())
+        || cluster_metadata.collections.active().any(|collection| collection.is_daily_training_due(now_ms))
 }

@@ -214,6 +214,14 @@ impl UserInput for SnapshotInput {
         self.schema.revision.wrapping_add(self.products.digest())
     }
 
+    fn accepted_events(&self, virtual_worker: u16) -> Result<u64, TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        if slots.first != shard.slots.first {
+            return Ok(0);
+        }
+        docent_shard::ingest_count::read(&*shard.view).map_err(input_error)
+    }
+
     fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError> {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         Ok(shard.sequence())

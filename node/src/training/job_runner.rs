@@ -28,6 +28,7 @@ use docent_types::metadata::{
 };
 use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
 use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS};
+use docent_types::schedule::ACCEPTED_EVENTS_METRIC;
 use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
@@ -533,6 +534,7 @@ fn model_metrics(result: &JobResult) -> BTreeMap<String, f64> {
         ("users".to_owned(), counts.users as f64),
         ("items".to_owned(), counts.items as f64),
         ("positives".to_owned(), counts.positives as f64),
+        (ACCEPTED_EVENTS_METRIC.to_owned(), counts.accepted_events as f64),
         ("bytes_exchanged".to_owned(), result.bytes_pulled as f64),
     ]);
     if counts.truncated_users > 0 {

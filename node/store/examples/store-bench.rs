@@ -168,10 +168,18 @@ impl Bench {
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
             };
             let schema = Schema::default();
-            scan_user_item_signals(&view, ALL_SLOTS, &schema, i64::MAX, &mut number, &mut |_, _| {
-                pairs += 1;
-                Ok(())
-            })?;
+            scan_user_item_signals(
+                &view,
+                ALL_SLOTS,
+                &schema,
+                &Default::default(),
+                i64::MAX,
+                &mut number,
+                &mut |_, _| {
+                    pairs += 1;
+                    Ok(())
+                },
+            )?;
         }
         counting.print(&format!("popularity signals ({pairs} pairs), per event"), self.count);
         Ok(())

@@ -233,6 +233,12 @@ pub trait EvaluationRanker: Send + Sync {
         Ok(lists)
     }
 
+    /// Returns, for each of the schema's event types, the probability that such a like leads to the goal. A type
+    /// without an entry is the goal.
+    fn goal_weights(&self) -> Vec<f32> {
+        Vec::new()
+    }
+
     /// Returns the numbers of the items that no list may have, not even that of the baseline.
     fn excluded_items(&self) -> Vec<u32> {
         Vec::new()

@@ -70,7 +70,8 @@ mod tests {
         });
         let items = likes.len();
         let span_ms = (likes[items - 1].1 - likes[0].1) * DAY_MS;
-        let depth = HistoryExtent { items, feedback_items: items, reported_items: items, span_ms }.depth();
+        let depth =
+            HistoryExtent { items, feedback_items: items, reported_items: items, span_ms, is_undated: false }.depth();
         UserHistory { slot: 0, id: "u".into(), positives: positives.collect(), side_features: None, depth }
     }
 

@@ -125,6 +125,11 @@ pub trait UserInput: Send + Sync {
     /// have any. Histories cached under another value are invalid.
     fn schema_revision(&self) -> u64;
 
+    /// Returns the number of events that a shard has ever accepted for its first virtual worker, and 0 for its others.
+    fn accepted_events(&self, _virtual_worker: u16) -> Result<u64, TrainError> {
+        Ok(0)
+    }
+
     /// Returns the log index at which the training snapshot of this virtual worker's shard was taken.
     ///
     /// # Errors

@@ -490,6 +490,8 @@ pub struct DatasetCounts {
     /// True if any user has timestamps, contexts or attributes, or any item has content. It is reliable only when the
     /// dataset is counted in order to choose the default algorithm.
     pub has_side_information: bool,
+    /// The events of any kind that the user shards have ever accepted. No model depends on it.
+    pub accepted_events: u64,
 }
 
 impl DatasetCounts {
@@ -500,6 +502,7 @@ impl DatasetCounts {
         self.held_out += other.held_out;
         self.truncated_users += other.truncated_users;
         self.truncated_positives += other.truncated_positives;
+        self.accepted_events += other.accepted_events;
         self.has_side_information |= other.has_side_information;
     }
 }

@@ -601,6 +601,7 @@ impl UserSide {
             truncated_users: self.truncated.users,
             truncated_positives: self.truncated.positives,
             has_side_information: self.timelines.users.has_side_information(),
+            accepted_events: 0,
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::v1;
 use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::feature::FeatureSpec;
+use docent_types::schema::measure::ValueMeasure;
 use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, HidePolicySpec, SchemaSpec};
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Error, Result};
@@ -24,6 +25,10 @@ impl From<SchemaSpec> for v1::Schema {
             default_keep_days: spec.default_keep_days,
             product_attribute: spec.product_attribute,
             ancillary_items: spec.ancillary_items,
+            goal: spec.goal,
+            users_are_items: spec.users_are_items,
+            series: spec.series.map(Vec::from).unwrap_or_default(),
+            daily_training: spec.daily_training,
             collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
@@ -73,6 +78,7 @@ impl From<EventTypeSpec> for v1::EventType {
             hides: spec.hides.map(|hides| hides.0.to_string()).unwrap_or_default(),
             counts_as_popular: spec.counts_as_popular,
             keep_days: spec.keep_days,
+            measure: spec.measure.map(|measure| measure.name().to_owned()),
         }
     }
 }
@@ -87,6 +93,11 @@ impl TryFrom<v1::Schema> for SchemaSpec {
                 .map_err(|error| error.with_field_prefix(&format!("types.{name}")))?;
             types.insert(name, spec);
         }
+        let series = match <[String; 2]>::try_from(schema.series) {
+            Ok(names) => Some(names),
+            Err(names) if names.is_empty() => None,
+            Err(_) => return Err(Error::invalid("series", "series must name two attributes of items")),
+        };
         Ok(SchemaSpec {
             revision: schema.revision,
             types,
@@ -98,6 +109,10 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute,
             ancillary_items: schema.ancillary_items,
+            goal: schema.goal,
+            users_are_items: schema.users_are_items,
+            series,
+            daily_training: schema.daily_training,
             collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }
@@ -133,6 +148,11 @@ impl TryFrom<v1::EventType> for EventTypeSpec {
         } else {
             Some(event_type.hides.parse::<HidePolicySpec>().map_err(|reason| Error::invalid("hides", reason))?)
         };
+        let measure =
+            ValueMeasure::ALL.into_iter().find(|measure| Some(measure.name()) == event_type.measure.as_deref());
+        if measure.is_none() && event_type.measure.is_some() {
+            return Err(Error::invalid("measure", "measure must be amount or share"));
+        }
         Ok(EventTypeSpec {
             meaning,
             weight: event_type.weight,
@@ -142,6 +162,7 @@ impl TryFrom<v1::EventType> for EventTypeSpec {
             hides,
             counts_as_popular: event_type.counts_as_popular,
             keep_days: event_type.keep_days,
+            measure,
         })
     }
 }

@@ -8,6 +8,7 @@ use docent_ingest::attributes::{PREVIEW_RECORDS, describe_attribute_types, descr
 use docent_ingest::convert::AttributeConverter;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::{EntityUpdate, ImportEntity, ImportSource};
+use docent_ingest::schema_hints::suggest_series;
 use docent_ingest::time::TimestampParser;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::spec::SchemaSpec;
@@ -45,6 +46,10 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
     let descriptions = describe_attribute_types(source.preview_records().map(|update| &update.record), &declared);
     if !descriptions.is_empty() {
         source.add_plan_note(&format!("attributes: {}", descriptions.join(", ")));
+    }
+    let names = source.preview_records().flat_map(|update| update.record.attributes()).map(|(name, _)| name.as_str());
+    if let Some(note) = suggest_series(names) {
+        source.add_plan_note(&note);
     }
     let catalog_updates = source.preview_records().filter(|update| update.store_code.is_none());
     if let Some(note) = describe_missing_content(catalog_updates.map(|update| &update.record)) {

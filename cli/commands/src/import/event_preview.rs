@@ -9,6 +9,7 @@ use docent_ingest::rating_scale::{
     PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration, check_rating_scale, values_by_type,
 };
 use docent_ingest::row::ImportSource;
+use docent_ingest::schema_hints::suggest_users_are_items;
 use docent_proto::v1::Event;
 use docent_types::schema::{EventType, Schema};
 use docent_types::{Error, ErrorKind};
@@ -28,6 +29,9 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     let first_event = source.preview_records().next().map(describe_event);
     if let Some(description) = first_event {
         source.add_plan_note(&format!("the first event: {description}"));
+    }
+    if let Some(note) = suggest_users_are_items(source.preview_records()) {
+        source.add_plan_note(&note);
     }
     for (event_type, values) in values_by_type(source.preview_records()) {
         let note = match fetch_schema(cluster).await {

@@ -3042,6 +3042,8 @@ export interface components {
        * @enum {string}
        */
       meaning: "positive" | "negative" | "neutral" | "impression";
+      /** @description positive types: what the values measure, if they are to set the strength of a like */
+      measure?: ("amount" | "share") | null;
       /** @description Minimum and maximum value. Default: unbounded */
       scale?: number[] | null;
       /**
@@ -3449,7 +3451,7 @@ export interface components {
      * @description Kind of a problem.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -5170,6 +5172,11 @@ export interface components {
         [key: string]: components["schemas"]["CollectorMapping"];
       };
       /**
+       * @description Whether a collection without a schedule trains again a day after its last job, if it has new events.
+       *     Default: true.
+       */
+      daily_training?: boolean | null;
+      /**
        * Format: int32
        * @description Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
        *     they are kept.
@@ -5181,6 +5188,11 @@ export interface components {
       features?: {
         [key: string]: components["schemas"]["DeclaredFeature"];
       };
+      /**
+       * @description The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
+       *     strongest outcome that the collection has in useful numbers.
+       */
+      goal?: string | null;
       /**
        * @description Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place`, `user` or `vector N`.
        *     An undeclared attribute accepts any text.
@@ -5200,6 +5212,11 @@ export interface components {
        *     rejected with `conflict`. Omit it to replace any revision.
        */
       revision?: number | null;
+      /**
+       * @description Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
+       *     parts that the user has not reached.
+       */
+      series?: string[] | null;
       /** @description Event types by name, at most 200. */
       types: {
         [key: string]: components["schemas"]["EventType"];
@@ -5208,6 +5225,11 @@ export interface components {
       user_attributes?: {
         [key: string]: string;
       };
+      /**
+       * @description Whether users and items share their ids, as where people follow people. No list then has its own user.
+       *     Default: false.
+       */
+      users_are_items?: boolean | null;
     };
     /** @description Result of a schema update, or its preview in a dry run. */
     SchemaChange: {

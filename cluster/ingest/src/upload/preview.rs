@@ -17,6 +17,7 @@ use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, SourceRow};
+use crate::schema_hints::{suggest_series, suggest_users_are_items};
 use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{
@@ -353,6 +354,7 @@ impl PreviewBuilder<'_> {
     }
 
     fn describe_events(&mut self, events: Vec<Event>) {
+        self.preview.notes.extend(suggest_users_are_items(events.iter()).filter(|_| !self.schema.users_are_items));
         for (event_type, values) in rating_scale::values_by_type(events.iter()) {
             match rating_scale::check_rating_scale(self.schema, &event_type, &values) {
                 RatingScaleAction::Accept => {}
@@ -400,6 +402,8 @@ impl PreviewBuilder<'_> {
         if self.preview.content != Some(FileContent::Stock) {
             self.preview.notes.extend(describe_missing_content(updates.iter().map(|update| &update.record)));
         }
+        let names = updates.iter().flat_map(|update| update.record.attributes()).map(|(name, _)| name.as_str());
+        self.preview.notes.extend(suggest_series(names).filter(|_| self.schema.series.is_none()));
         self.preview.notes.push("fields that the file lacks are kept; an empty cell or a null removes a value".into());
         (updates.into_iter().take(SHOWN_ROWS).map(|update| update.record).collect(), formats)
     }

@@ -104,6 +104,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_exposure_click_rate", Gauge, "Clicks per shown item on the latest day."),
     ("docent_exposure_concentration", Gauge, "Share of the latest day's showings that its top ten items had."),
     ("docent_exposure_core_items", Gauge, "The fewest items that had 98 % of the latest day's showings."),
+    ("docent_exposure_first_place_taken", Gauge, "1 if one item has come to be first in most lists, otherwise 0."),
+    ("docent_exposure_goal_declined", Gauge, "1 if lists reach the goal less often since a new version, otherwise 0."),
     ("docent_exposure_missing_shards", Gauge, "Item shards that did not report what lists have shown."),
     ("docent_exposure_narrow", Gauge, "1 if lists showed too few different items on the latest day, otherwise 0."),
     ("docent_exposure_new_item_share", Gauge, "Share of the latest day's showings of items in their first week."),

@@ -4,10 +4,7 @@ use super::{EventType, FeedbackKind, HidePolicy, INTERACTION, RATING};
 use std::collections::BTreeMap;
 
 /// Positive events that do not hide their item, because the user may well want it again.
-const ENGAGEMENT_TYPES: [&str; 17] = [
-    "add_to_cart",
-    "addtocart",
-    "cart",
+const ENGAGEMENT_TYPES: [&str; 14] = [
     "click",
     "comment",
     "detail_view",
@@ -23,6 +20,9 @@ const ENGAGEMENT_TYPES: [&str; 17] = [
     "watch",
     "use",
 ];
+/// Additions to a cart. They do not hide their item either.
+const CART_TYPES: [&str; 3] = ["add_to_cart", "addtocart", "cart"];
+
 /// Explicit likes and one-time actions. They hide their item permanently.
 const LIKE_TYPES: [&str; 21] = [
     "add_to_wishlist",
@@ -89,9 +89,15 @@ pub fn rating() -> EventType {
     }
 }
 
+/// Returns true for the name of a type whose likes say more than that the user has opened an item.
+pub(crate) fn states_preference(name: &str) -> bool {
+    name != INTERACTION && (LIKE_TYPES.contains(&name) || CART_TYPES.contains(&name) || RATING_TYPES.contains(&name))
+}
+
 /// Returns all default event types by name.
 pub(super) fn types() -> BTreeMap<String, EventType> {
-    let groups: [(&[&str], EventType); 6] = [
+    let groups: [(&[&str], EventType); 7] = [
+        (&CART_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&ENGAGEMENT_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&LIKE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Always)),
         (&PURCHASE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS))),

@@ -19,6 +19,10 @@ impl Schema {
             product_attribute: _,
             collector,
             ancillary_items: _,
+            goal: _,
+            users_are_items: _,
+            series: _,
+            is_daily_training_off: _,
         } = new;
 
         if *anonymity_threshold != self.anonymity_threshold {

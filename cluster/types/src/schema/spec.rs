@@ -3,8 +3,12 @@
 use super::attribute::AttributeType;
 use super::collector::CollectorMappings;
 use super::feature::{FeatureSpec, WindowFeature};
+use super::measure::ValueMeasure;
 use super::recommendation_store::RecommendationStoreSettings;
-use super::{AttributeSchema, AttributeTypes, EventType, FeedbackKind, HidePolicy, MAX_HIDE_DAYS, RatingScale, Schema};
+use super::{
+    AttributeSchema, AttributeTypes, EventType, FeedbackKind, HidePolicy, MAX_HIDE_DAYS, RatingScale, Schema,
+    SeriesAttributes,
+};
 use crate::anonymity::NO_ANONYMITY_THRESHOLD;
 use crate::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -31,6 +35,22 @@ pub struct SchemaSpec {
     /// show one variant of each product, hide whole products, and learn from all variants together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub product_attribute: Option<String>,
+    /// The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
+    /// strongest outcome that the collection has in useful numbers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<String>,
+    /// Whether users and items share their ids, as where people follow people. No list then has its own user.
+    /// Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users_are_items: Option<bool>,
+    /// Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
+    /// parts that the user has not reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<[String; 2]>,
+    /// Whether a collection without a schedule trains again a day after its last job, if it has new events.
+    /// Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub daily_training: Option<bool>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -106,6 +126,9 @@ pub struct EventTypeSpec {
     /// Days, 1 to 36,500, after which events of this type are deleted. The default is `default_keep_days`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_days: Option<u32>,
+    /// What the values measure, if they are to set the strength of a like: `amount` or `share`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measure: Option<ValueMeasure>,
 }
 
 /// [`HidePolicy`] as a text: `never`, `always`, `90 days`. A bare number is days.
@@ -180,6 +203,10 @@ impl From<&Schema> for SchemaSpec {
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute.clone(),
             ancillary_items: schema.ancillary_items.clone(),
+            goal: schema.goal.clone(),
+            users_are_items: schema.users_are_items.then_some(true),
+            series: schema.series.clone().map(|series| [series.name, series.part]),
+            daily_training: schema.is_daily_training_off.then_some(false),
             collector: schema.collector.clone(),
         }
     }
@@ -197,6 +224,7 @@ impl From<&EventType> for EventTypeSpec {
             hides: Some(HidePolicySpec(event_type.hides)),
             counts_as_popular: (!has_default_popularity).then_some(event_type.counts_as_popular),
             keep_days: event_type.keep_days,
+            measure: event_type.measure,
         }
     }
 }
@@ -229,6 +257,7 @@ impl From<EventTypeSpec> for EventType {
             dislikes_below,
             counts_as_popular: spec.counts_as_popular.unwrap_or(defaults.counts_as_popular),
             keep_days: spec.keep_days,
+            measure: spec.measure,
             ..defaults
         }
     }
@@ -261,6 +290,10 @@ impl SchemaSpec {
             default_keep_days: self.default_keep_days,
             product_attribute: self.product_attribute,
             ancillary_items: self.ancillary_items,
+            goal: self.goal,
+            users_are_items: self.users_are_items == Some(true),
+            series: self.series.map(|[name, part]| SeriesAttributes { name, part }),
+            is_daily_training_off: self.daily_training == Some(false),
             collector: self.collector,
         };
         schema.validate()?;

@@ -1,6 +1,7 @@
 //! What a job's schema says about the type of each training event.
 
 use docent_train::timeline::TimelineEvent;
+use docent_types::goal::ATTRIBUTION_WINDOW_MS;
 use docent_types::schema::{HidePolicy, Schema};
 
 const DAY_MS: i64 = 86_400_000;
@@ -9,7 +10,10 @@ const DAY_MS: i64 = 86_400_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventTypeTraits {
     pub(crate) is_purchase: bool,
-    pub(crate) counts_as_popular: bool,
+    /// Whether its likes count for the trends that the ranker reads.
+    pub(crate) makes_trends: bool,
+    /// The probability that such a like leads to the goal, above 0 and at most 1.
+    pub(crate) goal_weight: f32,
     hides: HidePolicy,
 }
 
@@ -18,18 +22,41 @@ pub(crate) struct EventTypeTraits {
 pub(crate) struct EventTypeTable(Vec<EventTypeTraits>);
 
 impl EventTypeTable {
+    /// Returns the table in which every type is the goal.
     pub(crate) fn new(schema: &Schema) -> EventTypeTable {
         let types = schema.types.iter().map(|(name, declared)| EventTypeTraits {
             is_purchase: schema.is_purchase(name),
-            counts_as_popular: declared.counts_as_popular,
+            makes_trends: declared.counts_as_popular,
+            goal_weight: 1.0,
             hides: declared.hides,
         });
         EventTypeTable(types.collect())
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut EventTypeTraits> {
+        self.0.iter_mut()
+    }
+
+    pub(crate) fn goal_weights(&self) -> Vec<f32> {
+        self.0.iter().map(|traits| traits.goal_weight).collect()
+    }
+
+    /// Returns how much a like counts: as much as the best that `events` show its user to have done with the item
+    /// since.
+    pub(crate) fn goal_weight_of(&self, like: &TimelineEvent, events: &[TimelineEvent]) -> f32 {
+        let own_weight = self.of(like).goal_weight;
+        if own_weight == 1.0 {
+            return own_weight;
+        }
+        let window_ms = like.timestamp_ms..like.timestamp_ms.saturating_add(ATTRIBUTION_WINDOW_MS);
+        let later = events.iter().filter(|event| event.item == like.item && window_ms.contains(&event.timestamp_ms));
+        later.map(|event| self.of(event).goal_weight).fold(own_weight, f32::max)
+    }
+
     /// Returns the traits of an event's type.
     pub(crate) fn of(&self, event: &TimelineEvent) -> EventTypeTraits {
-        let unknown = EventTypeTraits { is_purchase: false, counts_as_popular: true, hides: HidePolicy::Never };
+        let unknown =
+            EventTypeTraits { is_purchase: false, makes_trends: true, goal_weight: 1.0, hides: HidePolicy::Never };
         self.0.get(usize::from(event.details.event_type)).copied().unwrap_or(unknown)
     }
 

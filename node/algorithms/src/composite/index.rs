@@ -45,6 +45,9 @@ use std::sync::Arc;
 
 /// The number of deleted cold-start items below which an index is never rebuilt.
 const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
+/// Similar items are retrieved as if for at least this many, so that lists of up to 100 have the same candidates and
+/// begin alike.
+const MIN_SIMILAR_LIMIT: usize = 128;
 
 /// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]
@@ -428,6 +431,7 @@ impl IndexSearch<'_> {
 
     /// Returns the ascending numbers of the candidates for a response of `limit` items.
     fn candidates(&self, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<u32>> {
+        let limit = if self.query.similarity_evidence.is_some() { limit.max(MIN_SIMILAR_LIMIT) } else { limit };
         let lists: Vec<CandidateList> = self.propose(exclusions, limit, false)?.into_iter().flatten().collect();
         let mut numbers = Vec::new();
         add_candidates(&mut numbers, &lists);
@@ -486,7 +490,12 @@ impl IndexSearch<'_> {
         let mut features = Vec::with_capacity(numbers.len());
         let mut evidence = Vec::with_capacity(numbers.len());
         for &number in numbers {
-            let scores = self.channel_scores(number);
+            let mut scores = self.channel_scores(number);
+            if model.is_of_first_release
+                && let Some(trend) = &mut scores.trend
+            {
+                trend.max_supported_likes = f32::INFINITY;
+            }
             let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
             features.push(model.features.compute(&input, &model.statistics.windows));
             evidence.push(model.item_evidence(self.query, input.item, &input.scores));

@@ -179,6 +179,8 @@ pub struct ModelParameters {
     pub(super) term_priors: Option<TermPriors>,
     /// `None` if the ranker scores similar items, as in 0.1.0.
     pub(super) similarity: Option<SimilarityScorer>,
+    /// True for a model of 0.1.0, whose lists must not change.
+    pub(super) is_of_first_release: bool,
 }
 
 impl ModelParameters {
@@ -204,6 +206,7 @@ impl ModelParameters {
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
             similarity: if is_positional { None } else { global.similarity_scorer()? },
+            is_of_first_release: is_positional,
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,
             channels: global.channels,

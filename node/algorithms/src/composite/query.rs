@@ -146,7 +146,7 @@ impl<'a> LikedItem<'a> {
     /// Returns the liked items that have a payload in `rows`, newest first. Likes with the same timestamp share their
     /// recency weights equally.
     pub(super) fn from_feedback(feedback: &'a UserFeedback, rows: &'a RowsByItem, dim: usize) -> Vec<LikedItem<'a>> {
-        let weights = relative_weights(&feedback.liked);
+        let weights = relative_weights(&feedback.liked, repeated_confidence);
         let mut liked = Vec::with_capacity(feedback.liked.len());
         for (index, interaction) in feedback.liked.iter().enumerate() {
             if let Some(content) = rows.get(&interaction.item_id).and_then(|packed| ContentPayload::unpack(packed, dim))
@@ -182,10 +182,13 @@ impl<'a> LikedItem<'a> {
     }
 }
 
-/// Returns the weight of each liked item relative to the mean. It is the item's confidence times the square root of its
-/// number of likes.
-fn relative_weights(liked: &[Interaction]) -> Vec<f32> {
-    let weight = |like: &Interaction| f64::from(like.confidence) * ((like.earlier_likes.len() + 1) as f64).sqrt();
+/// Returns an item's confidence times the square root of its number of likes.
+fn repeated_confidence(like: &Interaction) -> f64 {
+    f64::from(like.confidence) * ((like.earlier_likes.len() + 1) as f64).sqrt()
+}
+
+/// Returns the weight of each liked item relative to the mean.
+fn relative_weights(liked: &[Interaction], weight: fn(&Interaction) -> f64) -> Vec<f32> {
     let mean = liked.iter().map(weight).sum::<f64>() / liked.len() as f64;
     liked.iter().map(|like| (weight(like) / mean) as f32).collect()
 }
@@ -231,17 +234,23 @@ impl CompositeQuery {
             query.imported =
                 imported.build_query(feedback, &ContentPayload::imported_rows(rows, dim, imported.dim()))?;
         }
-        match model.ranker.kind() {
-            RankerKind::Learned => query.add_own_history(&feedback.liked),
-            RankerKind::Blend => query.recent = Default::default(),
+        let ranker = model.ranker.kind();
+        if ranker == RankerKind::Blend {
+            query.recent = Default::default();
+        }
+        if ranker == RankerKind::Learned || !model.is_of_first_release {
+            query.add_own_history(&feedback.liked, ranker);
         }
         Ok(query)
     }
 
     /// Adds the weights, visits and repeats of the liked items.
-    fn add_own_history(&mut self, liked: &[Interaction]) {
+    fn add_own_history(&mut self, liked: &[Interaction], ranker: RankerKind) {
         let own = OwnHistory::new(liked);
-        let weights = relative_weights(liked);
+        let weights = match ranker {
+            RankerKind::Learned => relative_weights(liked, repeated_confidence),
+            RankerKind::Blend => relative_weights(liked, |like| like.confidence.into()),
+        };
         let fingerprints: Vec<u64> = liked.iter().map(|like| fingerprint(like.item_id.as_str())).collect();
         let mut indexes = Vec::from_iter(0..liked.len());
         indexes.sort_unstable_by_key(|index| fingerprints[*index]);
@@ -250,6 +259,14 @@ impl CompositeQuery {
             self.history_weights = indexes.iter().map(|index| weights[*index]).collect();
         }
 
+        if ranker == RankerKind::Blend {
+            // A blend has learned nothing about repeats. It sets a user's own items apart only if they never return to
+            // any.
+            if own.repeat_share > 0.0 {
+                self.past_likes.clear();
+            }
+            return;
+        }
         indexes.retain(|index| own.items[*index].is_in_last_visit);
         indexes.sort_by_key(|index| Reverse(liked[*index].last_ms));
         indexes.truncate(MAX_VISIT_ITEMS);

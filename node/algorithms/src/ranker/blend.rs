@@ -41,6 +41,10 @@ const MIN_RELATIVE_GAIN: f64 = 0.02;
 /// Returns a candidate's raw scores. The blend itself converts them to a common scale.
 pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
     let mut features = [0.0; FEATURE_COUNT];
+    // Both models reproduce the history that they are given, which says nothing about wanting an item again.
+    if input.query.own_fingerprints().binary_search(&input.item.fingerprint).is_ok() {
+        return features;
+    }
     features[..SCORE_COUNT].copy_from_slice(&[
         input.scores.graph,
         input.scores.inner_product,

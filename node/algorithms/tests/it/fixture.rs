@@ -281,6 +281,7 @@ impl DatasetView {
             EncodedContext { position: Some(4), ..context }
         });
         let side_features = UserSideFeatures {
+            is_unproven: false,
             attribute_features: user.attributes(),
             contexts: contexts.collect(),
             repeated_events: Vec::new(),

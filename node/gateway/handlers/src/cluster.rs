@@ -115,6 +115,11 @@ impl<'a> ClusterHandlers<'a> {
             health = self.fetch_health_report().await;
         }
         let HealthReport { mut problems, seconds_since_last_seen, split_progress } = health;
+        for collection in cluster_metadata.collections.active() {
+            if let Ok(gateway) = self.gateway.in_collection(collection.id) {
+                problems.extend_from_slice(&gateway.list_problems().lock());
+            }
+        }
         problems.retain(|problem| self.shows_problem(problem));
         let is_ready = has_leaders
             && self.gateway.not_ready_reason().await.is_none()

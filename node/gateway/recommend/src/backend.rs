@@ -15,6 +15,7 @@ use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardRep
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
 use docent_security::cursor_key::CursorKey;
+use docent_security::pseudonym::IdKind;
 use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
@@ -92,6 +93,10 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
         self.gateway.id_translator().pseudonymize_compared_owner(named)
+    }
+
+    fn reveal_user_id(&self, user_id: &UserId) -> Result<String> {
+        self.gateway.id_translator().reveal(IdKind::User, user_id.as_str())
     }
 
     fn seal_cursor(&self, plain: &[u8]) -> Vec<u8> {

@@ -1,6 +1,7 @@
 //! Gathers from all item shards what lists have shown, for `docent data-quality` and the metrics.
 
 mod daily_figures;
+mod degradation;
 
 use crate::Gateway;
 use crate::routing::concurrent::join_all;
@@ -10,10 +11,13 @@ use docent_proto::internal::exposure::ExposureSummary;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::burst::SuspectedBurst;
+use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::{Error, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 
 pub use daily_figures::CORE_PERCENT;
+
+const DAY_MS: i64 = 86_400_000;
 
 /// What the lists of a collection have shown.
 #[derive(Clone, Debug)]
@@ -27,10 +31,12 @@ pub struct ExposureReport {
     /// Largest first.
     pub bursts: Vec<SuspectedBurst>,
     pub missing_shards: Vec<(ShardId, Error)>,
+    /// The signs that lists have become worse.
+    pub problems: Vec<HealthProblem>,
 }
 
 impl ExposureReport {
-    /// Asks the leader of each item shard.
+    /// Asks the leader of each item shard, and keeps the problems for this node's status.
     pub fn gather(gateway: &Gateway, with_bursts: bool) -> BoxFuture<'_, ExposureReport> {
         Box::pin(async move {
             let shards: Vec<ShardId> =
@@ -51,7 +57,11 @@ impl ExposureReport {
                 }
             }
             let days = if missing_shards.is_empty() { daily_figures::from_sums(&total.days) } else { Vec::new() };
+            if missing_shards.is_empty() {
+                *gateway.list_problems().lock() = find_problems(gateway, &total);
+            }
             ExposureReport {
+                problems: gateway.list_problems().lock().clone(),
                 is_exposure_known: total.is_exposure_known,
                 current_day: daily_figures::current_day(&days, gateway.clock().now_ms()).cloned(),
                 days,
@@ -60,6 +70,24 @@ impl ExposureReport {
             }
         })
     }
+}
+
+fn find_problems(gateway: &Gateway, summary: &ExposureSummary) -> Vec<HealthProblem> {
+    let collection = gateway.collection();
+    let today = gateway.clock().now_ms().div_euclid(DAY_MS) as i32;
+    let findings = [
+        (HealthProblemKind::FirstPlaceTaken, degradation::first_place_takeover(&summary.days, today)),
+        (
+            HealthProblemKind::GoalDeclined,
+            collection.live.and_then(|live| degradation::goal_decline(&summary.versions, live)),
+        ),
+    ];
+    let mut problems = Vec::new();
+    for (kind, message) in findings {
+        let Some(message) = message else { continue };
+        problems.push(HealthProblem { kind, collection: Some(collection.id), shard: None, member: None, message });
+    }
+    problems
 }
 
 async fn fetch_summary(

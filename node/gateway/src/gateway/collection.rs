@@ -41,6 +41,7 @@ pub(super) struct CollectionContext {
     /// The event types that have arrived although the collection's schema does not declare them.
     pub(super) recent_alerts: RecentAlerts,
     pub(super) recent_unused_input: Mutex<RecentUnusedInput>,
+    pub(super) list_problems: Mutex<Vec<HealthProblem>>,
     pub(super) public_shard_work: ShardWorkLimiter,
     pub(super) backend_rate: Mutex<RateLimiter>,
     pub(super) public_rate: Mutex<RateLimiter>,
@@ -66,6 +67,7 @@ impl GatewayInner {
                 traffic: TrafficRecorder::new(self.clock.clone()),
                 recent_alerts: RecentAlerts::default(),
                 recent_unused_input: Mutex::default(),
+                list_problems: Mutex::default(),
                 public_shard_work: ShardWorkLimiter::new(&self.settings),
                 backend_rate: Mutex::default(),
                 public_rate: Mutex::default(),

@@ -60,6 +60,20 @@ pub(super) async fn read(
     Ok(histories)
 }
 
+/// Returns the items that the user or the basket likes, or none for a user who has opted out of recommendations.
+pub(crate) async fn read_likes(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    user: &UserContext,
+) -> Result<HistoryItems> {
+    if user.resolved.as_ref().is_some_and(|user| !user.consent.recommend) {
+        return Ok(HistoryItems::default());
+    }
+    let selectors = [HistorySelector::default()];
+    let mut items = read_stored(context, user, &selectors).await?.pop().unwrap_or_default();
+    apply_basket(context, &selectors[0], &mut items);
+    Ok(items)
+}
+
 fn warn_about_undeclared_event_types(
     context: &QueryContext<'_, impl PipelineBackend>,
     selectors: &[HistorySelector],

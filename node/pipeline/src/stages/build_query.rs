@@ -5,6 +5,7 @@ mod bought_together;
 mod buy_again;
 mod personal_search;
 mod personalized_similar;
+mod series;
 
 use crate::backend::{PipelineBackend, read_one_shard};
 use crate::basket;
@@ -48,7 +49,8 @@ pub(crate) struct PreparedQuery {
     /// The two rankings that the channel combines, if the request has `candidate_scores`.
     pub(crate) personal_search: Option<Box<PersonalSearch>>,
     pub(crate) excluded: ExcludedItems,
-    /// Limits a list of items to buy again to the user's purchases, even its pinned items. Otherwise empty.
+    /// Limits a list of items to buy again to the user's purchases, and a personal list to the parts of series that the
+    /// user has reached. It also applies to pinned items.
     pub(crate) subject_filter: ItemFilter,
     /// The history items that re-rankers compare candidates with. Empty unless a re-ranker needs them.
     pub(crate) history_sample: Vec<ItemId>,
@@ -143,6 +145,11 @@ pub(crate) async fn build_query(
         report.warn_once(&format!("the candidate {item_id} was left out, because it is an ancillary item"));
     }
     excluded.add(backend, ancillary_ids)?;
+    if context.schema().users_are_items {
+        for user_id in request.user_id().into_iter().chain(user.resolved.as_ref().map(|user| &user.id)) {
+            excluded.add(backend, ItemId::new(backend.reveal_user_id(user_id)?).ok())?;
+        }
+    }
     // A purchase hides its item from every other list.
     if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
         excluded.set_seen(backend, &history.seen);
@@ -155,7 +162,7 @@ pub(crate) async fn build_query(
 
     let model_source = |query| RetrievalSource::Model { version, query };
     let user_source = history.model_query.filter(|_| history.can_personalize).map(model_source);
-    let mut subject_filter = ItemFilter::default();
+    let mut subject_filter = series::series_filter(context, &user, report).await;
     let mut purchases_channel = None;
     let (retrieval_source, item_source) = match &request.subject {
         QuerySubject::User(_) => {

@@ -6,7 +6,7 @@ use docent_types::query::FeatureContribution;
 
 pub const TERM: LiveTerm = LiveTerm {
     name: "clicks",
-    description: "Corrects the score by the item's click rate, and by what this user has clicked on and ignored.",
+    description: "Corrects the score by how often the item has led to the goal, and by what this user has ignored.",
     log_odds,
 };
 

@@ -1,14 +1,17 @@
 //! Fits the click model to the counts of the whole catalog.
 
 use super::from_count;
-use super::item_rate::ItemRate;
-use docent_shard::exposure::{CatalogExposure, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS};
+use super::item_rate::{ItemOutcomes, RatePrior};
+use docent_shard::exposure::{
+    Additive, CatalogExposure, ClickSums, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS,
+};
 use docent_types::click_model::{ClickFeature, ClickVector};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 const FEATURES: usize = ClickFeature::COUNT;
-/// With fewer showings or clicks than these, exposure counts as unknown.
+/// With fewer showings or clicks than these, exposure counts as unknown. With fewer conversions than
+/// `MIN_CLICKS`, clicks stand in for the goal.
 const MIN_SHOWINGS: f32 = 100.0;
 const MIN_CLICKS: f32 = 5.0;
 /// The weights follow changes of the model version and of the site within about this time.
@@ -27,8 +30,15 @@ const TYPICAL_POSITION: f32 = 4.0;
 const MIN_ESTABLISHED_CLICKS: f32 = 20.0;
 /// Newcomers count for an item with at most this many clicks, plus twice their usual share.
 const NEWCOMER_ALLOWANCE: f32 = 0.25;
-/// The evidence from before yesterday counts as at most this many clicks, so a much-shown item follows its recent rate.
+/// The evidence from before yesterday counts as at most this many conversions, so a much-shown item follows its recent
+/// rate.
 const MAX_EARLIER_EVIDENCE: f32 = 100.0;
+/// A model that has learned from this many organic likes, and from no list, is trusted half.
+const HALF_TRUST_LIKES: f32 = 1_000.0;
+/// The precision that full trust adds to a weight's prior. It takes some hundreds of conversions to outweigh it.
+const TRUSTED_PRECISION: f64 = 200.0;
+/// With this many conversions, mere clicks count half as much for the weights as they do at first.
+const HALF_WEIGHT_CONVERSIONS: f32 = 300.0;
 
 /// What is assumed about one weight before any list was clicked.
 struct WeightPrior {
@@ -39,16 +49,26 @@ struct WeightPrior {
     range: RangeInclusive<f64>,
 }
 
-/// Returns the priors. Their ranges keep every feature's direction, so that no data can turn a ranking upside down.
-fn weight_priors(ignored_weight: f32, position_bias: f32) -> [WeightPrior; FEATURES] {
+impl WeightPrior {
+    /// Moves the prior, by `trust` from 0 to 1, towards the firm belief in a weight of `trusted_mean`.
+    fn with_trust(self, trust: f32, trusted_mean: f32) -> WeightPrior {
+        let mean = self.mean + trust * (trusted_mean - self.mean);
+        WeightPrior { mean, precision: self.precision + f64::from(trust) * TRUSTED_PRECISION, ..self }
+    }
+}
+
+/// Returns the priors. Their ranges keep every feature's direction, so that no data can turn a ranking upside down. A
+/// trusted model starts with its own scores, which already account for popularity and for most of a user's taste.
+fn weight_priors(trust: f32, ignored_weight: f32, position_bias: f32) -> [WeightPrior; FEATURES] {
     use ClickFeature::*;
     [
-        WeightPrior { feature: ModelScore, mean: 0.5, precision: 20.0, range: 0.05..=1.5 },
-        WeightPrior { feature: Popularity, mean: 0.0, precision: 20.0, range: -1.0..=0.5 },
-        WeightPrior { feature: FallbackPopularity, mean: 0.3, precision: 20.0, range: 0.02..=1.0 },
+        WeightPrior { feature: ModelScore, mean: 0.5, precision: 20.0, range: 0.05..=1.5 }.with_trust(trust, 1.0),
+        WeightPrior { feature: Popularity, mean: 0.0, precision: 20.0, range: -1.0..=0.5 }.with_trust(trust, 0.0),
+        WeightPrior { feature: FallbackPopularity, mean: 0.3, precision: 20.0, range: 0.02..=1.0 }
+            .with_trust(trust, 1.0),
         WeightPrior { feature: ItemRate, mean: 1.0, precision: 20.0, range: 0.3..=2.0 },
         WeightPrior { feature: Uncertainty, mean: 0.0, precision: 10.0, range: -2.0..=0.0 },
-        WeightPrior { feature: CategoryRate, mean: 1.0, precision: 20.0, range: 0.0..=2.0 },
+        WeightPrior { feature: CategoryRate, mean: 1.0, precision: 20.0, range: 0.0..=2.0 }.with_trust(trust, 0.5),
         WeightPrior { feature: Ignored, mean: ignored_weight, precision: 10.0, range: -4.0..=0.0 },
         WeightPrior { feature: Clicked, mean: -1.0, precision: 2.0, range: -8.0..=3.0 },
         WeightPrior { feature: Position, mean: position_bias, precision: 20.0, range: 0.0..=2.0 },
@@ -62,6 +82,8 @@ pub(crate) struct ClickModel {
     /// The clicks for each time that a user looks at an item.
     pub(crate) clicks_per_look: f32,
     pub(crate) expected: ExpectedRates,
+    /// The prior of an item that the model knows.
+    informed_prior: RatePrior,
 }
 
 /// What an item's expected clicks depend on. The values are rounded, so that they rarely change.
@@ -71,8 +93,40 @@ pub(crate) struct ExpectedRates {
     /// The click rate of each group at the first position, sorted by group.
     group_rates: Vec<(ExposureGroup, f32)>,
     clicks: ClicksByHistory,
+    /// `None` while clicks stand in for the goal.
+    conversion: Option<ConversionRates>,
     /// The likes of newcomers for each other like on a typical day, if that is known.
     usual_newcomer_ratio: Option<f32>,
+}
+
+/// What follows a click in the whole catalog.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct ConversionRates {
+    /// The share of the clicks that have led to the goal, above 0.
+    overall: f32,
+    /// The same, indexed by [`ExposureCell::is_recent`]. Recent clicks have not had all of their conversions yet.
+    by_age: [f32; 2],
+    mean_log_value: f32,
+}
+
+impl ConversionRates {
+    fn fit(catalog: &ExposureCounts) -> Option<ConversionRates> {
+        let mut all = ClickSums::default();
+        let mut by_age = [all; 2];
+        for (cell, sums) in catalog.cells.entries() {
+            all.add_times(sums, 1);
+            by_age[usize::from(cell.is_recent)].add_times(sums, 1);
+        }
+        (from_count(all.conversions) >= MIN_CLICKS).then(|| ConversionRates {
+            overall: conversion_rate(all),
+            by_age: by_age.map(conversion_rate),
+            mean_log_value: rounded((all.log_values as f32 / all.conversions as f32).exp()).ln(),
+        })
+    }
+}
+
+fn conversion_rate(sums: ClickSums) -> f32 {
+    rounded(sums.conversions as f32 / sums.clicks.max(1) as f32)
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -116,10 +170,10 @@ impl Examination {
 
     /// Returns each group's clicks for each look. A small group is drawn towards the others by one click.
     fn group_rates(&self, catalog: &ExposureCounts) -> BTreeMap<ExposureGroup, f32> {
-        let mut groups: BTreeMap<ExposureGroup, ItemRate> = BTreeMap::new();
-        let mut all = ItemRate::default();
+        let mut groups: BTreeMap<ExposureGroup, ItemOutcomes> = BTreeMap::new();
+        let mut all = ItemOutcomes::default();
         for (cell, sums) in catalog.cells.entries() {
-            let rate = ItemRate { clicks: from_count(sums.clicks), expected: from_count(sums.shown) * self.of(cell) };
+            let rate = ItemOutcomes::of_clicks(from_count(sums.clicks), from_count(sums.shown) * self.of(cell));
             groups.entry(cell.group).or_default().add_scaled(rate, 1.0);
             all.add_scaled(rate, 1.0);
         }
@@ -133,14 +187,30 @@ impl Examination {
 
 impl ClickModel {
     /// Fits the model, or returns `None` if too little exposure is known.
-    pub(crate) fn fit(catalog: &ExposureCounts, usual_newcomer_ratio: Option<f32>) -> Option<ClickModel> {
+    ///
+    /// The trained model is *trusted* as far as it has learned from `organic_likes`, which no list has caused, and not
+    /// from the outcomes of lists. In the latter case its scores are mostly a record of what was shown.
+    pub(crate) fn fit(
+        catalog: &ExposureCounts,
+        organic_likes: f32,
+        usual_newcomer_ratio: Option<f32>,
+    ) -> Option<ClickModel> {
         let clicks = ClicksByHistory::sum(catalog);
         let showings = from_count(catalog.cells.entries().iter().map(|(_, sums)| sums.shown).sum());
         if showings < MIN_SHOWINGS || clicks.total() < MIN_CLICKS {
             return None;
         }
         let sums = catalog.catalog.as_deref()?;
-        let weights = fit_weights(sums, &weight_priors(observed_ignored_weight(sums), observed_position_bias(catalog)));
+        let conversion = ConversionRates::fit(catalog);
+        let conversion_rate = conversion.map_or(1.0, |rates| rates.overall);
+        let conversions = conversion_rate * clicks.total();
+        let trust = organic_likes / (organic_likes + conversions + HALF_TRUST_LIKES);
+        let click_share = match conversion {
+            Some(_) => (1.0 - trust) * HALF_WEIGHT_CONVERSIONS / (HALF_WEIGHT_CONVERSIONS + conversions),
+            None => 1.0,
+        };
+        let priors = weight_priors(trust, observed_ignored_weight(sums), observed_position_bias(catalog));
+        let weights = fit_weights(sums, &priors, click_share);
         let examination = Examination::new(rounded(1.0 + weights[ClickFeature::Position]) - 1.0);
         let group_rates =
             examination.group_rates(catalog).into_iter().map(|(group, rate)| (group, rounded(rate))).collect();
@@ -149,8 +219,13 @@ impl ClickModel {
         Some(ClickModel {
             weights,
             clicks_per_look: (sums.first_showings.clicks + sums.repeated_showings.clicks) as f32 / looks.max(1) as f32,
-            expected: ExpectedRates { examination, group_rates, clicks, usual_newcomer_ratio },
+            expected: ExpectedRates { examination, group_rates, clicks, conversion, usual_newcomer_ratio },
+            informed_prior: RatePrior::new(trust, conversion_rate),
         })
+    }
+
+    pub(crate) fn prior(&self, is_known_to_model: bool) -> RatePrior {
+        if is_known_to_model { self.informed_prior } else { RatePrior::WEAK }
     }
 }
 
@@ -160,11 +235,11 @@ fn rounded(value: f32) -> f32 {
 }
 
 impl ExpectedRates {
-    /// Returns an item's clicks, and those that an average item would have got in its places (Zhang and Jones 2007).
-    pub(crate) fn item_rate(&self, counts: &ExposureCounts) -> ItemRate {
+    /// Returns an item's outcomes, and those that an average item would have got in its places (Zhang and Jones 2007).
+    pub(crate) fn item_outcomes(&self, counts: &ExposureCounts) -> ItemOutcomes {
         // Both are indexed by `is_recent`.
-        let mut established = [ItemRate::default(); 2];
-        let mut newcomers = [ItemRate::default(); 2];
+        let mut established = [ItemOutcomes::default(); 2];
+        let mut newcomers = [ItemOutcomes::default(); 2];
         for cells in counts.cells.entries().chunk_by(|a, b| a.0.group == b.0.group) {
             let group = cells[0].0.group;
             // The catalog's counts may arrive a moment after the item's.
@@ -175,6 +250,13 @@ impl ExpectedRates {
                 let rate = &mut by_age[usize::from(cell.is_recent)];
                 rate.clicks += from_count(sums.clicks);
                 rate.expected += from_count(sums.shown) * self.examination.of(cell) * group_rate;
+                if let Some(conversion) = &self.conversion {
+                    let conversions = from_count(sums.conversions);
+                    rate.conversions += conversions;
+                    rate.expected_conversions +=
+                        from_count(sums.clicks) * conversion.by_age[usize::from(cell.is_recent)];
+                    rate.log_values += from_count(sums.log_values) - conversions * conversion.mean_log_value;
+                }
             }
         }
 
@@ -182,10 +264,15 @@ impl ExpectedRates {
         own_newcomers.add_scaled(newcomers[1], 1.0);
         // The item's own burst, of clicks or of showings, must not make newcomers seem usual.
         let usual_ratio = self.newcomer_ratio(self.clicks.newcomers - own_newcomers.evidence());
-        let mut rate = with_bounded_past(established);
+        let mut rate = self.with_bounded_past(established);
         let usual_evidence = usual_ratio * (rate.expected + 1.0);
-        rate.add_up_to(with_bounded_past(newcomers), NEWCOMER_ALLOWANCE + 2.0 * usual_evidence);
+        rate.add_up_to(self.with_bounded_past(newcomers), NEWCOMER_ALLOWANCE + 2.0 * usual_evidence);
         rate
+    }
+
+    fn with_bounded_past(&self, [earlier, mut recent]: [ItemOutcomes; 2]) -> ItemOutcomes {
+        recent.add_up_to(earlier, MAX_EARLIER_EVIDENCE / self.conversion.map_or(1.0, |rates| rates.overall));
+        recent
     }
 
     /// Returns the usual number of newcomers' clicks for each click of an established user.
@@ -193,11 +280,6 @@ impl ExpectedRates {
         let ratio = newcomer_clicks.max(0.0) / (self.clicks.established + 1.0);
         self.usual_newcomer_ratio.map_or(ratio, |usual| usual.min(ratio))
     }
-}
-
-fn with_bounded_past([earlier, mut recent]: [ItemRate; 2]) -> ItemRate {
-    recent.add_up_to(earlier, MAX_EARLIER_EVIDENCE);
-    recent
 }
 
 /// Returns the bias, in tenths, under which the clicks by position are likeliest. It is too high where better items come
@@ -231,16 +313,19 @@ fn observed_ignored_weight(sums: &CatalogExposure) -> f32 {
 }
 
 /// Solves the normal equations within the weights' ranges, by projected coordinate descent. Days count by their distance
-/// from the newest one, so a quiet site keeps its weights.
-fn fit_weights(sums: &CatalogExposure, priors: &[WeightPrior; FEATURES]) -> ClickVector {
+/// from the newest one, so a quiet site keeps its weights. A click counts `click_share`, and 1 if it has led to the
+/// goal.
+fn fit_weights(sums: &CatalogExposure, priors: &[WeightPrior; FEATURES], click_share: f32) -> ClickVector {
     let mut curvature = [[0.0; FEATURES]; FEATURES];
     let mut target = [0.0; FEATURES];
     let newest_day = sums.regression.entries().last().map_or(0, |(day, _)| *day);
-    for (day, terms) in sums.regression.entries() {
-        let decay = (f64::from(day - newest_day) / REGRESSION_HALF_LIFE_DAYS).exp2();
+    let of_clicks = sums.regression.entries().iter().map(|entry| (entry, click_share));
+    let of_conversions = sums.goal_regression.entries().iter().map(|entry| (entry, 1.0 - click_share));
+    for ((day, terms), share) in of_clicks.chain(of_conversions) {
+        let weight = f64::from(share) * (f64::from(day - newest_day) / REGRESSION_HALF_LIFE_DAYS).exp2();
         let totals = curvature.as_flattened_mut().iter_mut().chain(&mut target);
         for (total, term) in totals.zip(terms.curvature.as_flattened().iter().chain(&terms.target)) {
-            *total += decay * f64::from(from_count(*term));
+            *total += weight * f64::from(from_count(*term));
         }
     }
 

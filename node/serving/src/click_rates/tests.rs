@@ -1,8 +1,9 @@
 //! Tests of the click model on simulated users, from their events to the fitted rates.
 
+use super::item_rate::RatePrior;
 use super::*;
 use docent_placement::hash::fingerprint;
-use docent_shard::exposure::{ExposureCounts, ExposureEvent, UserExposureCounts};
+use docent_shard::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
 use docent_types::ItemId;
 use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector};
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
@@ -17,6 +18,10 @@ struct Site {
     items: BTreeMap<u32, ExposureCounts>,
     catalog: ExposureCounts,
     draws: u64,
+    organic_likes: f32,
+    /// The probability that a click is followed by a purchase six hours later.
+    conversion_rate: f32,
+    log_price: f32,
     usual_newcomer_ratio: Option<f32>,
 }
 
@@ -36,7 +41,17 @@ impl Site {
     }
 
     fn add_user(&mut self, events: &[ExposureEvent], lists: &[StoredRecommendation], is_established: bool) {
-        let user = UserExposureCounts::new(events, lists, is_established, TODAY, &mut |id| id.parse().unwrap());
+        let mut goals = Vec::new();
+        for click in events.iter().filter(|event| !event.is_impression) {
+            if self.conversion_rate > 0.0 && self.random() < self.conversion_rate {
+                goals.push(GoalEvent {
+                    item: click.item,
+                    time_ms: click.time_ms + DAY_MS / 4,
+                    log_value: self.log_price,
+                });
+            }
+        }
+        let user = UserExposureCounts::new(events, goals, lists, is_established, TODAY, &mut |id| id.parse().unwrap());
         self.catalog.add_times(&user.catalog, 1);
         for (item, counts) in &user.items {
             self.catalog.add_times(counts, 1);
@@ -78,11 +93,14 @@ impl Site {
     }
 
     fn model(&self) -> ClickModel {
-        ClickModel::fit(&self.catalog, self.usual_newcomer_ratio).unwrap()
+        ClickModel::fit(&self.catalog, self.organic_likes, self.usual_newcomer_ratio).unwrap()
     }
 
     fn rate(&self, item: u32) -> f32 {
-        self.model().expected.item_rate(&self.items[&item]).mean()
+        let model = self.model();
+        ItemRate { outcomes: model.expected.item_outcomes(&self.items[&item]), prior: model.prior(true) }
+            .log_mean()
+            .exp()
     }
 }
 
@@ -91,7 +109,7 @@ fn a_few_impressions_or_impressions_without_clicks_change_no_list() {
     for (users, probability) in [(50, 0.5), (500, 0.0)] {
         let mut site = Site::default();
         site.add_users(users, true, 1, 1, probability);
-        assert!(ClickModel::fit(&site.catalog, None).is_none());
+        assert!(ClickModel::fit(&site.catalog, 0.0, None).is_none());
     }
 }
 
@@ -142,14 +160,57 @@ fn new_ids_hardly_move_a_rate_unless_the_whole_site_is_anonymous() {
 
 #[test]
 fn trials_end_when_an_item_is_poor_or_well_known() {
-    let is_on_trial = |clicks, expected| ItemRate { clicks, expected }.trial_bonus(1).is_some();
+    let is_on_trial = |clicks, expected| {
+        ItemRate { outcomes: ItemOutcomes::of_clicks(clicks, expected), prior: RatePrior::WEAK }
+            .trial_bonus(1)
+            .is_some()
+    };
     assert!(is_on_trial(0.0, 0.0) && is_on_trial(0.0, 3.0) && is_on_trial(8.0, 10.0));
     assert!(!is_on_trial(0.0, 5.0) && !is_on_trial(30.0, 25.0));
 }
 
 #[test]
 fn clicks_below_the_anonymity_threshold_do_not_show() {
-    let rate = |clicks| ItemRate { clicks, expected: 1.5 }.anonymized(5);
+    let rate = |clicks| ItemOutcomes::of_clicks(clicks, 1.5).anonymized(5);
     assert_eq!(rate(0.0), rate(4.0));
-    assert!(rate(5.0).mean() > rate(4.0).mean());
+    assert!(rate(5.0).clicks > rate(4.0).clicks);
+    let bought = |conversions| ItemOutcomes { conversions, log_values: conversions, ..rate(50.0) }.anonymized(5);
+    assert_eq!(bought(0.0), bought(4.0));
+}
+
+/// Returns a shop with twenty ordinary items, where a tenth of the showings are clicked and 30 % of the clicks bought.
+fn shop(organic_likes: f32) -> Site {
+    let mut site = Site { organic_likes, conversion_rate: 0.3, ..Site::default() };
+    for item in 0..20 {
+        site.add_users(500, true, item, 1, 0.1);
+    }
+    site
+}
+
+#[test]
+fn an_item_that_is_opened_and_never_bought_sinks_while_one_that_sells_rises() {
+    for organic_likes in [0.0, 100_000.0] {
+        let mut site = shop(organic_likes);
+        site.add_users(500, true, 98, 1, 0.4);
+        site.conversion_rate = 0.0;
+        site.add_users(500, true, 99, 1, 0.4);
+        assert!(site.rate(98) > 2.0 && site.rate(99) < 0.5, "{} {}", site.rate(98), site.rate(99));
+    }
+}
+
+#[test]
+fn a_few_clicks_move_an_item_only_if_the_model_is_not_trusted() {
+    let [untrusted, trusted] = [0.0, 100_000.0].map(|organic_likes| {
+        let mut site = Site { conversion_rate: 0.0, ..shop(organic_likes) };
+        site.add_users(4, true, 99, 1, 1.0);
+        site.rate(99)
+    });
+    assert!(untrusted > 1.5 && (trusted - 1.0).abs() < 0.05, "{untrusted} {trusted}");
+}
+
+#[test]
+fn under_a_goal_of_revenue_an_item_at_three_times_the_price_rises() {
+    let mut site = Site { log_price: 3f32.ln(), ..shop(100_000.0) };
+    site.add_users(1_000, true, 99, 1, 0.1);
+    assert!(site.rate(99) > 1.8, "{}", site.rate(99));
 }

@@ -1,6 +1,6 @@
 //! The user's side of the click model. The leader of the user's shard builds it, and every item shard reads it.
 
-use super::item_rate::ItemRate;
+use super::item_rate::ItemOutcomes;
 use crate::algorithm::RowsByItem;
 use docent_placement::hash::fingerprint;
 use docent_shard::exposure::ShownItem;
@@ -51,7 +51,7 @@ impl UserExposure {
     /// an item that it lacks counts for no category.
     pub fn new(shown: &[ShownItem], payloads: &RowsByItem) -> UserExposure {
         let mut exposure = UserExposure::default();
-        let mut by_category: BTreeMap<CategoryHash, ItemRate> = BTreeMap::new();
+        let mut by_category: BTreeMap<CategoryHash, ItemOutcomes> = BTreeMap::new();
         for item in shown {
             exposure.items.push(ItemReaction {
                 fingerprint: fingerprint(item.item_id.as_str()),
@@ -61,7 +61,7 @@ impl UserExposure {
             let Some([clicks_per_look, categories @ ..]) = payloads.get(&item.item_id).map(Vec::as_slice) else {
                 continue;
             };
-            let rate = ItemRate { clicks: f32::from(item.is_clicked), expected: item.looks * clicks_per_look };
+            let rate = ItemOutcomes::of_clicks(f32::from(item.is_clicked), item.looks * clicks_per_look);
             for category in categories {
                 by_category.entry(*category as CategoryHash).or_default().add_scaled(rate, 1.0);
             }

@@ -2,16 +2,19 @@
 
 use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number, score_in_likes};
 use crate::click_rates::{
-    CategoryHash, ClickModel, ItemGroup, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex, ProposalKey,
-    UserExposure, item_payload, proposal_keys,
+    CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex,
+    ProposalKey, UserExposure, item_payload, proposal_keys,
 };
 use docent_placement::hash::fingerprint;
+use docent_shard::popularity_counts::PopularityCounts;
 use docent_types::ItemId;
 use docent_types::burst::{BurstRule, HistoryDepth};
 use docent_types::click_model::{ClickFeature, ClickVector};
 
 /// An item counts as new for this many days after the day of its publication.
 const NEW_ITEM_DAYS: i32 = 7;
+/// A model scores an item with fewer likes than this by its content, and so knows little about it.
+const MIN_KNOWN_ITEM_LIKES: i64 = 3;
 /// The items without a category count as one category.
 const NO_CATEGORY: CategoryHash = 0;
 /// The click rate that is assumed until exposure is known.
@@ -35,6 +38,16 @@ pub(crate) struct RatedItem {
     pub(crate) rate: ItemRate,
 }
 
+/// Estimates the established users' likes that came from no list, be it Docent's or another with impressions.
+fn unlisted_likes(counts: &PopularityCounts) -> i64 {
+    let likes: i64 = counts.buckets.iter().map(|bucket| i64::from(bucket.likes)).sum();
+    let established = counts.buckets.iter().filter(|bucket| bucket.depth == HistoryDepth::Established);
+    let organic_likes: i64 = established.map(|bucket| i64::from(bucket.organic_likes)).sum();
+    let days = counts.exposure.iter().flat_map(|exposure| exposure.days.entries());
+    let clicks: i64 = days.map(|(_, day)| day.clicks).sum();
+    organic_likes.min(likes - clicks).max(0)
+}
+
 impl PopularityEntry {
     /// Returns at least one category. `hashes` has the hash of each category by its number.
     fn category_hashes(&self, hashes: &[CategoryHash]) -> impl Iterator<Item = CategoryHash> {
@@ -42,8 +55,20 @@ impl PopularityEntry {
         own.chain(self.categories.is_empty().then_some(NO_CATEGORY))
     }
 
-    pub(super) fn click_row(&self, hashes: &[CategoryHash]) -> ItemRow {
-        ItemRow::new(score_in_likes(self.score), self.category_hashes(hashes), self.counts.exposure.is_some())
+    fn is_new(&self, now: i32) -> bool {
+        match self.published_day {
+            Some(day) => day >= day_number(now) - NEW_ITEM_DAYS,
+            None => self.counts.buckets.is_empty(),
+        }
+    }
+
+    pub(super) fn click_row(&self, hashes: &[CategoryHash], now: i32) -> ItemRow {
+        let mut row =
+            ItemRow::new(score_in_likes(self.score), self.category_hashes(hashes), self.counts.exposure.is_some());
+        // The score is 0 below the anonymity threshold.
+        row.is_known_to_model =
+            self.score != 0 && !self.is_new(now) && unlisted_likes(&self.counts) >= MIN_KNOWN_ITEM_LIKES;
+        row
     }
 
     /// Returns the item's places in the [`ProposalIndex`] at the period `now`.
@@ -51,12 +76,8 @@ impl PopularityEntry {
         if !self.is_visible() {
             return Vec::new();
         }
-        let is_new = match self.published_day {
-            Some(day) => day >= day_number(now) - NEW_ITEM_DAYS,
-            None => self.counts.buckets.is_empty(),
-        };
         let categories = self.category_hashes(hashes).filter(|hash| *hash != NO_CATEGORY).map(ItemGroup::Category);
-        let groups = categories.chain([ItemGroup::All]).chain(is_new.then_some(ItemGroup::New));
+        let groups = categories.chain([ItemGroup::All]).chain(self.is_new(now).then_some(ItemGroup::New));
         proposal_keys(id, self.counts.exposure.as_deref(), groups)
     }
 }
@@ -80,7 +101,11 @@ impl PopularityIndex {
     /// Fits the click model to the catalog's counts. Returns `None` while exposure is unknown.
     pub(crate) fn fit_click_model(&self) -> Option<ClickModel> {
         let newcomer_rule = self.burst_rules.iter().find(|rule| rule.depth == HistoryDepth::OneVisit);
-        ClickModel::fit(self.catalog_counts.exposure.as_ref()?, newcomer_rule.map(BurstRule::usual_odds))
+        ClickModel::fit(
+            self.catalog_counts.exposure.as_ref()?,
+            unlisted_likes(&self.catalog_counts) as f32,
+            newcomer_rule.map(BurstRule::usual_odds),
+        )
     }
 
     /// Replaces the click model. The first one costs a pass over all items.
@@ -106,20 +131,21 @@ impl PopularityIndex {
         for (item, entry) in &self.items {
             let keys = entry.proposal_keys(&item.id, &self.category_hashes, self.now);
             proposals.extend(keys.into_iter().map(|key| (key, item.id.clone())));
-            rows.insert(fingerprint(item.id.as_str()), entry.click_row(&self.category_hashes));
+            rows.insert(fingerprint(item.id.as_str()), entry.click_row(&self.category_hashes, self.now));
         }
         ClickIndex { model, proposals: ProposalIndex::new(proposals), rows, revision: 1 }
     }
 
-    fn compute_item_rate(&self, model: &ClickModel, id: &str) -> Option<ItemRate> {
+    fn sum_outcomes(&self, model: &ClickModel, id: &str) -> Option<ItemOutcomes> {
         let entry = self.items.get(&(&ItemId::new(id).ok()?).into())?;
-        Some(model.expected.item_rate(entry.counts.exposure.as_ref()?).anonymized(self.anonymity_threshold))
+        Some(model.expected.item_outcomes(entry.counts.exposure.as_ref()?).anonymized(self.anonymity_threshold))
     }
 
     fn row_and_rate(&self, id: &str, fingerprint: u64) -> Option<(&ItemRow, ItemRate)> {
         let clicks = self.clicks.as_ref()?;
         let row = clicks.rows.get(&fingerprint)?;
-        Some((row, row.rate(clicks.revision, || self.compute_item_rate(&clicks.model, id).unwrap_or_default())))
+        let outcomes = row.outcomes(clicks.revision, || self.sum_outcomes(&clicks.model, id).unwrap_or_default());
+        Some((row, ItemRate { outcomes, prior: clicks.model.prior(row.is_known_to_model) }))
     }
 
     /// Returns an item's features for a user, with its likes in `popularity_feature`, or `None` for an unknown item.
@@ -133,7 +159,7 @@ impl PopularityIndex {
         let (row, rate) = self.row_and_rate(id, fingerprint)?;
         let mut features = ClickVector::default();
         features[popularity_feature] = row.log_likes;
-        features[ClickFeature::ItemRate] = rate.mean().ln();
+        features[ClickFeature::ItemRate] = rate.log_mean();
         features[ClickFeature::Uncertainty] = rate.uncertainty();
         user.set_features(fingerprint, row.categories(), &mut features);
         Some(RatedItem { fingerprint, features, rate })
@@ -146,7 +172,7 @@ impl PopularityIndex {
             return Some(item_payload(DEFAULT_CLICKS_PER_LOOK, categories));
         };
         let (row, rate) = self.row_and_rate(id.as_str(), fingerprint(id.as_str()))?;
-        Some(item_payload(clicks.model.clicks_per_look * rate.mean(), row.categories()))
+        Some(item_payload(clicks.model.clicks_per_look * rate.click_mean(), row.categories()))
     }
 }
 

@@ -2,12 +2,12 @@
 
 use super::{PopularityEntry, PopularityIndex, day_number};
 use crate::products::ProductDirectory;
-use docent_proto::internal::exposure::{DaySummary, ExposureSummary};
+use docent_proto::internal::exposure::{DaySummary, ExposureSummary, ListOutcomes, VersionSummary};
 use docent_shard::exposure::DailyExposure;
 use docent_shard::popularity_counts::PopularityCounts;
 use docent_types::ItemId;
 use parking_lot::RwLock;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// An item is new on this many days, starting with that of its arrival.
@@ -31,7 +31,12 @@ impl ExposureScan {
     pub(crate) fn new(popularity: Arc<RwLock<PopularityIndex>>, products: Option<Arc<ProductDirectory>>) -> Self {
         let index = popularity.read();
         let days = daily_exposure(&index.catalog_counts).iter().map(|(day, _)| (*day, DaySummary::default())).collect();
-        let summary = ExposureSummary { is_exposure_known: index.is_exposure_known(), days, bursts: Vec::new() };
+        let summary = ExposureSummary {
+            is_exposure_known: index.is_exposure_known(),
+            days,
+            bursts: Vec::new(),
+            versions: summarize_versions(&index.catalog_counts),
+        };
         drop(index);
         let is_finished = summary.days.is_empty();
         ExposureScan { popularity, products, variant_counts: HashMap::new(), last_id: None, is_finished, summary }
@@ -49,7 +54,7 @@ impl ExposureScan {
         let index = self.popularity.read();
         for (id, product_share) in ids.iter().zip(product_shares) {
             if let Some(entry) = index.items.get(&id.into()) {
-                add_item(&mut self.summary, entry, product_share);
+                add_item(&mut self.summary, id, entry, product_share);
             }
         }
         self.is_finished = ids.len() < BATCH_ITEMS;
@@ -73,6 +78,21 @@ impl ExposureScan {
     }
 }
 
+fn summarize_versions(catalog: &PopularityCounts) -> BTreeMap<u64, VersionSummary> {
+    let mut summaries = BTreeMap::new();
+    let Some(sums) = catalog.exposure.as_ref().and_then(|exposure| exposure.catalog.as_ref()) else { return summaries };
+    for (version, outcomes) in sums.versions.entries() {
+        let within_visit = list_outcomes(outcomes.lists, outcomes.successes_within_visit);
+        let within_day = list_outcomes(outcomes.earlier_lists, outcomes.successes_within_day);
+        summaries.insert(*version, VersionSummary { within_visit, within_day });
+    }
+    summaries
+}
+
+fn list_outcomes(lists: i64, successes: i64) -> ListOutcomes {
+    ListOutcomes { lists: lists.max(0) as u64, successes: successes.max(0) as u64 }
+}
+
 fn daily_exposure(counts: &PopularityCounts) -> &[(i32, DailyExposure)] {
     match &counts.exposure {
         Some(exposure) => exposure.days.entries(),
@@ -80,7 +100,7 @@ fn daily_exposure(counts: &PopularityCounts) -> &[(i32, DailyExposure)] {
     }
 }
 
-fn add_item(summary: &mut ExposureSummary, entry: &PopularityEntry, product_share: f64) {
+fn add_item(summary: &mut ExposureSummary, id: &ItemId, entry: &PopularityEntry, product_share: f64) {
     let Some(first_reported_day) = summary.days.keys().next().copied() else { return };
     let arrival_day = arrival_day(entry, first_reported_day);
     let item_days = daily_exposure(&entry.counts);
@@ -94,6 +114,11 @@ fn add_item(summary: &mut ExposureSummary, entry: &PopularityEntry, product_shar
         let showings = exposure.shown as u64;
         *sums.items_by_showings.entry(showings).or_default() += 1;
         sums.clicks += exposure.clicks.max(0) as u64;
+        let first_places = exposure.first_places.max(0) as u64;
+        sums.first_places += first_places;
+        if first_places > sums.most_often_first.as_ref().map_or(0, |(count, _)| *count) {
+            sums.most_often_first = Some((first_places, id.clone()));
+        }
         if arrival_day.is_some_and(|arrival| day.saturating_sub(arrival) < NEW_ITEM_DAYS) {
             sums.new_item_showings += showings;
         }
@@ -125,7 +150,7 @@ mod tests {
         });
         for &(day, shown) in days {
             let mut exposure = ExposureCounts::default();
-            exposure.days.add_at(day, &DailyExposure { shown, clicks: 1 }, 1);
+            exposure.days.add_at(day, &DailyExposure { shown, clicks: 1, ..Default::default() }, 1);
             let counts = PopularityCounts { exposure: Some(Box::new(exposure)), ..PopularityCounts::default() };
             index.add_counts(&id, &counts);
             index.add_catalog_counts(&counts);
@@ -147,8 +172,14 @@ mod tests {
         }
         let days = scan.into_summary().days;
         let items_by_showings = [(5, 2), (9, 1)].into();
-        assert_eq!(days[&100], DaySummary { items_by_showings, clicks: 3, new_item_showings: 5, catalog_items: 4.0 });
+        assert_eq!(
+            days[&100],
+            DaySummary { items_by_showings, clicks: 3, new_item_showings: 5, catalog_items: 4.0, ..Default::default() }
+        );
         let items_by_showings = [(2, 1), (5, 1)].into();
-        assert_eq!(days[&101], DaySummary { items_by_showings, clicks: 2, new_item_showings: 2, catalog_items: 4.0 });
+        assert_eq!(
+            days[&101],
+            DaySummary { items_by_showings, clicks: 2, new_item_showings: 2, catalog_items: 4.0, ..Default::default() }
+        );
     }
 }

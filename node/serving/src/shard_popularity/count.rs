@@ -8,6 +8,7 @@ use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
+use docent_types::goal::EventRoles;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use std::collections::HashMap;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub struct CountRules<'a> {
     pub hasher: SlotHasher,
     pub schema: &'a Schema,
+    pub roles: &'a EventRoles,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
 }
@@ -30,6 +32,7 @@ impl CountRules<'_> {
             view,
             slots,
             self.schema,
+            self.roles,
             window_start_ms(self.layout.day()),
             &mut |id| Ok(numbering.number_event(id, 1)),
             &mut |number, signal| {
@@ -61,10 +64,12 @@ impl CountRules<'_> {
         let since_ms = window_start_ms(self.layout.day());
         let mut user_count_change = 0;
         for user_id in users {
-            let old = machine
-                .item_signals(before, user_id, self.schema, since_ms, &mut |id| Ok(numbering.number_event(id, -1)))?;
-            let new = machine
-                .item_signals(after, user_id, self.schema, since_ms, &mut |id| Ok(numbering.number_event(id, 1)))?;
+            let old = machine.item_signals(before, user_id, self.schema, self.roles, since_ms, &mut |id| {
+                Ok(numbering.number_event(id, -1))
+            })?;
+            let new = machine.item_signals(after, user_id, self.schema, self.roles, since_ms, &mut |id| {
+                Ok(numbering.number_event(id, 1))
+            })?;
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in signals_not_in(&old.items, &new.items) {
                 changes.of_item(number).subtract_signal(signal, self.layout);
@@ -92,7 +97,7 @@ impl CountRules<'_> {
     ) -> Result<UserExposureCounts> {
         let machine = UserShard::new(self.hasher);
         let today = self.layout.day();
-        machine.exposure_counts(view, user_id, self.schema, today, &mut |id| numbering.number_item(id))
+        machine.exposure_counts(view, user_id, self.schema, self.roles, today, &mut |id| numbering.number_item(id))
     }
 }
 

@@ -109,6 +109,7 @@ impl TestShard {
 
     fn input(&self) -> CountInput {
         CountInput {
+            roles_hash: 0,
             change_index: self.log_index,
             schema_revision: 1,
             products_generation: 0,
@@ -125,6 +126,7 @@ impl TestShard {
             taken_at: Duration::ZERO,
         };
         let rules = CountRules {
+            roles: &Default::default(),
             hasher: Self::hasher(),
             schema: &Schema::default(),
             layout: self.input().layout,

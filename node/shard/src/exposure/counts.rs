@@ -4,11 +4,12 @@
 //! the order nor on the sharding. They decay by whole days, so they must be counted anew when the UTC day changes.
 
 use super::regression::{RegressionSums, stored_features};
-use super::showings::{ExposureEvent, Showing, ShowingSource, by_stored_list, join_showings};
-use super::{assumed_examination, day_number, window_start_ms};
+use super::showings::{ExposureEvent, GoalEvent, Showing, ShowingSource, by_stored_list, join_showings};
+use super::{DAY_MS, assumed_examination, day_number, window_start_ms};
 use docent_placement::hash::fingerprint;
-use docent_types::click_model::ClickFeature;
+use docent_types::click_model::{ClickFeature, ClickVector};
 use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::visit::VISIT_TIMEOUT_MS;
 use serde::{Deserialize, Serialize};
 
 /// The value of one showing or click of today, in the counts that are weighted.
@@ -77,16 +78,27 @@ impl<K: Ord + Copy, V: Additive> SparseSums<K, V> {
 pub struct ClickSums {
     pub shown: i64,
     pub clicks: i64,
+    /// The clicks that led to the goal.
+    pub conversions: i64,
+    /// The sum of their [`GoalEvent::log_value`]s.
+    pub log_values: i64,
 }
 
 impl ClickSums {
-    fn of_showing(showing: &Showing, weight: f32, exposure: f32) -> ClickSums {
-        ClickSums { shown: to_count(weight * exposure), clicks: to_count(weight * f32::from(showing.is_clicked)) }
+    fn of_showing(showing: &Showing, conversion: Option<&GoalEvent>, weight: f32, exposure: f32) -> ClickSums {
+        ClickSums {
+            shown: to_count(weight * exposure),
+            clicks: to_count(weight * f32::from(showing.is_clicked)),
+            conversions: conversion.map_or(0, |_| to_count(weight)),
+            log_values: conversion.map_or(0, |goal| to_count(weight * goal.log_value)),
+        }
     }
 }
 
 impl Additive for ClickSums {
     fn add_times(&mut self, other: &ClickSums, factor: i64) {
+        self.conversions += factor * other.conversions;
+        self.log_values += factor * other.log_values;
         self.shown += factor * other.shown;
         self.clicks += factor * other.clicks;
     }
@@ -97,12 +109,35 @@ impl Additive for ClickSums {
 pub struct DailyExposure {
     pub shown: i64,
     pub clicks: i64,
+    /// The showings at the first position to established users. New visitors may well all get the same list.
+    pub first_places: i64,
 }
 
 impl Additive for DailyExposure {
     fn add_times(&mut self, other: &DailyExposure, factor: i64) {
+        self.first_places += factor * other.first_places;
         self.shown += factor * other.shown;
         self.clicks += factor * other.clicks;
+    }
+}
+
+/// The stored lists of one model version, and how many of them led to the goal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionOutcomes {
+    pub lists: i64,
+    pub successes_within_visit: i64,
+    /// The lists from before yesterday, which have had a whole day.
+    pub earlier_lists: i64,
+    /// Those of the earlier lists that led to the goal within a day.
+    pub successes_within_day: i64,
+}
+
+impl Additive for VersionOutcomes {
+    fn add_times(&mut self, other: &VersionOutcomes, factor: i64) {
+        self.lists += factor * other.lists;
+        self.successes_within_visit += factor * other.successes_within_visit;
+        self.earlier_lists += factor * other.earlier_lists;
+        self.successes_within_day += factor * other.successes_within_day;
     }
 }
 
@@ -138,6 +173,10 @@ pub struct CatalogExposure {
     pub repeated_showings: ClickSums,
     /// By [`day_number`].
     pub regression: SparseSums<i32, RegressionSums>,
+    /// The same for the clicks that led to the goal.
+    pub goal_regression: SparseSums<i32, RegressionSums>,
+    /// By model version.
+    pub versions: SparseSums<u64, VersionOutcomes>,
 }
 
 /// The exposure of one item or of the whole catalog, or a change of it.
@@ -167,6 +206,8 @@ impl ExposureCounts {
             catalog.first_showings.add_times(&other.first_showings, factor);
             catalog.repeated_showings.add_times(&other.repeated_showings, factor);
             catalog.regression.add_times(&other.regression, factor);
+            catalog.goal_regression.add_times(&other.goal_regression, factor);
+            catalog.versions.add_times(&other.versions, factor);
             self.catalog.take_if(|catalog| **catalog == CatalogExposure::default());
         }
     }
@@ -186,6 +227,7 @@ impl UserExposureCounts {
     /// caller checks consent.
     pub fn new(
         events: &[ExposureEvent],
+        mut goals: Vec<GoalEvent>,
         lists: &[StoredRecommendation],
         is_established: bool,
         today: i32,
@@ -196,13 +238,14 @@ impl UserExposureCounts {
         let recent_likes = events.iter().filter(|event| !event.is_impression && event.time_ms >= since_ms);
         let attributed_likes = recent_likes.filter(|like| like.recommendation != 0).count() as i64;
         let catalog = CatalogExposure { attributed_likes, ..CatalogExposure::default() };
-        let mut counter = UserCounter { lists, is_established, today, catalog };
+        goals.sort_by_key(|goal| (goal.item, goal.time_ms));
+        let mut counter = UserCounter { goals, lists, is_established, today, catalog };
 
         let mut counts = UserExposureCounts::default();
         for item_showings in showings.chunk_by(|a, b| a.item == b.item) {
             counts.items.push((item_showings[0].item, counter.count_item(item_showings)));
         }
-        counter.count_clicked_lists(&showings);
+        counter.count_stored_lists(&showings);
         if counter.catalog != CatalogExposure::default() {
             counts.catalog.catalog = Some(Box::new(counter.catalog));
         }
@@ -211,6 +254,8 @@ impl UserExposureCounts {
 }
 
 struct UserCounter<'a> {
+    /// Sorted by item and then by time.
+    goals: Vec<GoalEvent>,
     lists: &'a [StoredRecommendation],
     is_established: bool,
     today: i32,
@@ -231,17 +276,23 @@ impl UserCounter<'_> {
     fn count_item(&mut self, showings: &[Showing]) -> ExposureCounts {
         let mut counts = ExposureCounts::default();
         for showing in showings {
-            let daily = DailyExposure { shown: 1, clicks: showing.is_clicked.into() };
+            let first_places = i64::from(showing.position == 1 && self.is_established);
+            let daily = DailyExposure { shown: 1, clicks: showing.is_clicked.into(), first_places };
             counts.days.add_at(self.day(showing.time_ms), &daily, 1);
         }
 
         let first_click = showings.iter().position(|showing| showing.is_clicked);
         let until_click = &showings[..first_click.map_or(showings.len(), |index| index + 1)];
         for (index, showing) in until_click.iter().take(MAX_SHOWINGS_PER_ITEM).enumerate() {
+            let conversion = showing.conversion(&self.goals);
             let age_days = self.today - self.day(showing.time_ms);
             let decay = libm::exp2f(-(age_days as f32) / HALF_LIFE_DAYS);
-            let sums =
-                ClickSums::of_showing(showing, decay * self.user_weight(), assumed_examination(showing.position));
+            let sums = ClickSums::of_showing(
+                showing,
+                conversion,
+                decay * self.user_weight(),
+                assumed_examination(showing.position),
+            );
             if index == 0 {
                 self.catalog.first_showings.add_times(&sums, 1);
             } else {
@@ -253,7 +304,7 @@ impl UserCounter<'_> {
                 let list = showing.stored_at.map(|(list, _)| &self.lists[list]);
                 let exposure = list.and_then(|list| personal_factor(list, showing)).unwrap_or(1.0);
                 let cell = self.cell(showing, list, age_days);
-                counts.cells.add_at(cell, &ClickSums::of_showing(showing, decay, exposure), 1);
+                counts.cells.add_at(cell, &ClickSums::of_showing(showing, conversion, decay, exposure), 1);
             }
         }
         counts
@@ -272,18 +323,44 @@ impl UserCounter<'_> {
         }
     }
 
-    fn count_clicked_lists(&mut self, showings: &[Showing]) {
+    fn count_stored_lists(&mut self, showings: &[Showing]) {
         let mut groups = by_stored_list(showings);
+        for (index, group) in groups.iter().take(MAX_FITTED_LISTS) {
+            self.count_outcome(&self.lists[*index], group);
+        }
         groups.retain(|_, group| group.iter().any(|showing| showing.is_clicked));
-        for (index, group) in groups.into_iter().take(MAX_FITTED_LISTS) {
+        for (index, mut group) in groups.into_iter().take(MAX_FITTED_LISTS) {
             let list = &self.lists[index];
-            if let Some(prediction) = &list.prediction
-                && let Some(sums) = RegressionSums::of_list(prediction, &group, self.user_weight())
-            {
-                let day = self.day(list.timestamp_ms);
+            let Some(prediction) = &list.prediction else { continue };
+            let day = self.day(list.timestamp_ms);
+            if let Some(sums) = RegressionSums::of_list(prediction, &group, self.user_weight()) {
                 self.catalog.regression.add_at(day, &sums, 1);
             }
+            for showing in &mut group {
+                showing.is_clicked = showing.conversion(&self.goals).is_some();
+            }
+            if let Some(sums) = RegressionSums::of_list(prediction, &group, self.user_weight()) {
+                self.catalog.goal_regression.add_at(day, &sums, 1);
+            }
         }
+    }
+
+    fn count_outcome(&mut self, list: &StoredRecommendation, showings: &[Showing]) {
+        // A crawler would make any version look bad.
+        if !self.is_established {
+            return;
+        }
+        let delays_ms =
+            showings.iter().filter_map(|showing| Some(showing.conversion(&self.goals)?.time_ms - showing.time_ms));
+        let delay_ms = delays_ms.min().unwrap_or(i64::MAX);
+        let is_earlier = self.day(list.timestamp_ms) < self.today - 1;
+        let outcomes = VersionOutcomes {
+            lists: 1,
+            successes_within_visit: i64::from(delay_ms < VISIT_TIMEOUT_MS),
+            earlier_lists: i64::from(is_earlier),
+            successes_within_day: i64::from(is_earlier && delay_ms < DAY_MS),
+        };
+        self.catalog.versions.add_at(list.version, &outcomes, 1);
     }
 }
 
@@ -292,7 +369,18 @@ impl UserCounter<'_> {
 fn personal_factor(list: &StoredRecommendation, showing: &Showing) -> Option<f32> {
     let prediction = list.prediction.as_ref()?;
     let features = stored_features(prediction, showing)?;
-    let personal = [ClickFeature::CategoryRate, ClickFeature::Ignored];
-    let log_factor: f32 = personal.into_iter().map(|feature| prediction.weights[feature] * features[feature]).sum();
+    let weights = &prediction.weights;
+    // A model's scores can be compared only within one list.
+    let by_model = [ClickFeature::ModelScore, ClickFeature::Popularity];
+    let listed = prediction.features.iter().flatten();
+    let list_mean =
+        listed.clone().map(|item| partial_score(weights, item, by_model)).sum::<f32>() / listed.count() as f32;
+    let by_user = [ClickFeature::CategoryRate, ClickFeature::Ignored];
+    let log_factor =
+        partial_score(weights, &features, by_model) - list_mean + partial_score(weights, &features, by_user);
     Some(libm::expf(log_factor.clamp(-MAX_LOG_PERSONAL_FACTOR, MAX_LOG_PERSONAL_FACTOR)))
+}
+
+fn partial_score(weights: &ClickVector, features: &ClickVector, selected: [ClickFeature; 2]) -> f32 {
+    selected.into_iter().map(|feature| weights[feature] * features[feature]).sum()
 }

@@ -2,6 +2,7 @@
 
 use crate::record::EventRecord;
 use docent_placement::hash::fingerprint;
+use docent_types::goal::{ATTRIBUTION_WINDOW_MS, EventRoles};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::visit::VISIT_TIMEOUT_MS;
@@ -11,6 +12,8 @@ use std::collections::BTreeMap;
 pub(super) const MAX_IMPRESSIONS: usize = 1_000;
 /// A click may be dated this long before its impression, because clients report impressions in batches.
 const MAX_REPORTING_DELAY_MS: i64 = 60_000;
+/// Bounds [`GoalEvent::log_value`] in both directions.
+const MAX_LOG_VALUE: f32 = 20.0;
 
 /// An impression or a like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +51,30 @@ impl ExposureEvent {
     }
 }
 
+/// A like that reaches the [goal](docent_types::goal).
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct GoalEvent {
+    /// A number that the caller has given to the item.
+    pub item: u32,
+    /// In Unix milliseconds.
+    pub time_ms: i64,
+    /// The logarithm of its value if that is the goal, and otherwise 0. A mean of logarithms tolerates a bulk order.
+    pub log_value: f32,
+}
+
+impl GoalEvent {
+    /// Returns `None` for an event that does not reach the goal.
+    pub fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventRoles) -> Option<GoalEvent> {
+        if schema.signal(event.event_type, event.value) <= 0.0 || !roles.is_goal(schema, event.event_type) {
+            return None;
+        }
+        let value =
+            if schema.is_value_goal(event.event_type) { event.value.filter(|value| *value > 0.0)? } else { 1.0 };
+        let log_value = libm::logf(value).clamp(-MAX_LOG_VALUE, MAX_LOG_VALUE);
+        Some(GoalEvent { item, time_ms: event.timestamp_ms, log_value })
+    }
+}
+
 /// The evidence that an item was shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShowingSource {
@@ -79,6 +106,14 @@ pub struct Showing {
 }
 
 impl Showing {
+    /// Returns the goal to which a click on this showing has led. `goals` must be sorted by item and then by time.
+    pub(super) fn conversion<'a>(&self, goals: &'a [GoalEvent]) -> Option<&'a GoalEvent> {
+        let earliest = (self.item, self.time_ms.saturating_sub(MAX_REPORTING_DELAY_MS));
+        let next = goals.get(goals.partition_point(|goal| (goal.item, goal.time_ms) < earliest))?;
+        let is_in_time = next.time_ms.saturating_sub(self.time_ms) < ATTRIBUTION_WINDOW_MS;
+        (self.is_clicked && next.item == self.item && is_in_time).then_some(next)
+    }
+
     /// Returns true if this showing only repeats an `earlier` one, as a reload does. An impression without a session or
     /// a recommendation id never does, because the client has decided that it is worth reporting.
     fn repeats(&self, earlier: &Showing) -> bool {

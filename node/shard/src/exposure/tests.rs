@@ -39,7 +39,7 @@ fn list(id: &str, hour: i64, items: &[u32]) -> StoredRecommendation {
 }
 
 fn count(events: &[ExposureEvent], lists: &[StoredRecommendation]) -> UserExposureCounts {
-    UserExposureCounts::new(events, lists, true, TODAY, &mut |id| id.parse().unwrap())
+    UserExposureCounts::new(events, Vec::new(), lists, true, TODAY, &mut |id| id.parse().unwrap())
 }
 
 /// Returns each item that has evidence for its rate, with its showings and its clicks.

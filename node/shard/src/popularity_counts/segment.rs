@@ -1,7 +1,8 @@
 //! Encodes the segments in which counts travel from user shards to item shards.
 //!
-//! A segment without newcomers and exposure is a plain list of counts. Any other has its own first byte, and an
-//! extension after each item. Both are packed, because field numbers would be slow for millions of buckets.
+//! A segment with only organic likes of established users, and without exposure, is a plain list of counts. Any other
+//! has its own first byte, and an extension after each item. Both are packed, because field numbers would be slow for
+//! millions of buckets.
 
 use super::{ItemCounts, PopularityCounts};
 use crate::exposure::ExposureCounts;
@@ -21,6 +22,8 @@ const DESCRIPTION: &str = "a user shard's popularity counts";
 struct CountsExtension<'a> {
     /// The depth of each bucket, or nothing if all users are established.
     depths: Vec<HistoryDepth>,
+    /// The organic likes of each bucket, or nothing if all likes are organic.
+    organic_likes: Vec<i32>,
     exposure: Option<Cow<'a, ExposureCounts>>,
 }
 
@@ -28,17 +31,30 @@ fn has_newcomers(counts: &PopularityCounts) -> bool {
     counts.buckets.iter().any(|bucket| bucket.depth != HistoryDepth::Established)
 }
 
+fn has_other_than_organic_likes(counts: &PopularityCounts) -> bool {
+    counts.buckets.iter().any(|bucket| bucket.organic_likes != bucket.likes)
+}
+
 /// Encodes entries in the smallest layout that can express them.
 pub fn encode_segment(entries: &[(&str, PopularityCounts)]) -> Bytes {
-    if !entries.iter().any(|(_, counts)| counts.exposure.is_some() || has_newcomers(counts)) {
+    if !entries
+        .iter()
+        .any(|(_, counts)| counts.exposure.is_some() || has_newcomers(counts) || has_other_than_organic_likes(counts))
+    {
         return encode(&entries);
     }
     let mut bytes = vec![EXTENDED_LAYOUT];
     for (id, counts) in entries {
-        let mut extension =
-            CountsExtension { depths: Vec::new(), exposure: counts.exposure.as_deref().map(Cow::Borrowed) };
+        let mut extension = CountsExtension {
+            depths: Vec::new(),
+            organic_likes: Vec::new(),
+            exposure: counts.exposure.as_deref().map(Cow::Borrowed),
+        };
         if has_newcomers(counts) {
             extension.depths.extend(counts.buckets.iter().map(|bucket| bucket.depth));
+        }
+        if has_other_than_organic_likes(counts) {
+            extension.organic_likes.extend(counts.buckets.iter().map(|bucket| bucket.organic_likes));
         }
         bytes = postcard::to_extend(&(id, counts, extension), bytes).expect("writing to a vector cannot fail");
     }
@@ -54,10 +70,21 @@ pub fn decode_segments<'a>(segments: impl IntoIterator<Item = &'a [u8]>) -> Resu
     for segment in segments {
         match segment {
             [EXTENDED_LAYOUT, body @ ..] => decode_extended(body, &mut entries)?,
-            _ => entries.extend(decode::<ItemCounts<'a>>(DESCRIPTION, segment)?),
+            _ => {
+                for (id, mut counts) in decode::<ItemCounts<'a>>(DESCRIPTION, segment)? {
+                    set_organic_likes(&mut counts, &[]);
+                    entries.push((id, counts));
+                }
+            }
         }
     }
     Ok(entries)
+}
+
+fn set_organic_likes(counts: &mut PopularityCounts, encoded: &[i32]) {
+    for (index, bucket) in counts.buckets.iter_mut().enumerate() {
+        bucket.organic_likes = encoded.get(index).copied().unwrap_or(bucket.likes);
+    }
 }
 
 fn decode_extended<'a>(mut body: &'a [u8], entries: &mut ItemCounts<'a>) -> Result<()> {
@@ -68,6 +95,7 @@ fn decode_extended<'a>(mut body: &'a [u8], entries: &mut ItemCounts<'a>) -> Resu
         for (bucket, depth) in counts.buckets.iter_mut().zip(extension.depths) {
             bucket.depth = depth;
         }
+        set_organic_likes(&mut counts, &extension.organic_likes);
         counts.exposure = extension.exposure.map(|exposure| Box::new(exposure.into_owned()));
         entries.push((id, counts));
         body = rest;
@@ -83,13 +111,17 @@ mod tests {
 
     #[test]
     fn plain_counts_keep_their_released_bytes_and_extended_ones_are_read_back() {
-        let bucket = BucketCounts { start: 3, likes: 2, ..BucketCounts::default() };
+        let bucket = BucketCounts { start: 3, likes: 2, organic_likes: 2, ..BucketCounts::default() };
         let mut counts = PopularityCounts { event_count: 1, buckets: vec![bucket], exposure: None };
         assert_eq!(encode_segment(&[("a", counts.clone())]).to_vec(), [33, 1, 1, b'a', 2, 1, 6, 4, 0, 0]);
 
         let plain = counts.clone();
-        counts.buckets.push(BucketCounts { depth: HistoryDepth::OneItem, ..bucket });
-        counts.exposure.get_or_insert_default().days.add_at(7, &DailyExposure { shown: 5, clicks: 1 }, 1);
+        counts.buckets.push(BucketCounts { depth: HistoryDepth::OneItem, organic_likes: 1, ..bucket });
+        counts.exposure.get_or_insert_default().days.add_at(
+            7,
+            &DailyExposure { shown: 5, clicks: 1, ..Default::default() },
+            1,
+        );
         let entries = vec![("a", counts), ("b", plain)];
         let bytes = encode_segment(&entries);
         assert_eq!(decode_segments([&bytes[..]]).unwrap(), entries);

@@ -2,11 +2,12 @@
 
 use super::{PopularityEvent, history_depth};
 use crate::UserShard;
-use crate::exposure::{ExposureEvent, UserExposureCounts, window_start_ms};
+use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, window_start_ms};
 use crate::key::RecordKind;
 use crate::record::{EventRecord, UserRecord, decode};
 use crate::view::StateView;
 use docent_types::burst::HistoryDepth;
+use docent_types::goal::EventRoles;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::ops::ControlFlow;
@@ -21,6 +22,7 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         schema: &Schema,
+        roles: &EventRoles,
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> Result<UserExposureCounts> {
@@ -30,10 +32,13 @@ impl UserShard {
 
         let mut all_events: Vec<PopularityEvent> = Vec::new();
         let mut exposure_events: Vec<ExposureEvent> = Vec::new();
+        let mut goals = Vec::new();
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             let item = item_number(event.item_id);
-            all_events.push(PopularityEvent::new(&event, item, schema));
+            all_events.push(PopularityEvent::new(&event, item, schema, roles));
+            // A goal needs no signed id, because it counts only after a click that has one.
+            goals.extend(GoalEvent::new(&event, item, schema, roles));
             if event.counts_for_rates() {
                 exposure_events.extend(ExposureEvent::new(&event, item, schema));
             }
@@ -43,7 +48,7 @@ impl UserShard {
         let is_established = history_depth(&all_events) == HistoryDepth::Established;
 
         let lists = self.stored_recommendations(user_id).read_since(view, window_start_ms(today))?;
-        Ok(UserExposureCounts::new(&exposure_events, &lists, is_established, today, item_number))
+        Ok(UserExposureCounts::new(&exposure_events, goals, &lists, is_established, today, item_number))
     }
 }
 

@@ -25,7 +25,16 @@ pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64
         pair_counts.push((item, signal.event_count));
         Ok(())
     };
-    scan_user_item_signals(state, ALL_SLOTS, &Schema::default(), i64::MAX, &mut item_number, &mut visit).unwrap();
+    scan_user_item_signals(
+        state,
+        ALL_SLOTS,
+        &Schema::default(),
+        &Default::default(),
+        i64::MAX,
+        &mut item_number,
+        &mut visit,
+    )
+    .unwrap();
 
     let mut counts = BTreeMap::new();
     for (item, count) in pair_counts {

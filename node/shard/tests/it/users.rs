@@ -340,7 +340,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 
-    let type_name = |index: u16| schema.types.keys().nth(index.into()).unwrap().as_str();
+    let type_name = |index: u8| schema.types.keys().nth(index.into()).unwrap().as_str();
     assert_eq!([purchase.event_type, second_view.event_type].map(type_name), ["purchase", "view"]);
     assert_eq!((first_view.timestamp_ms, first_view.details), (10, second_view));
     assert!(![0, second_view.session].contains(&purchase.session), "{user:?}");

@@ -1,7 +1,7 @@
 //! Measures how many held-out likes came from lists, and compares the new model with a baseline on those lists.
 //!
 //! Both order the items that a user was shown, so neither gains from predicting what was shown (decision 0102).
-use super::live_comparison::{ItemHash, anonymous_history, item_hash, reduce_sums};
+use super::live_comparison::{ItemHash, anonymous_history, item_hash, reduce_sums, sample_by_goal};
 use super::{evaluation::EvaluationInput, item_numbering::ItemNumbering, session::TrainingSession};
 use crate::{
     LiveComparison, TrainError, UserInput, VIRTUAL_WORKERS, algorithm::EvaluationRanker, message::PartialSums,
@@ -91,10 +91,11 @@ impl ExposureEvaluator<'_> {
             }
             let input = session.user_input()?;
             let worker_users = loaded.clone();
+            let goal_weights = ranker.goal_weights();
             let work = move || {
                 let side = &worker_users.side;
                 let likes = if live_version.is_some() { &side.held_out_since_live } else { &side.held_out };
-                read_sample(&*input, side, likes, virtual_worker, rows)
+                read_sample(&*input, side, likes, &goal_weights, virtual_worker, rows)
             };
             let (mut sums, users) = session.compute(work).await??;
             if !users.is_empty() && item_numbers.is_empty() {
@@ -182,6 +183,7 @@ fn read_sample(
     input: &dyn UserInput,
     side: &UserSide,
     likes: &AdjacencyMatrix,
+    goal_weights: &[f32],
     virtual_worker: u16,
     rows: Range<usize>,
 ) -> Result<(ExposureSums, Vec<ShownUser>), TrainError> {
@@ -193,9 +195,12 @@ fn read_sample(
     let mut sums = ExposureSums::default();
     let mut users = Vec::new();
     for (&row, id) in sample {
+        let sampled = sample_by_goal(side, row, likes.row(row).0, goal_weights);
+        if sampled.is_empty() {
+            continue;
+        }
         let exposure = input.exposure(virtual_worker, id)?;
-        let liked: BTreeSet<&str> =
-            likes.row(row).0.iter().map(|item| &*side.referenced_items[*item as usize].1).collect();
+        let liked: BTreeSet<&str> = sampled.iter().map(|item| &*side.referenced_items[*item as usize].1).collect();
         let mut listed = BTreeSet::new();
         let mut recommended = BTreeSet::new();
         for like in exposure.likes.iter().filter(|like| liked.contains(&*like.item_id)) {

@@ -1,9 +1,19 @@
 //! The worker's side of item selection: owners count positives, and user workers drop the items below the threshold.
 use super::{item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers};
 use crate::{TrainError, TrainResponse};
+use crate::{plan::DatasetCounts, user_side::UserSide};
 use std::sync::Arc;
 
 impl TrainingSession {
+    /// Returns this worker's share of the counts, before or after the selection.
+    pub(super) fn dataset_counts(&self, side: &UserSide) -> Result<DatasetCounts, TrainError> {
+        let mut counts = side.counts();
+        for (virtual_worker, _) in &side.virtual_workers {
+            counts.accepted_events += self.user_input()?.accepted_events(*virtual_worker)?;
+        }
+        Ok(counts)
+    }
+
     /// Runs the shuffle only to count each item's positives, without initializing model rows.
     pub(super) async fn count_positives(&self) -> Result<TrainResponse, TrainError> {
         let side = self.build_item_side().await?;
@@ -34,7 +44,7 @@ impl TrainingSession {
             WorkerUsers::new(users.side.with_selected_items(&is_selected), &request.assignment)
         };
         let users = self.context.compute.run(work).await?;
-        let counts = users.side.counts();
+        let counts = self.dataset_counts(&users.side)?;
         self.replace_users(Arc::new(users));
         Ok(TrainResponse::Loaded(counts))
     }

@@ -19,8 +19,9 @@ use docent_model::{
     metrics::RankingMetrics,
     reduction_tree::{self, ReductionNode},
 };
+use docent_placement::hash::fingerprint;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -130,7 +131,7 @@ impl TrainingSession {
         if loaded.side.held_out_since_live.entry_count() == 0 {
             return Ok(reduce_sums(zero_sums(&loaded.side)));
         }
-        let comparison = self.prepare_comparison(numbering, &loaded).await?;
+        let comparison = self.prepare_comparison(numbering, &loaded, ranker.goal_weights()).await?;
 
         let baseline = match comparison.score_lists(&ComparedModel::Live { version: live.version }).await {
             Ok(lists) => lists,
@@ -159,11 +160,12 @@ impl TrainingSession {
         &'a self,
         numbering: &ItemNumbering,
         loaded: &'a Arc<WorkerUsers>,
+        goal_weights: Vec<f32>,
     ) -> Result<WorkerComparison<'a>, TrainError> {
         let comparable = self.fetch_comparable_items(numbering).await?;
         let worker_users = loaded.clone();
         let work = move || {
-            let users = sample_users(&worker_users.side, &comparable);
+            let users = sample_users(&worker_users.side, &comparable, &goal_weights);
             (comparable, users)
         };
         let (comparable, users) = self.compute(work).await?;
@@ -249,14 +251,15 @@ impl WorkerComparison<'_> {
 }
 
 /// Samples, in each virtual worker, users who have a comparable held-out positive that is newer than the live version.
-fn sample_users(side: &UserSide, comparable: &ComparableItems) -> Vec<ComparedUser> {
+fn sample_users(side: &UserSide, comparable: &ComparableItems, goal_weights: &[f32]) -> Vec<ComparedUser> {
     let mut users = Vec::new();
     for (virtual_worker, range) in &side.virtual_workers {
         let mut rows: Vec<usize> =
             range.clone().filter(|row| !side.held_out_since_live.row(*row).0.is_empty()).collect();
         rows.sort_unstable_by_key(|row| (side.user_hashes[*row], *row));
         let eligible = rows.into_iter().filter_map(|row| {
-            let mut relevant = sorted_hashes(side, side.held_out_since_live.row(row).0);
+            let likes = sample_by_goal(side, row, side.held_out_since_live.row(row).0, goal_weights);
+            let mut relevant = sorted_hashes(side, &likes);
             relevant.retain(|item| comparable.contains(*item));
             let held_out = sorted_hashes(side, side.held_out.row(row).0);
             (!relevant.is_empty()).then_some(ComparedUser { virtual_worker: *virtual_worker, row, relevant, held_out })
@@ -264,6 +267,25 @@ fn sample_users(side: &UserSide, comparable: &ComparableItems) -> Vec<ComparedUs
         users.extend(eligible.take(MAX_COMPARED_USERS));
     }
     users
+}
+
+/// Keeps each of a user's held-out `likes` with the highest of its events' [goal
+/// weights](EvaluationRanker::goal_weights) as its probability. A comparison on the rest aims at the goal without
+/// weights of its own.
+pub(super) fn sample_by_goal(side: &UserSide, row: usize, likes: &[u32], goal_weights: &[f32]) -> Vec<u32> {
+    let Some(timeline) = side.timelines.users.get(row) else { return likes.to_vec() };
+    let mut dropped = BTreeSet::new();
+    for like in &timeline.held_out {
+        let item_fingerprint = fingerprint(&side.timelines.items[like.item as usize].1);
+        let draw = f32::from((item_fingerprint ^ side.user_hashes[row]) as u16) / 65_536.0;
+        let mut events = timeline.item_events(like, |_| item_fingerprint);
+        if events
+            .all(|event| goal_weights.get(usize::from(event.details.event_type)).is_some_and(|weight| *weight <= draw))
+        {
+            dropped.insert(like.item);
+        }
+    }
+    likes.iter().copied().filter(|item| !dropped.contains(item)).collect()
 }
 
 fn sorted_hashes(side: &UserSide, referenced: &[u32]) -> Vec<ItemHash> {

@@ -347,7 +347,7 @@ impl TrainingSession {
         };
         let users = self.compute(move || WorkerUsers::load_or_reuse(source, &context, &request, &stop)).await??;
 
-        let counts = users.side.counts();
+        let counts = self.dataset_counts(&users.side)?;
         *self.job_state.users.lock() = Some((self.request.clone(), users.clone()));
         *self.state() = SessionState { users: Some(users), ..SessionState::default() };
         Ok(TrainResponse::Loaded(counts))

@@ -122,6 +122,10 @@ impl CollectionPlan {
             self.keep_value("setting anonymity_threshold", old.anonymity_threshold, &mut spec.anonymity_threshold);
             self.keep_value("setting default_keep_days", old.default_keep_days, &mut spec.default_keep_days);
             self.keep_value("setting product_attribute", old.product_attribute, &mut spec.product_attribute);
+            self.keep_value("setting goal", old.goal, &mut spec.goal);
+            self.keep_value("setting users_are_items", old.users_are_items, &mut spec.users_are_items);
+            self.keep_value("setting series", old.series, &mut spec.series);
+            self.keep_value("setting daily_training", old.daily_training, &mut spec.daily_training);
             self.keep_value("setting recommendations", old.recommendations, &mut spec.recommendations);
         }
         // If someone changes the schema after this comparison, the step fails instead of overwriting that.

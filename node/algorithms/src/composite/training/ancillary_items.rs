@@ -3,11 +3,14 @@
 //! Such an item is in far more orders than any product: in the whole shop, in a group of customers, or among its own
 //! buyers. Hiding a best seller is the worse mistake, so an item stays if there is a sign that customers choose it: they
 //! look at it, they order it alone, or it goes with only a part of the catalog.
+//!
+//! Visits have such items too: the pages that everybody passes on the way to others.
 
 use docent_types::context::ContextFeature;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::f64::consts::FRAC_1_SQRT_2;
 
 /// The number of the most ordered items that are examined.
 const MAX_CANDIDATES: usize = 128;
@@ -15,7 +18,7 @@ const MAX_CANDIDATES: usize = 128;
 const MIN_ORDER_SHARE: f64 = 0.02;
 const MIN_BUYERS: usize = 20;
 /// Shares of fewer orders than this say little.
-const MIN_ORDERS: usize = 40;
+const MIN_ORDERS: usize = 20;
 /// The number of items that can stand out together. More than that are the staples of a shop.
 const MAX_OUTLIERS: usize = 4;
 
@@ -45,6 +48,12 @@ const MIN_EXPECTED_PAIRS: f64 = 3.0;
 /// An item accompanies another one if they have this share of the common orders that chance would give them.
 const MIN_LIFT: f64 = 0.125;
 
+/// A page that everybody passes is in this share of the visits with several items, also of those who have seen it
+/// before.
+const MIN_VISIT_SHARE: f64 = 0.25;
+/// It is the last item of at most this share of the visits that it would end by chance.
+const MAX_EXIT_LIFT: f64 = 0.4;
+
 /// The fingerprints of the distinct items of an order, in any order.
 type Order = Vec<u64>;
 
@@ -57,6 +66,8 @@ pub(super) struct SampledCustomer {
     pub(super) viewed: BTreeSet<u64>,
     /// The customer's attributes, and the context of their newest purchase.
     pub(super) groups: BTreeSet<ContextFeature>,
+    /// The visits with several items, oldest first. The items of each are in the order of their first events.
+    pub(super) visits: Vec<Order>,
 }
 
 impl SampledCustomer {
@@ -113,6 +124,42 @@ pub(super) fn find_ancillary_items(customers: &[SampledCustomer], anonymity_thre
     found
 }
 
+/// Returns the fingerprint of each page that visitors only pass, such as a home page, with its share of all visits.
+///
+/// The story of the day is in many visits too, but its readers do not return to it. A favourite ends visits.
+pub(super) fn find_passed_pages(visitors: &[SampledCustomer], anonymity_threshold: usize) -> BTreeMap<u64, f64> {
+    let all_visits: Vec<&Order> = visitors.iter().flat_map(|visitor| &visitor.visits).collect();
+    let item_counts = count_items(&all_visits);
+    let mut found = BTreeMap::new();
+    for (&item, &visit_count) in &item_counts {
+        let visit_share = share(visit_count, all_visits.len());
+        if visit_share < MIN_VISIT_SHARE {
+            continue;
+        }
+        let mut viewer_count = 0;
+        let mut later_visits: Vec<&Order> = Vec::new();
+        for visitor in visitors {
+            if let Some(first) = visitor.visits.iter().position(|visit| visit.contains(&item)) {
+                viewer_count += 1;
+                later_visits.extend(&visitor.visits[first + 1..]);
+            }
+        }
+        let visits: Vec<&Order> = all_visits.iter().copied().filter(|visit| visit.contains(&item)).collect();
+        let exits = visits.iter().filter(|visit| visit.last() == Some(&item)).count();
+        let expected_exits: f64 = visits.iter().map(|visit| share(1, visit.len())).sum();
+        let is_ordered = visitors.iter().any(|visitor| visitor.orders_with(item).next().is_some());
+        if viewer_count >= MIN_BUYERS.max(anonymity_threshold)
+            && !is_ordered
+            && exits as f64 <= MAX_EXIT_LIFT * expected_exits
+            && stands_out(item, &later_visits, MIN_VISIT_SHARE)
+            && accompanies_most_items(item, &visits, visit_share, &item_counts)
+        {
+            found.insert(item, visit_share);
+        }
+    }
+    found
+}
+
 fn share(count: usize, total: usize) -> f64 {
     count as f64 / total.max(1) as f64
 }
@@ -141,13 +188,14 @@ fn stands_out(item: u64, orders: &[&Order], min_share: f64) -> bool {
 }
 
 /// Returns true if an item in `higher` orders would have to be chosen 2.5 times as often as one in `lower` orders, with a
-/// standard error to spare on both sides. Under Zipf's law, the best seller is chosen twice as often as the second.
+/// standard error of their difference to spare. Under Zipf's law, the best seller is chosen twice as often as the
+/// second.
 ///
 /// An item that is chosen at the rate `r` is missing from the share `exp(-r)` of the orders, so the powers of those
 /// shares compare the rates.
 fn is_gap(higher: usize, lower: usize, order_count: usize) -> bool {
-    let without_higher = missing_share(higher, order_count, 1.0);
-    let without_lower = missing_share(lower, order_count, -1.0);
+    let without_higher = missing_share(higher, order_count, FRAC_1_SQRT_2);
+    let without_lower = missing_share(lower, order_count, -FRAC_1_SQRT_2);
     without_higher.powi(2) <= without_lower.powi(5)
 }
 

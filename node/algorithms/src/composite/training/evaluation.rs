@@ -157,6 +157,10 @@ impl EvaluationRanker for CompositeRanker {
         Ok(lists)
     }
 
+    fn goal_weights(&self) -> Vec<f32> {
+        self.event_types.goal_weights()
+    }
+
     fn excluded_items(&self) -> Vec<u32> {
         self.ancillary_items.values().filter_map(|item| item.number).collect()
     }

@@ -23,6 +23,8 @@ pub(super) struct LikeLog {
     earlier: Vec<InitialLikeBucket>,
     /// The time of each later like, with that of the same user's previous like of the item.
     later: Vec<(i64, Option<i64>)>,
+    /// For the catalog, the time of the newest like of any kind, including those that make no trend.
+    last_ms: Option<i64>,
 }
 
 /// The likes in one bucket at the start of the replayed period.
@@ -66,6 +68,7 @@ impl LikeLog {
             self.add_to_bucket(*likes);
         }
         self.later.extend(&other.later);
+        self.last_ms = self.last_ms.max(other.last_ms);
     }
 
     /// Returns the counts at `start_ms`, and after each change. Buckets get no coarser after `end_ms`.
@@ -177,7 +180,7 @@ pub(super) struct LikeLogs {
 
 impl LikeLogs {
     pub(super) fn new(start_ms: i64, items: impl IntoIterator<Item = (u64, LikeLog)>, catalog: &LikeLog) -> LikeLogs {
-        let last_ms = catalog.later.iter().map(|(time_ms, _)| *time_ms).max();
+        let last_ms = catalog.last_ms.filter(|last_ms| *last_ms >= start_ms);
         LikeLogs {
             start_ms,
             items: Mutex::new(items.into_iter().collect()),
@@ -223,14 +226,15 @@ pub(super) fn log_likes(
 ) -> (ByVirtualWorker<LikeLog>, LikeLog) {
     let fingerprints = item_fingerprints(timelines);
     let mut logs = vec![LikeLog::default(); fingerprints.len()];
+    let mut catalog = LikeLog::default();
     for user in timelines.users.iter() {
         for positive in user.all_positives() {
+            catalog.last_ms = catalog.last_ms.max(Some(positive.last_ts_ms));
             let events = user.item_events(positive, |positive| fingerprints[positive.item as usize]);
-            let counted = events.filter(|event| event_types.of(event).counts_as_popular);
+            let counted = events.filter(|event| event_types.of(event).makes_trends && !event.details.is_recommended);
             logs[positive.item as usize].add_user(counted.map(|event| event.timestamp_ms), start_ms);
         }
     }
-    let mut catalog = LikeLog::default();
     for log in &logs {
         catalog.merge(log);
     }

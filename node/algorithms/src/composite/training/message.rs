@@ -102,6 +102,8 @@ pub enum CompositeBlob {
     UnlikedItems(u16),
     /// Built by a user worker on request: the time of its users' newest like, and how many likes are purchases.
     LikeSummary,
+    /// Built by a user worker on request: its users' likes by week, event type and outcome.
+    LikesByType,
     /// Built by a user worker on request: some items whose lists of similar items are to be measured.
     SimilaritySample,
     /// Built by a user worker on request: how many of its users like each item, in training and in the holdout.

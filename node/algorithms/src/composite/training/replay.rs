@@ -92,7 +92,9 @@ struct SelectedUser {
 
 impl SelectedUser {
     fn is_listed(&self, event: &TimelineEvent) -> bool {
-        self.listed_likes.contains(&(event.item, event.timestamp_ms))
+        // The purchase that follows a click was chosen from the same list.
+        let since_ms = if event.details.is_recommended { i64::MIN } else { event.timestamp_ms };
+        self.listed_likes.range((event.item, since_ms)..=(event.item, event.timestamp_ms)).next().is_some()
     }
 }
 
@@ -440,6 +442,12 @@ impl Replayer {
         if next.is_empty() {
             return Ok(Vec::new());
         }
+        let mut best_goal_weight: f32 = 0.0;
+        for like in &mut next {
+            let goal_weight = self.event_types.goal_weight_of(&like.event, future);
+            like.relevance *= goal_weight;
+            best_goal_weight = best_goal_weight.max(goal_weight);
+        }
         let now_ms = future[0].timestamp_ms;
         let history_start_ms = match chosen.history_start {
             0 => i64::MIN,
@@ -457,7 +465,9 @@ impl Replayer {
         {
             point.whole_holdout = Some(GroundTruth::whole_holdout(user, known));
         }
-        point.request = Some(self.describe_request(selected.row, known, chosen, past, &next));
+        let mut request = self.describe_request(selected.row, known, chosen, past, &next);
+        request.weight *= best_goal_weight;
+        point.request = Some(request);
         let mut points = vec![point];
         if let Some((query, likes)) = with_context {
             points.push(ReplayPoint::new(
@@ -539,8 +549,9 @@ impl Replayer {
         for item in &clicked.items {
             let Some(number) = known.get(&item.item_id).and_then(|found| found.number) else { continue };
             shown.insert(number, item.position);
-            if clicks.iter().any(|click| *user.item_id(click.item) == item.item_id) {
-                ground_truth.known.push(Hit { position: item.position, ..Hit::new(number) });
+            if let Some(click) = clicks.iter().find(|click| *user.item_id(click.item) == item.item_id) {
+                let relevance = self.event_types.goal_weight_of(click, &selected.events.all);
+                ground_truth.known.push(Hit { position: item.position, relevance, ..Hit::new(number) });
                 ground_truth.count += 1;
             }
         }

@@ -5,6 +5,7 @@ mod imported_ranker;
 mod imported_vectors;
 mod incremental;
 mod order_sample;
+mod recent_likes;
 mod sequence;
 mod similarity_evaluation;
 mod unliked_items;
@@ -26,7 +27,7 @@ use crate::channels::imported::channel::ImportedChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
-use crate::channels::{CatalogStatistics, Channel, EventTypeTable, SearchLimits};
+use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
 use crate::part::{ChannelSections, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
@@ -214,7 +215,7 @@ impl CompositeWorker {
         let users = self.session.users()?;
         let needs_daily_likes = self.needs_daily_likes()?;
         let replay_start_ms = self.replay_start_ms();
-        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
+        let event_types = self.pull_event_types().await?;
         let results = self.results.clone();
         let scratch = self.session.scratch_space();
         let work = move || {
@@ -470,7 +471,7 @@ impl CompositeWorker {
             evaluation: self.session.prepare_evaluation(numbering, users_max).await?,
             input: self.session.user_input()?,
             shown_lists,
-            event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
+            event_types: self.pull_event_types().await?,
             ancillary_items: self.pull_ancillary_items().await?.iter().map(|id| fingerprint(id)).collect(),
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
             uses_imported_vectors: self.do_vectors_predate_holdout(),
@@ -642,6 +643,10 @@ impl WorkerTrainer for CompositeWorker {
         let bytes: Bytes = match blob {
             CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
             CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
+            CompositeBlob::LikesByType => {
+                self.count_likes_by_type().await?;
+                self.load_blob(blob).await?
+            }
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             CompositeBlob::ParentSequenceGlobal => self.parent_sequence_global().await?,
@@ -651,11 +656,11 @@ impl WorkerTrainer for CompositeWorker {
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+        let event_types = self.pull_event_types().await?;
         let ancillary_items = Arc::new(RemoteOwners(&self.session).look_up(self.pull_ancillary_items().await?).await?);
         let results = self.results.lock();
         let model = results.model.clone().ok_or_else(too_early)?;
         let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;
-        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         Ok(Arc::new(CompositeRanker { model, rankers, event_types, ancillary_items, is_for_live_comparison: false }))
     }
 

@@ -16,6 +16,9 @@ pub(super) fn warnings(report: &ExposureReport) -> Vec<DataQualityWarning> {
         found.push(warning("exposure_incomplete", message, "try again, and look for the shard in `docent status`"));
     }
     found.extend(report.current_day.as_ref().filter(|day| day.is_narrow).map(narrow_lists));
+    for problem in &report.problems {
+        found.push(warning(problem.kind.name(), problem.message.clone(), problem.kind.fix()));
+    }
     found.extend(report.bursts.iter().map(suspected_burst));
     found
 }

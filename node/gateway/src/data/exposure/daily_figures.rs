@@ -106,7 +106,16 @@ mod tests {
         let mut sums = BTreeMap::new();
         for (day, histogram) in (0..).zip(histograms) {
             let items_by_showings = histogram.iter().copied().collect();
-            sums.insert(day, DaySummary { items_by_showings, clicks: 10, new_item_showings: 50, catalog_items });
+            sums.insert(
+                day,
+                DaySummary {
+                    items_by_showings,
+                    clicks: 10,
+                    new_item_showings: 50,
+                    catalog_items,
+                    ..Default::default()
+                },
+            );
         }
         from_sums(&sums)
     }

@@ -222,6 +222,7 @@ fn settings_of_a_job() -> TrainSettings {
 
 pub(crate) fn job() -> TrainingJob {
     TrainingJob {
+        is_daily: false,
         id: 7,
         state: JobState::Running,
         settings: settings_of_a_job(),

@@ -64,7 +64,7 @@ pub(super) fn first_allowed(ranking: &[Vec<ScoredItem>], search: &RetrievalReque
 fn add_exposure(table: &ItemTable) {
     let shown = ExposureEvent { item: 0, time_ms: 0, is_impression: true, recommendation: 0, position: 1, session: 0 };
     let events = [shown, ExposureEvent { is_impression: false, ..shown }, ExposureEvent { item: 1, ..shown }];
-    let mut user = UserExposureCounts::new(&events, &[], true, 0, &mut |_| 0);
+    let mut user = UserExposureCounts::new(&events, Vec::new(), &[], true, 0, &mut |_| 0);
     for (_, counts) in &user.items {
         user.catalog.add_times(counts, 100);
     }

@@ -6,11 +6,12 @@
 use super::CompositeWorker;
 use crate::channels::EventTypeTable;
 use crate::channels::orders::group_into_orders;
-use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items};
+use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items, find_passed_pages};
 use crate::composite::training::message::{CompositeBlob, StatisticsReport, chief_worker};
 use crate::composite::training::timeline::TimelineView;
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
+use docent_train::timeline::TimelineEvent;
 use docent_train::{TrainError, TrainResponse, wire};
 use docent_types::ancillary::{SAMPLED_ORDERS_METRIC, share_metric};
 use docent_types::product::product_id_for_value;
@@ -23,6 +24,8 @@ const MAX_CUSTOMERS: usize = 256;
 const MAX_LINES: usize = 8_192;
 /// Only a customer's newest orders are sampled, so that a few wholesalers cannot decide the result.
 const MAX_ORDERS_PER_CUSTOMER: usize = 12;
+/// The number of users whose visits are sampled, 4,096 in total.
+const MAX_VISITORS: usize = 64;
 /// A larger order is left out.
 const MAX_ORDER_ITEMS: usize = 128;
 /// The number of a customer's attributes and context features that can define a group.
@@ -35,6 +38,8 @@ struct OrderSample {
     /// The ids of the ordered items, by fingerprint.
     item_ids: BTreeMap<u64, String>,
     line_count: usize,
+    /// The number of users whose visits were read.
+    visitor_count: usize,
 }
 
 impl OrderSample {
@@ -42,23 +47,30 @@ impl OrderSample {
         self.customers.len() >= MAX_CUSTOMERS || self.line_count >= MAX_LINES
     }
 
-    /// Adds a user who has bought anything. Held-out events count too, since the result serves the refitted version.
+    /// Adds a user who has orders or visits. Held-out events count too, since the result serves the refitted version.
     fn add_user(&mut self, user: TimelineView<'_>, event_types: &EventTypeTable) {
         let mut purchases = Vec::new();
-        let mut viewed_items = Vec::new();
+        let mut views = Vec::new();
         for positive in user.timeline.all_positives() {
             for event in user.timeline.item_events(positive, |positive| fingerprint(user.item_id(positive.item))) {
                 if event_types.of(&event).is_purchase {
                     purchases.push(event);
                 } else {
-                    viewed_items.push(event.item);
+                    views.push(event);
                 }
             }
         }
-        let Some(newest) = purchases.iter().max_by_key(|event| event.timestamp_ms) else { return };
+        let mut viewed_items = Vec::from_iter(views.iter().map(|event| event.item));
+        let visits = self.sample_visits(user, views);
+        let Some(newest) = purchases.iter().max_by_key(|event| event.timestamp_ms) else {
+            if !visits.is_empty() {
+                self.customers.push(SampledCustomer { visits, ..SampledCustomer::default() });
+            }
+            return;
+        };
         let context = user.encoded_context(newest.details, None);
         let groups = user.attributes().iter().chain(&context.features).take(MAX_GROUPS_PER_CUSTOMER).copied().collect();
-        let mut customer = SampledCustomer { groups, ..SampledCustomer::default() };
+        let mut customer = SampledCustomer { groups, visits, ..SampledCustomer::default() };
         viewed_items.sort_unstable();
 
         let mut orders = Vec::from_iter(group_into_orders(purchases, |event| Some(event.item)));
@@ -79,6 +91,37 @@ impl OrderSample {
             customer.orders.push(order);
         }
         self.customers.push(customer);
+    }
+
+    /// Returns the newest of a user's visits that have several items, unless enough users have been sampled.
+    fn sample_visits(&mut self, user: TimelineView<'_>, mut views: Vec<TimelineEvent>) -> Vec<Vec<u64>> {
+        if views.len() < 2 || user.timeline.is_unproven() || self.visitor_count >= MAX_VISITORS {
+            return Vec::new();
+        }
+        self.visitor_count += 1;
+        // What Docent puts first is opened first, which must not make it look like a home page.
+        views.retain(|event| !event.details.is_recommended);
+        views.sort_by_key(|event| event.timestamp_ms);
+        let mut visits = Vec::new();
+        for events in
+            views.chunk_by(|a, b| !b.moment().starts_visit_after(a.moment())).rev().take(MAX_ORDERS_PER_CUSTOMER)
+        {
+            if events.len() > MAX_ORDER_ITEMS || !events.is_sorted_by(|a, b| a.timestamp_ms < b.timestamp_ms) {
+                continue;
+            }
+            let mut visit = Vec::new();
+            for id in events.iter().map(|event| user.item_id(event.item)) {
+                let item_fingerprint = fingerprint(id);
+                if !visit.contains(&item_fingerprint) {
+                    self.item_ids.entry(item_fingerprint).or_insert_with(|| id.to_string());
+                    visit.push(item_fingerprint);
+                }
+            }
+            if visit.len() > 1 {
+                visits.insert(0, visit);
+            }
+        }
+        visits
     }
 }
 
@@ -107,7 +150,8 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    /// Pulls the samples of all user workers, and responds with the metrics that name the ancillary items.
+    /// Pulls the samples of all user workers, and responds with the metrics that name the ancillary items and
+    /// count the recent likes.
     pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
         let input = self.session.item_input()?;
         let schema = input.schema();
@@ -119,6 +163,7 @@ impl CompositeWorker {
             (ids, report.0) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
         }
 
+        report.0.extend(self.pull_recent_likes().await?.metrics(&schema));
         // The schema overrides the job in either direction.
         for (name, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| !**is_ancillary) {
             let product = product_id_for_value(name);
@@ -138,14 +183,18 @@ impl CompositeWorker {
 
 /// Returns the ids of the ancillary items, and the metrics that report them.
 fn find_in_samples(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> (Vec<String>, BTreeMap<String, f64>) {
-    let customers: Vec<SampledCustomer> = samples.iter_mut().flat_map(|sample| sample.customers.drain(..)).collect();
+    let mut customers: Vec<SampledCustomer> =
+        samples.iter_mut().flat_map(|sample| sample.customers.drain(..)).collect();
     let order_count: usize = customers.iter().map(|customer| customer.orders.len()).sum();
     let mut metrics = BTreeMap::new();
     if order_count > 0 {
         metrics.insert(SAMPLED_ORDERS_METRIC.to_owned(), order_count as f64);
     }
     let mut ids = Vec::new();
-    for (item, order_share) in find_ancillary_items(&customers, anonymity_threshold as usize) {
+    let mut found = find_passed_pages(&customers, anonymity_threshold as usize);
+    customers.retain(|customer| !customer.orders.is_empty());
+    found.extend(find_ancillary_items(&customers, anonymity_threshold as usize));
+    for (item, order_share) in found {
         if let Some(id) = samples.iter().find_map(|sample| sample.item_ids.get(&item)) {
             metrics.insert(share_metric(id), order_share);
             ids.push(id.clone());

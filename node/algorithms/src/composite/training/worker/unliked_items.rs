@@ -57,6 +57,10 @@ impl CompositeWorker {
                 for like in &user.timeline.trained {
                     summary.last_ms = summary.last_ms.max(Some(like.last_ts_ms));
                     for event in user.timeline.item_events(like, |like| fingerprint(user.item_id(like.item))) {
+                        // Clicks on Docent's own lists do not show how users browse the catalog.
+                        if event.details.is_recommended && !event_types.of(&event).is_purchase {
+                            continue;
+                        }
                         summary.events += 1;
                         summary.purchases += u64::from(event_types.of(&event).is_purchase);
                     }

@@ -46,6 +46,8 @@ const KINDS: Record<ProblemKind, KindDescription> = {
   backup_failed: { title: "The last scheduled backup failed", severity: "warning" },
   backup_overdue: { title: "A backup is overdue", severity: "warning" },
   model_load_failed: { title: "A node cannot serve the live model", severity: "danger", link: MODELS_LINK },
+  first_place_taken: { title: "One item is first in most lists", severity: "warning", link: DATA_LINK },
+  goal_declined: { title: "Lists reach the goal less often", severity: "warning", link: MODELS_LINK },
   held_back: { title: "A new model was held back", severity: "accent", link: MODELS_LINK },
   at_limit: { title: "A node has reached a limit", severity: "warning" },
   undeclared_types: { title: "Some events have an unknown type", severity: "warning", link: SCHEMA_LINK },

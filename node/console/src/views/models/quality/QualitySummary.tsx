@@ -28,6 +28,7 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
   if (headline) {
     bars.push({ label: capitalize(headline.baseline.description), value: headline.baseline.value });
   }
+  const goal = model.comparison?.split("; ").find((note) => note.startsWith("goal: "));
   const users = quality.users == null ? "users" : pluralize(quality.users, "user");
   return (
     <div className="stack tight">
@@ -37,6 +38,7 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
       </div>
       <BarList bars={bars} formatValue={formatMetric} />
       {headline && <p className="small">Difference: {describeGain(headline)}</p>}
+      {goal && <p className="small">{capitalize(goal)}</p>}
       {headline?.warnings.map((warning) => (
         <Notice key={warning} tone="warning">
           <ApiText text={warning} />

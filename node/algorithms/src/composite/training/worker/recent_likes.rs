@@ -1,0 +1,163 @@
+//! Counts the recent likes of each event type, from which the goal and the weights of weaker events follow.
+//!
+//! Held-out likes count too, because the result serves the refitted version. All sums are integers, so every worker
+//! reaches the same result.
+
+use super::CompositeWorker;
+use crate::channels::EventTypeTable;
+use crate::composite::training::message::CompositeBlob;
+use docent_placement::hash::fingerprint;
+use docent_train::timeline::UserTimelines;
+use docent_train::{TrainError, wire};
+use docent_types::goal::{EventRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
+use docent_types::schema::Schema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const WEEK_MS: i64 = 7 * 86_400_000;
+/// The recent likes are those of the newest weeks with any: at least this many weeks, and the next number of likes.
+const MIN_RECENT_WEEKS: usize = 5;
+const MIN_RECENT_LIKES: u64 = 20_000;
+/// An event that never leads to the goal still says a little about its user's taste.
+const MIN_GOAL_WEIGHT: f32 = 0.05;
+
+/// The key by which likes are counted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct LikeGroup {
+    week: i64,
+    /// The index among the schema's types.
+    event_type: u8,
+    /// The strongest outcome among the same user's likes of the same item.
+    outcome: OutcomeLevel,
+}
+
+type GroupCounts = BTreeMap<LikeGroup, u64>;
+
+fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
+    let levels = Vec::from_iter(schema.types.keys().map(|name| schema.outcome_level(name)));
+    let mut counts = GroupCounts::new();
+    let mut events = Vec::new();
+    for user in timelines.users.iter().filter(|user| !user.is_unproven()) {
+        for positive in user.all_positives() {
+            events.clear();
+            events.extend(user.item_events(positive, |like| fingerprint(&timelines.items[like.item as usize].1)));
+            let outcomes = events.iter().filter_map(|event| levels.get(usize::from(event.details.event_type)));
+            let Some(&outcome) = outcomes.max() else { continue };
+            // A user counts once for an item and a type, with the newest such like.
+            events.reverse();
+            events.sort_by_key(|event| event.details.event_type);
+            events.dedup_by_key(|event| event.details.event_type);
+            for event in &events {
+                let week = event.timestamp_ms.div_euclid(WEEK_MS);
+                *counts.entry(LikeGroup { week, event_type: event.details.event_type, outcome }).or_default() += 1;
+            }
+        }
+    }
+    counts
+}
+
+/// The recent likes of all users.
+pub(super) struct RecentLikes(Vec<(LikeGroup, u64)>);
+
+impl RecentLikes {
+    fn select(all: GroupCounts) -> RecentLikes {
+        let newest_first = Vec::from_iter(all.into_iter().rev());
+        let mut recent = Vec::new();
+        let mut like_count = 0;
+        for (week_count, week) in newest_first.chunk_by(|a, b| a.0.week == b.0.week).enumerate() {
+            if week_count >= MIN_RECENT_WEEKS && like_count >= MIN_RECENT_LIKES {
+                break;
+            }
+            like_count += week.iter().map(|(_, count)| count).sum::<u64>();
+            recent.extend(week);
+        }
+        RecentLikes(recent)
+    }
+
+    /// Returns, by the name of their type, the numbers of the likes whose outcome was at least `min_outcome`.
+    fn by_type<'a>(&self, schema: &'a Schema, min_outcome: OutcomeLevel) -> BTreeMap<&'a str, u64> {
+        let names = Vec::from_iter(schema.types.keys());
+        let mut counts = BTreeMap::new();
+        for (group, count) in self.0.iter().filter(|(group, _)| group.outcome >= min_outcome) {
+            if let Some(name) = names.get(usize::from(group.event_type)) {
+                *counts.entry(name.as_str()).or_default() += count;
+            }
+        }
+        counts
+    }
+
+    pub(super) fn metrics(&self, schema: &Schema) -> impl Iterator<Item = (String, f64)> {
+        let counts = self.by_type(schema, OutcomeLevel::Engagement).into_iter();
+        counts.map(|(name, count)| (format!("{RECENT_LIKES_METRIC_PREFIX}{name}"), count as f64))
+    }
+
+    /// Returns the schema's types, each weighted by the share of its likes that led to the goal.
+    fn event_types(&self, schema: &Schema) -> EventTypeTable {
+        let likes = self.by_type(schema, OutcomeLevel::Engagement);
+        let roles = EventRoles::new(schema, &likes);
+        let converted = self.by_type(schema, roles.goal_level);
+        let mut table = EventTypeTable::new(schema);
+        for (name, traits) in schema.types.keys().zip(table.iter_mut()) {
+            traits.makes_trends &= roles.makes_trends(name);
+            if !converted.is_empty() && !roles.is_goal(schema, name) {
+                let share =
+                    converted.get(name.as_str()).map_or(0.0, |count| *count as f32 / likes[name.as_str()] as f32);
+                traits.goal_weight = share.max(MIN_GOAL_WEIGHT);
+            }
+        }
+        table
+    }
+}
+
+impl CompositeWorker {
+    /// Builds [`CompositeBlob::LikesByType`], unless an earlier request has.
+    pub(super) async fn count_likes_by_type(&self) -> Result<(), TrainError> {
+        let users = self.session.users()?;
+        let schema = self.session.item_input()?.schema();
+        let results = self.results.clone();
+        let work = move || {
+            let is_counted = results.lock().blobs.contains_key(&CompositeBlob::LikesByType);
+            if !is_counted {
+                let encoded = wire::encode(&count_likes(&users.side.timelines, &schema));
+                results.lock().blobs.insert(CompositeBlob::LikesByType, encoded.into());
+            }
+        };
+        self.session.compute(work).await
+    }
+
+    pub(super) async fn pull_recent_likes(&self) -> Result<RecentLikes, TrainError> {
+        let mut all = GroupCounts::new();
+        for node in self.session.request.assignment.user_nodes() {
+            for (group, count) in self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await? {
+                *all.entry(group).or_default() += count;
+            }
+        }
+        Ok(RecentLikes::select(all))
+    }
+
+    /// Returns the event types with the roles that the likes of all users give them.
+    pub(super) async fn pull_event_types(&self) -> Result<EventTypeTable, TrainError> {
+        Ok(self.pull_recent_likes().await?.event_types(&self.session.item_input()?.schema()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weaker_event_counts_as_often_as_it_has_lately_led_to_the_goal() {
+        let schema = Schema::default();
+        let index = |name: &str| schema.types.keys().position(|declared| declared == name).unwrap();
+        let group = |week, name, outcome| LikeGroup { week, event_type: index(name) as u8, outcome };
+        let mut counts = GroupCounts::from([(group(0, "view", OutcomeLevel::Purchase), 1_000_000)]);
+        for week in 1..=5 {
+            counts.insert(group(week, "purchase", OutcomeLevel::Purchase), 1_000);
+            counts.insert(group(week, "view", OutcomeLevel::Purchase), 1_000);
+            counts.insert(group(week, "view", OutcomeLevel::Engagement), 3_000);
+            counts.insert(group(week, "click", OutcomeLevel::Engagement), 3_000);
+        }
+        let weights = RecentLikes::select(counts).event_types(&schema).goal_weights();
+        assert_eq!(["purchase", "view", "click"].map(|name| weights[index(name)]), [1.0, 0.25, MIN_GOAL_WEIGHT]);
+    }
+}

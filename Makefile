@@ -203,8 +203,11 @@ test-openapi-boundaries: test-binary ## A part of `make test`: a node and its Op
 	[ -d target/jsonschema-rs ] || .ci/pip target/jsonschema-rs $(JSONSCHEMA_RS)
 	PYTHONPATH=target/jsonschema-rs python3 -B chaos-tests/openapi/boundaries.py target/debug/docent
 
-quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
-	target/release/docent-bench quality $(ARGS)
+quality: programs ## The default model on the questions of a shop, beside simple baselines; under an hour. ARGS=--help
+	status=0
+	target/release/docent-bench quality $(ARGS) || status=1
+	$(if $(ARGS),,BINARIES=target/release bench/run more-data || status=1)
+	exit $$status
 
 .PHONY: ablation
 ablation: programs ## What quality loses without each scoring term and optional channel; takes hours in full. ARGS=--help

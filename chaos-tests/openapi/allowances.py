@@ -52,6 +52,8 @@ ALLOWANCES = [
     Allowance(COMPARISON, r"^refund_types\[", r"cannot be both a purchase and a refund$"),
     Allowance(COMPARISON, r"^types\.", r"with MIN below MAX$|outside the scale|must not be greater than likes_from"),
     Allowance(COMPARISON, r"^features\.", r"is not a declared item attribute|^a feature cannot group items by"),
+    Allowance(COMPARISON, r"^goal$", r"is not a positive event type$"),
+    Allowance(COMPARISON, r"^series$", r"^series must name two attributes of items"),
     Allowance(COMPARISON, r"^product_attribute$", r"^the product attribute .* has the type"),
     Allowance(COMPARISON, r"^collector$", r"differ only in case or punctuation"),
     Allowance(COMPARISON, r"^data$", r"^data has \d+ bytes, but this chunk of the file must have"),

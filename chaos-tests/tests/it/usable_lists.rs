@@ -33,7 +33,7 @@ pub(crate) fn import(cluster: &TestCluster, header: &str, lines: &[String]) -> S
     printed
 }
 
-/// Trains this version, waits until it serves, and returns the job's summary.
+/// Trains a model, waits until it serves under the number `version`, and returns the job's summary.
 pub(crate) fn train(cluster: &TestCluster, version: u64) -> String {
     let summary = cluster.run_cli(&["train", "--dim", "8", "--force", "--wait"]).unwrap();
     eventually("the model serves", || {

@@ -14,7 +14,7 @@ pub const PREVIEW_EVENTS: usize = 10_000;
 /// The minimum number of values that justify a warning that none reaches the top of the scale.
 const MIN_VALUES_FOR_SCALE_WARNING: usize = 10;
 
-/// The event types whose values are taken for how much of the item the user has consumed.
+/// For these event types, an import reads values as plays, time spent or the share watched.
 const CONSUMPTION_TYPES: [&str; 5] = [INTERACTION, "listen", "play", "stream", "watch"];
 /// Values are shares if some have fractions and nine in ten are below this. Looped videos exceed their length.
 const MAX_USUAL_SHARE: f32 = 3.0;

@@ -91,7 +91,7 @@ pub struct EventRoles {
 }
 
 impl Default for EventRoles {
-    /// Returns the roles while no job has counted any likes.
+    /// Until a job has counted the likes, purchases are the goal and every event type makes trends.
     fn default() -> EventRoles {
         EventRoles { goal_level: OutcomeLevel::Purchase, trend_types: None }
     }

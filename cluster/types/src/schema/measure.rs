@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Whoever leaves an item before this share of it has not liked it.
 const MIN_LIKED_SHARE: f32 = 0.15;
 
-/// What the values of an event type measure.
+/// Whether an event type's values are quantities, such as plays, or shares of the item's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ValueMeasure {

@@ -101,7 +101,8 @@ impl ModelComparison {
         let has_lower_ndcg =
             self.baseline_ndcg - self.candidate_ndcg > SIGNIFICANCE_STANDARD_ERRORS * self.standard_error;
         let is_explained =
-            self.exposure.explains_loss(ExposureBaseline::LiveVersion, self.candidate_ndcg, self.baseline_ndcg);
+            self.exposure.explains_loss(ExposureBaseline::LiveVersion, self.candidate_ndcg, self.baseline_ndcg)
+                || self.exposure.is_tie_at_chance();
         (has_lower_ndcg && !is_explained) || self.exposure.is_worse()
     }
 

@@ -92,10 +92,26 @@ impl ExposureComparison {
     /// Returns true if exposure can explain that `ndcg` is below `baseline_ndcg`.
     pub(super) fn explains_loss(&self, baseline: ExposureBaseline, ndcg: f64, baseline_ndcg: f64) -> bool {
         let is_tolerated = ndcg > baseline_ndcg * (1.0 - self.listed_share * baseline.tolerated_ndcg_loss());
-        let orders_well = self.users >= MIN_COMPARED_USERS
-            && self.auc - SIGNIFICANCE_STANDARD_ERRORS * self.auc_standard_error > RANDOM_AUC
-            && self.auc + self.margin() >= self.baseline_auc;
-        is_tolerated || (orders_well && self.listed_share >= DECISIVE_LISTED_SHARE)
+        is_tolerated || (self.matches_baseline() && self.beats_chance(self.auc))
+    }
+
+    /// Returns true if the new version orders the shown items as well as a baseline that is no better than chance.
+    ///
+    /// The items of one list may be so alike that no model can order them. Asking a new version to beat chance would
+    /// then keep the live one for ever.
+    pub(super) fn is_tie_at_chance(&self) -> bool {
+        self.matches_baseline() && !self.beats_chance(self.baseline_auc)
+    }
+
+    /// Returns true if enough likes came from lists, and the new version orders those as well as the baseline.
+    fn matches_baseline(&self) -> bool {
+        self.listed_share >= DECISIVE_LISTED_SHARE
+            && self.users >= MIN_COMPARED_USERS
+            && self.auc + self.margin() >= self.baseline_auc
+    }
+
+    fn beats_chance(&self, auc: f64) -> bool {
+        auc - SIGNIFICANCE_STANDARD_ERRORS * self.auc_standard_error > RANDOM_AUC
     }
 
     /// Describes how the two models order the shown items, if enough users had lists.
@@ -145,5 +161,11 @@ mod tests {
     fn a_significant_but_trivial_loss_is_not_worse() {
         assert!(!compared(0.58, 0.6).is_worse());
         assert!(compared(0.5, 0.6).is_worse());
+    }
+
+    #[test]
+    fn a_version_need_not_beat_chance_where_the_live_one_does_not() {
+        assert!(compared(0.5, 0.505).is_tie_at_chance());
+        assert!(!compared(0.505, 0.512).is_tie_at_chance());
     }
 }

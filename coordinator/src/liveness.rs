@@ -6,7 +6,7 @@
 use crate::moves::MovePlanCache;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::admission::CertificateStatus;
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionState, StoredBytes};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
 use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{CollectionId, Keyspace, NodeId, ReplicaId, ShardId};
@@ -41,7 +41,7 @@ pub struct LivenessTracker {
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
     /// The bytes of each shard whose collection has a limit on them.
-    stored_bytes: BTreeMap<ShardId, u64>,
+    stored_bytes: BTreeMap<ShardId, StoredBytes>,
     /// The collections of which any shard has reported events or items to this leader.
     collections_with_data: BTreeSet<CollectionId>,
     catalog_empty_since: BTreeMap<CollectionId, Duration>,
@@ -207,12 +207,12 @@ impl LivenessTracker {
         self.shard_sizes.get(&shard).copied()
     }
 
-    pub(crate) fn record_stored_bytes(&mut self, sizes: Vec<(ShardId, u64)>) {
+    pub(crate) fn record_stored_bytes(&mut self, sizes: Vec<(ShardId, StoredBytes)>) {
         self.stored_bytes.extend(sizes);
     }
 
     /// Returns the bytes of a shard, if its leader has reported them.
-    pub(crate) fn stored_bytes(&self, shard: ShardId) -> Option<u64> {
+    pub(crate) fn stored_bytes(&self, shard: ShardId) -> Option<StoredBytes> {
         self.stored_bytes.get(&shard).copied()
     }
 

@@ -6,11 +6,10 @@
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
     CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_live_version,
-    expired_uploads, expired_versions, history_limit, is_deletion_due, is_job_finished,
+    expired_uploads, expired_versions, history_limit, is_job_finished, next_deletion_command,
 };
-use crate::moves;
 use crate::planner_policy::PlannerPolicy;
-use crate::splits;
+use crate::{moves, splits};
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::model_import::ModelUploadChange;
@@ -57,8 +56,8 @@ pub fn next_commands(
             due.extend(crate::storage_limits::due_command(collection, liveness));
             let commands = plan_training(policy, state, collection, liveness, time);
             due.extend(commands.into_iter().map(|command| command.in_collection(collection.id)));
-        } else if is_deletion_due(collection, time.wall_ms) {
-            due.push(CoordinatorCommand::DeleteCollection { id: collection.id, now_ms: time.wall_ms });
+        } else {
+            due.extend(next_deletion_command(metadata, collection, time.wall_ms));
         }
     }
     due

@@ -5,7 +5,7 @@ use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits::split_advice;
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionPhase, CollectionState};
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -66,8 +66,10 @@ fn collection_problems(
         problems.extend(slow_move_problem(policy, shard, liveness, now));
         problems.extend(stalled_split_problem(metadata, shard, liveness));
     }
-    if collection.dropped.is_some() {
-        return problems;
+    match collection.phase() {
+        CollectionPhase::Active => {}
+        CollectionPhase::Restoring => problems.push(unfinished_restore_problem()),
+        CollectionPhase::Dropped | CollectionPhase::Deleting => return problems,
     }
     problems.extend(empty_catalog_problem(policy, liveness.time_with_empty_catalog(collection.id, now)));
     problems.extend(model_problems(state, collection));
@@ -77,6 +79,17 @@ fn collection_problems(
         problems.extend(split_advice(policy, collection, liveness, keyspace));
     }
     problems
+}
+
+fn unfinished_restore_problem() -> HealthProblem {
+    let message = "a restore has not finished: no model is live, and shards that lack records accept no requests";
+    HealthProblem {
+        kind: HealthProblemKind::RestoreUnfinished,
+        shard: None,
+        member: None,
+        message: message.to_owned(),
+        collection: None,
+    }
 }
 
 /// Names the collection in a problem's field, in its message, and in the commands that the message suggests.

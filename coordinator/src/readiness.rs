@@ -24,7 +24,7 @@ fn not_ready_reason(group: &RaftGroup, max_lag_ms: u64) -> Option<&'static str> 
     if !is_local_voter(&status) {
         return Some("not a voter yet; waiting for the other coordinators");
     }
-    if group.millis_since_leader_contact().is_none_or(|elapsed_ms| elapsed_ms > max_lag_ms) {
+    if group.staleness_ms().is_none_or(|elapsed_ms| elapsed_ms > max_lag_ms) {
         return Some("the coordinators have no leader, or this one has not caught up with it");
     }
     // Until the change is complete, the majority of the previous voters is needed too, and one of them is gone.

@@ -1199,13 +1199,13 @@ pub struct Collection {
     /// A number that is never reused. The names of its shards end with it, as in `users/0@7`, unless it is 0.
     #[prost(uint32, tag = "2")]
     pub id: u32,
-    /// `active` or `dropped`.
+    /// `active`, `restoring` or `dropped`.
     #[prost(string, tag = "3")]
     pub state: ::prost::alloc::string::String,
     /// 0 for `default`.
     #[prost(int64, tag = "4")]
     pub created_ms: i64,
-    /// If it is dropped, the time at which it is deleted for good.
+    /// If it is dropped, the time at which it is deleted for good. Absent after a recovery, which suspends that.
     #[prost(int64, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete_at_ms: ::core::option::Option<i64>,
@@ -1276,7 +1276,7 @@ pub struct CreateCollectionRequest {
     pub user_shards: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "4")]
     pub item_shards: ::core::option::Option<u32>,
-    /// Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: the name.
+    /// Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: an unused one.
     #[prost(string, optional, tag = "5")]
     pub pseudonym_scope: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1471,8 +1471,8 @@ pub struct HealthProblem {
     /// One of `no_writes`, `under_replicated`, `replica_lagging`, `member_down`, `slow_move`, `split_stalled`,
     /// `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `certificate_overdue`,
     /// `secret_rotation`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`,
-    /// `upgrade_not_finalized`, `empty_catalog`, `first_place_taken`, `goal_declined`, `coordinators_unreachable` and
-    /// `coordinators_foreign`.
+    /// `upgrade_not_finalized`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`,
+    /// `coordinators_unreachable` and `coordinators_foreign`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The affected shard. Empty if the problem does not concern a shard.
@@ -3291,6 +3291,27 @@ pub struct Placement {
     /// True if the caller's key belongs to the collection, and not to the cluster.
     #[prost(bool, tag = "15")]
     pub is_collection_key: bool,
+    /// The other collections with the same pseudonym scope that may have erasures or opt-outs, including dropped and
+    /// deleted ones. Empty for a collection's key.
+    #[prost(message, repeated, tag = "16")]
+    pub related_collections: ::prost::alloc::vec::Vec<RelatedCollection>,
+    /// The names of the collections that are dropped and not deleted yet. Empty for a collection's key.
+    #[prost(string, repeated, tag = "17")]
+    pub dropped_collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A collection whose erasures and opt-outs a restore must apply if its lineage has the backup's origin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelatedCollection {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in Placement.
+    #[prost(string, repeated, tag = "2")]
+    pub lineage: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub is_deleted: bool,
+    /// If it is deleted, the digest of the entries of its last erasure list. Absent if that could not be read.
+    #[prost(uint64, optional, tag = "4")]
+    pub entries_digest: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupShardRequest {

@@ -99,6 +99,7 @@ pub const PLANS: &[DetectionPlan] = {
         plan("mixed-versions", &[probe("cached-answers", 1)], &[Responses]),
         plan("stale-user-vector", &[probe("cached-answers", 1)], &[Responses]),
         plan("stale-items-not-refused", &[probe("paused-replica", 3)], &[Consent]),
+        plan("fresh-on-arrival", &[theme("pauses", 4)], &[Consent]),
         plan("take-down-acked-early", &[probe("take-down", 2)], &[Consent]),
         plan("blocks-not-filtered", &[probe("blocks", 1)], &[Consent]),
         plan("merge-ignores-missing-shard", &[probe("lost-shard", 1)], &[Responses]),

@@ -114,6 +114,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     );
     inner!(FieldName, FieldValue, PriorState);
     inner!(ModelImportKind, ModelUploadChange);
+    inner!(docent_types::collection::FinalErasureList, docent_types::collection::DeletionStep);
     inner!(docent_types::api_key::ApiKeyKind, docent_types::collection::CollectionChange);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
     inner!(docent_rules::filter::ReferenceComparison, docent_proto::internal::reasons::ExplainedHistory);

@@ -42,6 +42,8 @@ pub struct CollectionSelection {
     pub included: Vec<CollectionName>,
     /// The other collections, as far as the client's key may know them.
     pub left_out: Vec<CollectionName>,
+    /// The dropped collections, which have erasure lists but get no backups.
+    pub dropped: Vec<CollectionName>,
     /// Whether `included` has all collections, and the key may also back up the cluster's keys.
     pub covers_cluster: bool,
 }
@@ -56,7 +58,12 @@ impl CollectionSelection {
             others.push(CollectionName::new(name)?);
         }
         let covers_cluster = left_out.is_empty() && !placement.is_collection_key;
-        Ok(CollectionSelection { included, left_out, covers_cluster })
+        let dropped = placement
+            .dropped_collections
+            .iter()
+            .map(|name| CollectionName::new(name.as_str()))
+            .collect::<Result<_, _>>()?;
+        Ok(CollectionSelection { included, left_out, dropped, covers_cluster })
     }
 
     /// Runs `work` for each included collection in turn, with a client for it, and returns the results.
@@ -69,19 +76,23 @@ impl CollectionSelection {
         work: impl AsyncFn(&ClusterClient, &CollectionName) -> Result<T>,
     ) -> Result<Vec<T>> {
         let mut results = Vec::new();
-        let mut first_failure = None;
+        let mut failures = Vec::new();
         for name in &self.included {
             match work(&client_for(cluster, name), name).await {
                 Ok(result) => results.push(result),
-                Err(failure) => first_failure = first_failure.or(Some((name, failure))),
+                Err(failure) => failures.push((name, failure)),
             }
         }
-        let Some((name, mut failure)) = first_failure else { return Ok(results) };
+        let failed_names: Vec<&str> = failures.iter().map(|(name, _)| name.as_str()).collect();
+        let Some((name, mut failure)) = failures.into_iter().next() else { return Ok(results) };
         let total = self.included.len();
         if total > 1 {
             let failed = total - results.len();
-            failure.error.message =
-                format!("{failed} of {total} collections failed; {name}: {}", failure.error.message);
+            failure.error.message = format!(
+                "{failed} of {total} collections failed ({}); {name}: {}",
+                failed_names.join(", "),
+                failure.error.message
+            );
             failure.hint = Some("to repeat the command for one collection, add --collection NAME".to_owned());
         }
         Err(failure)
@@ -117,15 +128,16 @@ pub fn list_folders(root: &Location) -> Result<Vec<Location>> {
 
 /// Like [`manifest::read_newest`], but leaves out the collections that were dropped later. It reports those, and the
 /// ones without a backup.
-pub fn read_current_backups(observer: &dyn BackupObserver, root: &Location) -> Result<Vec<StoredBackup>> {
+pub fn read_current_backups(observer: &dyn BackupObserver, root: &Location) -> Result<Vec<Result<StoredBackup>>> {
     let mut backups = manifest::read_newest(root)?;
-    let manifests = backups.iter().map(|backup| &backup.manifest);
+    let manifests = backups.iter().flatten().map(|backup| &backup.manifest);
     let newest = manifests.filter(|each| each.other_collections.is_some()).max_by_key(|each| each.created_ms).cloned();
     // One backup, or the folder of one collection, is wanted even if that was dropped.
     let has_collection_folders = list_folders(root)?.len() > 1;
     let Some(newest) = newest.filter(|_| has_collection_folders) else { return Ok(backups) };
 
     backups.retain(|backup| {
+        let Ok(backup) = backup else { return true };
         let was_dropped = was_dropped_before(&backup.manifest, &newest) || backup.is_of_deleted_collection();
         if was_dropped {
             observer.note(&format!("left out {}: its collection was dropped; name it to use it", backup.location));
@@ -133,8 +145,10 @@ pub fn read_current_backups(observer: &dyn BackupObserver, root: &Location) -> R
         !was_dropped
     });
     for name in newest.other_collections.iter().flatten() {
-        if !backups.iter().any(|backup| backup.manifest.collection.name.as_str() == name) {
-            observer.note(&format!("collection {name} has no backup in {root}: it was empty, left out, or failed"));
+        if !backups.iter().flatten().any(|backup| backup.manifest.collection.name.as_str() == name) {
+            observer.note(&format!(
+                "collection {name} has no readable backup in {root}: it was empty, left out, or failed"
+            ));
         }
     }
     if backups.is_empty() {

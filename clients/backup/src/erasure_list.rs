@@ -1,9 +1,9 @@
 //! Writes a cluster's erasure list to the backup location, and chooses, verifies and sends the lists for a restore.
 
-use crate::collections::{client_for, fetch_placement};
 use crate::error::{BackupError, Result};
 use crate::manifest::BackupManifest;
 use crate::observer::BackupObserver;
+use crate::related_lists::ListFolderIndex;
 use crate::{MAX_ATTEMPTS, RETRY_DELAY, restore};
 use docent_api::text::{format_time, pluralize};
 use docent_client::{ClusterClient, GrpcClient, is_transient};
@@ -31,10 +31,12 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Chooses the erasure lists of a restore.
 #[derive(Debug, Default)]
 pub struct ErasureListOptions {
-    /// The lists to apply. If there are none, those beside the backup are used.
+    /// The lists to apply. If there are none, those of the backup's lineage in its location are used.
     pub files: Vec<Location>,
     /// Whether to restore even if no list is as new as the backup, which brings back people who were erased since.
     pub allows_missing_list: bool,
+    /// Lets the restores of many collections from one location read its lists only once.
+    pub folder_index: ListFolderIndex,
 }
 
 /// Writes the cluster's current list into `dir`, and returns its location. A failure leaves the previous list in place.
@@ -111,7 +113,7 @@ pub struct ErasureListFile {
 }
 
 impl ErasureListFile {
-    fn open(path: &Location) -> Result<ErasureListFile> {
+    pub(crate) fn open(path: &Location) -> Result<ErasureListFile> {
         let file = path.open_pinned().map_err(|error| BackupError::storage("read", path, &error))?;
         let summary = ErasureListReader::new(&file).map_err(|error| list_error(path, error))?.header.summary;
         Ok(ErasureListFile { location: path.clone(), summary, file })
@@ -228,6 +230,11 @@ enum ListRelation {
     Current,
 }
 
+/// Returns true if a list is of the backup's collection, or of an ancestor, a copy or a successor of it.
+pub(crate) fn is_related(list: &ErasureListSummary, backup: &BackupManifest) -> bool {
+    relation(list, backup) != ListRelation::Unrelated
+}
+
 fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation {
     if list.lineage.origin() != backup.lineage.origin()
         || list.data_key_fingerprint != backup.data_key_fingerprint
@@ -247,25 +254,7 @@ fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation 
     }
 }
 
-/// Returns the present list of the collection that was backed up, if that runs beside the copy that `target` is a
-/// client for. The stored list may be a day old.
-pub(crate) async fn fetch_list_of_original(
-    target: &ClusterClient,
-    observer: &dyn BackupObserver,
-    backup: &BackupManifest,
-) -> Result<Option<ErasureListFile>> {
-    let name = &backup.collection.name;
-    if !fetch_placement(target).await?.other_collections.contains(&name.to_string()) {
-        return Ok(None);
-    }
-    let dir = tempfile::Builder::new().prefix(&format!("docent-running-{name}-")).tempdir();
-    let dir = dir.map_err(|error| write_error(&std::env::temp_dir().as_path().into(), &error))?;
-    let list = ErasureListFile::open(&write_list(&client_for(target, name), observer, &dir.path().into()).await?)?;
-    // The name may belong to another collection by now.
-    Ok(Some(list).filter(|list| relation(&list.summary, backup) != ListRelation::Unrelated))
-}
-
-/// Returns the lists to apply to the backup in `backup_dir`.
+/// Returns the lists to apply that the options name, or else those beside the backup in `backup_dir`.
 ///
 /// # Errors
 /// Fails if a list cannot be read, or if none is current and the options do not allow that.

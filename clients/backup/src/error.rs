@@ -1,6 +1,7 @@
 //! The error of a backup or a restore: what failed, where the cause lies, and what the operator can do.
 
 use docent_storage::Location;
+use docent_types::backup::UNFINISHED_RESTORE_FIELD;
 use docent_types::{Error, ErrorKind};
 use std::fmt;
 
@@ -31,6 +32,11 @@ pub type Result<T, E = BackupError> = std::result::Result<T, E>;
 impl BackupError {
     fn new(origin: FailureOrigin, error: Error) -> BackupError {
         BackupError { origin, error: Box::new(error), hint: None }
+    }
+
+    /// Returns true if a collection has no erasure list because its users are not restored yet.
+    pub fn is_unfinished_restore(&self) -> bool {
+        self.error.field.as_deref() == Some(UNFINISHED_RESTORE_FIELD)
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> BackupError {

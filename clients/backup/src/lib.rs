@@ -47,6 +47,7 @@ pub mod manifest;
 pub mod observer;
 pub mod omissions;
 pub mod pending;
+pub mod related_lists;
 pub mod restore;
 pub mod scenarios;
 pub mod scheduled;

@@ -332,12 +332,15 @@ pub fn locate_backup(dir: &Location) -> Result<Location> {
 /// Returns `dir` if it is a backup, or else the newest backup of each collection in it.
 ///
 /// # Errors
-/// Fails if there is none, or if a manifest cannot be read, because that backup might be the newest.
-pub fn read_newest(dir: &Location) -> Result<Vec<StoredBackup>> {
+/// Fails if there is none. A folder with a manifest that cannot be read gives an error in place of its backup, because
+/// the unreadable one might be the newest.
+pub fn read_newest(dir: &Location) -> Result<Vec<Result<StoredBackup>>> {
     let mut newest = Vec::new();
     for folder in collections::list_folders(dir)? {
-        let backups: Vec<StoredBackup> = list_backups(&folder)?.iter().map(read).collect::<Result<_>>()?;
-        newest.extend(backups.into_iter().max_by_key(|backup| backup.manifest.created_ms));
+        let backups: Result<Vec<_>> = list_backups(&folder).and_then(|paths| paths.iter().map(read).collect());
+        newest.extend(
+            backups.map(|backups| backups.into_iter().max_by_key(|backup| backup.manifest.created_ms)).transpose(),
+        );
     }
     if newest.is_empty() {
         return Err(BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})")));

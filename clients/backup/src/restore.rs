@@ -109,8 +109,7 @@ pub async fn restore_backup(
     let result = if statuses.values().all(|status| status.state == "restored" && is_from_backup(status, manifest.id)) {
         RestoreResult::AlreadyRestored
     } else {
-        let mut lists = erasure_list::choose_lists(observer, list_options, &backup.location, manifest)?;
-        lists.extend(erasure_list::fetch_list_of_original(cluster, observer, manifest).await?);
+        let lists = crate::related_lists::collect_lists(cluster, observer, list_options, backup).await?;
         for list in &lists {
             list.authenticate(cluster).await?;
         }

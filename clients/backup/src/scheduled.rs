@@ -138,12 +138,9 @@ impl ScheduledRun<'_> {
     }
 }
 
-/// Returns false while the collection is empty or being restored. An empty one may be the replacement of a lost one,
-/// with the same `backup_dir`, and its backup would look like the newest of that one.
+/// Returns false while the collection is empty or lacks restored records. An empty one may be the replacement of a
+/// lost one, with the same `backup_dir`, and its backup would look like the newest of that one.
 async fn has_data_to_back_up(cluster: &ClusterClient, placement: &v1::Placement) -> Result<bool> {
-    if placement.is_restoring && placement.live_model.is_none() {
-        return Ok(false);
-    }
     let statuses = restore::fetch_restore_statuses(cluster, &placement.shards).await?;
     let is_empty = statuses.values().all(|status| status.state == "empty");
     Ok(!is_empty && statuses.values().all(|status| status.state != "restoring"))

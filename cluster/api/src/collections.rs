@@ -25,7 +25,7 @@ pub struct CreateCollectionRequest {
     /// Number of item shards at first, 1 to 64. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item_shards: Option<u32>,
-    /// Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: the name.
+    /// Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: an unused one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pseudonym_scope: Option<String>,
 }
@@ -110,11 +110,11 @@ pub struct Collection {
     pub name: String,
     /// A number that is never reused. The names of its shards end with it, as in `users/0@7`, unless it is 0.
     pub id: u32,
-    /// `active` or `dropped`.
+    /// `active`, `restoring` or `dropped`.
     pub state: String,
     /// Time of its creation, or 0 for `default`.
     pub created_ms: i64,
-    /// If it is dropped, the time at which it is deleted for good.
+    /// If it is dropped, the time at which it is deleted for good. Absent after a recovery, which suspends that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete_at_ms: Option<i64>,
     /// The name from which its pseudonyms are derived: its own, or for a restored copy that of its origin.
@@ -134,9 +134,9 @@ impl From<&CollectionState> for Collection {
         Collection {
             name: state.name.to_string(),
             id: state.id.0,
-            state: if state.dropped.is_some() { "dropped" } else { "active" }.to_owned(),
+            state: state.phase().name().to_owned(),
             created_ms: state.created_ms,
-            delete_at_ms: state.dropped.map(|dropped| dropped.delete_at_ms),
+            delete_at_ms: state.deletion_time_ms(),
             pseudonym_scope: state.pseudonym_scope.to_string(),
             limits: state.limits.into(),
             user_shards: count_shards(state, Keyspace::Users),

@@ -60,6 +60,9 @@ pub struct Permission {
     pub roles: Option<&'static [Role]>,
     /// Whether a publishable key or a user token may use the operation, and pages may call it across origins.
     pub is_open_to_browsers: bool,
+    /// Whether the operation can erase, block, opt out, take down or revoke. It then has its own share of the limits on
+    /// requests, and a dropped collection accepts it.
+    pub is_restriction: bool,
     /// The file of the audit log that records each call, if any.
     pub audit: Option<AuditCategory>,
 }
@@ -70,6 +73,7 @@ pub(crate) const PUBLIC: Permission = Permission {
     scope: OperationScope::Collection,
     roles: None,
     is_open_to_browsers: false,
+    is_restriction: false,
     audit: None,
 };
 
@@ -89,6 +93,11 @@ impl Permission {
     /// Admits the credentials of browsers too. The operation must apply the gateway's rules for browsers.
     pub(crate) const fn open_to_browsers(self) -> Permission {
         Permission { is_open_to_browsers: true, ..self }
+    }
+
+    /// Sets [`Permission::is_restriction`].
+    pub(crate) const fn restriction(self) -> Permission {
+        Permission { is_restriction: true, ..self }
     }
 
     /// Sets the scope [`OperationScope::Hosting`].

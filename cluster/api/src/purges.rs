@@ -127,24 +127,26 @@ impl ErasureReceipt {
         collection: &CollectionState,
     ) -> ErasureReceipt {
         let purges = &metadata.purges;
+        let purge = collection.covering_purge(record.purge);
         let mut entries: Vec<_> =
             purges.replicas.iter().filter(|(_, replica)| replica.shard.collection == collection.id).collect();
+        let is_purged = entries.iter().all(|(_, replica)| replica.purged_through >= purge) && purges.latest >= purge;
         entries.sort_by_key(|(_, replica)| (replica.shard, replica.node));
         let replicas = entries.into_iter().map(|(id, replica)| ReceiptReplica {
             shard: replica.shard.to_string(),
             node: replica.node.0,
-            is_purged: replica.purged_through >= record.purge,
+            is_purged: replica.purged_through >= purge,
             is_alive: metadata.is_node_alive(replica.node),
             is_former: !metadata.is_replica_hosted(replica.shard, *id),
         });
-        let removed = purges.removed_nodes.iter().filter(|(_, purged_through)| **purged_through < record.purge);
+        let removed = purges.removed_nodes.iter().filter(|(_, purged_through)| **purged_through < purge);
         let models = collection.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
 
         ErasureReceipt {
             receipt_id: id.to_string(),
             erased_at: Timestamp(record.erased_ms),
-            purge: record.purge,
-            is_purged: purges.completed >= record.purge,
+            purge,
+            is_purged,
             replicas: replicas.collect(),
             removed_nodes: removed.map(|(node, _)| node.0).collect(),
             model_versions: models.map(|model| model.version).collect(),

@@ -205,6 +205,16 @@ groups:
           summary: The catalog has no item that may be recommended.
           runbook_url: docs/runbooks.md#docentcatalogempty
 
+      - alert: DocentRestoreUnfinished
+        expr: last_over_time(cluster:docent_health_problems:max{kind="restore_unfinished"}[2m]) > 0
+        for: 30m
+        labels:
+          severity: warning
+          problem: restore_unfinished
+        annotations:
+          summary: The restore of a collection has not finished.
+          runbook_url: docs/runbooks.md#docentrestoreunfinished
+
       - alert: DocentListsEmpty
         expr: |
           sum without (content) (cluster:docent_lists:rate5m{method="recommend", content="empty"})

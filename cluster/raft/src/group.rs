@@ -21,13 +21,15 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::compaction::LogCompactor;
 use crate::disk_space::{SharedDiskReserve, is_disk_low};
+use crate::freshness::{self, LeaderProgress, elapsed_ms};
 use crate::leader_contact::LeaderContact;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_barrier::{self, PassedBarrier, ReadGuard};
-use crate::read_leases::ReadLeases;
+use crate::read_leases::{LeaseHolder, ReadLeases, lease_holder};
 use crate::sleep::ReplicaSleep;
+use crate::stalls::StallDetector;
 use crate::type_config::{
-    LogId, OpaquePayload, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, leader_hint,
+    LogId, OpaquePayload, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, Vote, leader_hint,
 };
 use crate::{GroupError, GroupStatus, LogEntryId, ProposeError, RaftMember, RaftOptions, ReadError, log_store, record};
 
@@ -71,6 +73,9 @@ pub(crate) struct RaftGroupInner {
     pub(crate) last_transfer_term: AtomicU64,
     /// Tracks the last time this replica had everything its leader had committed.
     pub(crate) leader_contact: Mutex<LeaderContact>,
+    /// See [`RaftGroup::acknowledged_index`].
+    pub(crate) acknowledged_index: Arc<AtomicU64>,
+    pub(crate) stalls: StallDetector,
     pub(crate) leases: Arc<ReadLeases>,
     pub(crate) sleep: Arc<ReplicaSleep>,
     /// True if another of the initial voters has a higher id, and should become the first leader.
@@ -190,16 +195,43 @@ impl RaftGroup {
         &self.inner
     }
 
-    /// Records a contact with the leader at `time`, when the leader's commit index was `commit_index`.
-    pub(crate) fn record_leader_contact(&self, time: Instant, commit_index: u64) {
-        self.inner.leader_contact.lock().record(time, commit_index, crate::status::current_applied_index(self.raft()));
+    /// Returns the leader or candidate that this replica follows. The journal has a new vote before any message
+    /// tells of it, whereas openraft's metrics may show it later.
+    pub(crate) fn voted_for(&self) -> Option<LeaseHolder> {
+        let (_, vote) = record::decode_vote(&self.journal().state().vote?).ok()?;
+        Some(lease_holder(&vote))
+    }
+
+    /// Returns true if this replica has not voted for anybody else since `vote`.
+    pub(crate) fn has_vote(&self, vote: &Vote) -> bool {
+        self.voted_for() == Some(lease_holder(vote))
+    }
+
+    /// Returns true if this leader has voted for a successor. openraft responds to nothing until that vote is synced.
+    pub(crate) fn is_stepping_down(&self) -> bool {
+        self.is_leader() && self.voted_for().is_some_and(|(_, replica)| replica != self.replica_id())
+    }
+
+    /// Returns an index that covers every proposal that this replica has acknowledged. openraft's metrics show an
+    /// applied index only after the responses have been sent.
+    pub(crate) fn acknowledged_index(&self) -> u64 {
+        self.inner.acknowledged_index.load(Ordering::Acquire)
+    }
+
+    /// Records the progress that the leader has reported for a request that was made at `requested_at`.
+    pub(crate) fn record_leader_progress(&self, requested_at: Instant, progress: LeaderProgress) {
+        let Some(time) = requested_at.checked_sub(Duration::from_millis(progress.age_ms)) else { return };
+        let applied_index = crate::status::current_applied_index(self.raft());
+        self.inner.leader_contact.lock().record(time, progress.applied_index, applied_index);
     }
 
     /// Records the time at which the leader itself was last up to date, so that it is still known after the leader
     /// steps down.
     pub(crate) fn record_own_leader_contact(&self) {
-        if let Some((time, commit_index)) = crate::status::own_leader_contact(self.raft()) {
-            self.record_leader_contact(time, commit_index);
+        let now = Instant::now();
+        if let Some(progress) = freshness::leader_progress(self) {
+            // A leader has applied whatever it has acknowledged.
+            self.record_leader_progress(now, LeaderProgress { applied_index: 0, ..progress });
         }
     }
 
@@ -210,23 +242,27 @@ impl RaftGroup {
         self.leases().is_in_election_blackout(now) || self.sleep().has_leader_lease(now)
     }
 
-    /// Returns an upper bound on this replica's staleness in milliseconds, or `None` if it has had no contact with a
-    /// leader yet.
+    /// Returns a time in milliseconds such that this replica has applied every write that was acknowledged longer ago,
+    /// or `None` if no leader has confirmed that yet.
     ///
-    /// The bound is the time since the latest contact whose commit index has been applied here. A contact is a message
-    /// from the leader or, on the leader, a quorum acknowledgement. The value grows on an isolated leader, on a
-    /// follower without a leader, and on a follower that gets heartbeats but no entries. A leader change does not reset
-    /// it.
+    /// The value grows on an isolated leader, on a follower without a leader, and on a follower that lags. Neither a
+    /// change of the leader nor a delayed message resets it.
+    pub fn staleness_ms(&self) -> Option<u64> {
+        self.record_own_leader_contact();
+        let applied_index = crate::status::current_applied_index(self.raft());
+        self.inner.leader_contact.lock().last_caught_up_at(applied_index).map(elapsed_ms)
+    }
+
+    /// Returns the milliseconds since a leader with a quorum last counted this replica as a member, however far it
+    /// lags, or `None` if none has yet.
     pub fn millis_since_leader_contact(&self) -> Option<u64> {
         self.record_own_leader_contact();
-        let caught_up_at =
-            self.inner.leader_contact.lock().last_caught_up_at(crate::status::current_applied_index(self.raft()));
-        let caught_up_at = caught_up_at.max(self.sleep().caught_up_at());
-        let since_caught_up_ms = caught_up_at.map(|time| u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX));
-        // A quorum acknowledgement counts by itself too, because if all disks are full, a new leader cannot commit an
-        // entry of its own.
-        let since_quorum_ack_ms = crate::status::current_millis_since_quorum_ack(self.raft());
-        [since_quorum_ack_ms, since_caught_up_ms].into_iter().flatten().min()
+        self.inner.leader_contact.lock().latest.map(elapsed_ms)
+    }
+
+    /// Returns for how long this replica has applied nothing although its log has more entries.
+    pub fn time_without_progress(&self) -> Duration {
+        self.inner.stalls.time_without_apply()
     }
 
     /// Returns the group's id.
@@ -322,6 +358,9 @@ impl RaftGroup {
     }
 
     async fn propose_until(&self, payload: Bytes, deadline: Instant) -> Result<CommittedProposal, ProposeError> {
+        if self.is_stepping_down() {
+            return Err(ProposeError::NotLeader { group: self.id(), hint: None });
+        }
         let permits = Arc::new(self.acquire_proposal_permits(payload.len())?);
         // Without a quorum the leader's lease is never renewed, so limit the retries and let the caller try another
         // replica.
@@ -531,8 +570,8 @@ impl RaftGroup {
     ///
     /// # Errors
     /// Returns [`GroupError::NotLeader`] if this replica is not the leader, [`GroupError::Membership`] if `target` is
-    /// not a voter or has a full disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], any voter may be the
-    /// next leader.
+    /// not a voter or has a full or slow disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], any voter may
+    /// be the next leader.
     pub fn transfer_leadership(&self, target: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let deadline = Instant::now() + timeout;
@@ -551,6 +590,9 @@ impl RaftGroup {
             }
             if !status.members.iter().any(|member| member.is_voter && member.member.replica == target) {
                 return Err(self.membership_error(&format!("replica {target} is not a voter")));
+            }
+            if self.inner.stalls.has_slow_disk(target) {
+                return Err(self.membership_error(&format!("the disk of replica {target} is too slow for an election")));
             }
             if !self.has_free_space(target) {
                 return Err(self.membership_error(&format!("the disk of replica {target} is full")));

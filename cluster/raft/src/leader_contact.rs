@@ -14,6 +14,8 @@ const MAX_PENDING_CONTACTS: usize = 8;
 pub(crate) struct LeaderContact {
     /// The time of the latest contact whose commit index has been applied.
     confirmed: Option<Instant>,
+    /// The time of the latest contact of all.
+    pub(crate) latest: Option<Instant>,
     /// The contacts whose commit index has not been applied yet, in ascending order of both time and commit index.
     pending: VecDeque<PendingContact>,
 }
@@ -25,8 +27,9 @@ struct PendingContact {
 }
 
 impl LeaderContact {
-    /// Records a contact at `time` with a leader whose `commit_index` covered everything committed until then.
+    /// Records a contact at `time` with a leader whose `commit_index` covered everything acknowledged until then.
     pub(crate) fn record(&mut self, time: Instant, commit_index: u64, applied_index: Option<u64>) {
+        self.latest = self.latest.max(Some(time));
         self.confirm_applied(applied_index);
 
         // An earlier contact is redundant if it cannot be confirmed before this one.

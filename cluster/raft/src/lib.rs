@@ -11,7 +11,8 @@
 //! | `state_machine`, `transport` | the two traits that callers implement |
 //! | `options`, `error`, `status`, `raft_metrics` | settings, errors, [`GroupStatus`] and metrics |
 //! | `read_barrier`, `read_leases` | linearizable reads, and the leases that let a leader serve them locally |
-//! | `leader_contact` | how stale a follower's state can be |
+//! | `freshness`, `leader_contact` | asking the leader how stale a follower's state can be, and tracking the responses |
+//! | `stalls` | detecting a slow disk, and yielding the leadership |
 //! | `log_tail` | reading unapplied entries without a leader |
 //! | `fast_failover` | electing a new leader as soon as the old one's process exits |
 //! | `sleep`, `node_heartbeats` | stopping the timers of idle groups, and the messages that replace their heartbeats |
@@ -35,6 +36,7 @@ mod conformance_suite;
 mod disk_space;
 mod error;
 mod fast_failover;
+mod freshness;
 mod group;
 mod lagging_replicas;
 mod leader_contact;
@@ -52,6 +54,7 @@ mod recovery;
 mod runtime;
 mod sleep;
 mod snapshot_store;
+mod stalls;
 mod standby;
 mod state_machine;
 mod state_machine_adapter;

@@ -333,6 +333,9 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let marker = record::encode(&log_id);
-        write_durably(|done| self.journal.purge_to(Self::journal_index(log_id.index), marker, done)).await
+        let purge = write_durably(|done| self.journal.purge_to(Self::journal_index(log_id.index), marker, done));
+        // openraft handles no message until this returns, so the sync is not awaited. Later writes are ordered after
+        // the purge, and one that a crash loses is repeated.
+        futures::FutureExt::now_or_never(purge).unwrap_or(Ok(()))
     }
 }

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::append_pacer::AppendPacing;
@@ -32,13 +32,14 @@ use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::sleep::ReplicaSleep;
 use crate::snapshot_store::{self, RaftSnapshotFile, RaftSnapshotStore};
+use crate::stalls::{self, SLOW_DISK_MEMORY, StallDetector};
 use crate::standby::choose_standbys;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::type_config::{Raft, RaftSnapshot, openraft_config};
 use crate::wire::{self, SnapshotStreamHeader, encode_snapshot_response};
 use crate::{
     GroupError, GroupStatus, GroupTransport, RaftMember, RaftMessageKind, RaftOptions, StateMachine, TransportError,
-    fast_failover, node_heartbeats, record, recovery, status,
+    fast_failover, freshness, node_heartbeats, record, recovery, status,
 };
 
 /// Receiving a snapshot is aborted after this long without a chunk, because it holds one of only a few permits.
@@ -70,6 +71,8 @@ struct MultiRaftInner {
     disk_reserve: SharedDiskReserve,
     /// See [`AppendPacing::origin`].
     pacing_origin: Instant,
+    /// Is notified when a follower need not wait for the next interval to get a proof of its freshness.
+    freshness_trigger: Arc<Notify>,
 }
 
 enum GroupEntry {
@@ -117,10 +120,11 @@ impl MultiRaft {
             last_full_probe_at: Arc::default(),
             disk_reserve: Arc::new(OnceLock::new()),
             pacing_origin: Instant::now(),
+            freshness_trigger: Arc::default(),
         };
         let inner = Arc::new(inner);
         let interval = Duration::from_millis(inner.options.heartbeat_interval_ms);
-        let heartbeats = send_node_heartbeats(Arc::downgrade(&inner), interval);
+        let heartbeats = run_shared_timer(Arc::downgrade(&inner), interval, Arc::clone(&inner.freshness_trigger));
         inner.supervisor.spawn_cancellable("raft node heartbeats", OnExit::FatalIfFailed, heartbeats);
         Ok(MultiRaft { inner })
     }
@@ -190,6 +194,8 @@ impl MultiRaft {
         check_log_is_complete(group, &log, &adapter, &snapshots)?;
 
         let applied_bytes = adapter.applied_bytes();
+        let acknowledged_index = Arc::clone(&adapter.acknowledged_index);
+        let stalls = StallDetector::new(log.watch_synced_index());
         let disk_full_replicas = DiskFullReplicas::default();
         let outgoing_snapshots = OutgoingSnapshots::default();
         let senders = StatusSenders {
@@ -197,6 +203,7 @@ impl MultiRaft {
             leader: watch::Sender::default(),
             standbys: watch::Sender::default(),
             role_changes: watch::Sender::default(),
+            freshness_trigger: Arc::clone(&inner.freshness_trigger),
         };
         let pacing = state_machine.can_followers_lag().then(|| AppendPacing {
             origin: inner.pacing_origin,
@@ -252,6 +259,8 @@ impl MultiRaft {
             options,
             last_transfer_term: AtomicU64::new(0),
             leader_contact: Mutex::new(LeaderContact::default()),
+            acknowledged_index,
+            stalls,
             leases,
             sleep,
             defers_first_election,
@@ -390,7 +399,9 @@ impl MultiRaft {
     ) -> Result<Bytes, GroupError> {
         let addressee = self.group_for_replica(group, to_replica).map(|open_group| open_group.group);
         match kind {
-            RaftMessageKind::Append | RaftMessageKind::Heartbeat => wire::handle_append(&addressee?, &body).await,
+            RaftMessageKind::Append => wire::handle_append(&addressee?, &body).await,
+            RaftMessageKind::Heartbeat => wire::handle_heartbeat(&addressee?, &body).await,
+            RaftMessageKind::Freshness => freshness::handle(self, &body),
             RaftMessageKind::Vote => wire::handle_vote(&addressee?, &body).await,
             RaftMessageKind::PreVote => wire::handle_pre_vote(&addressee?, &body).await,
             RaftMessageKind::TransferLeader => wire::handle_transfer_leader(&addressee?, &body).await,
@@ -573,21 +584,61 @@ impl MultiRaft {
     }
 }
 
-/// Runs the one timer that all sleeping groups share, until the [`MultiRaft`] is dropped.
-async fn send_node_heartbeats(multi_raft: Weak<MultiRaftInner>, interval: Duration) -> docent_types::Result<()> {
+/// Runs the one timer that all groups share, until the [`MultiRaft`] is dropped.
+async fn run_shared_timer(
+    multi_raft: Weak<MultiRaftInner>,
+    interval: Duration,
+    freshness_trigger: Arc<Notify>,
+) -> docent_types::Result<()> {
+    let mut next_tick_at = Instant::now() + interval;
+    let mut slow_sync_at: Option<Instant> = None;
     loop {
-        tokio::time::sleep(interval).await; // Between two heartbeats.
+        if tokio::time::timeout_at(next_tick_at, freshness_trigger.notified()).await.is_ok() {
+            tokio::time::sleep(interval / 25).await; // Groups that have failed over together share one probe.
+        }
         let Some(multi_raft) = multi_raft.upgrade().map(|inner| MultiRaft { inner }) else { return Ok(()) };
         let inner = &multi_raft.inner;
+        let groups = multi_raft.open_groups();
         // A late response still counts, because waking all groups would make a slow node slower.
         let timeout = Duration::from_millis(inner.options.election_timeout_max_ms);
-        for message in node_heartbeats::tick(&multi_raft.open_groups()) {
-            let transport = Arc::clone(&inner.transport);
-            inner.supervisor.spawn_cancellable("raft node heartbeat", OnExit::Log, async move {
-                message.send(transport, timeout).await;
-                Ok(())
-            });
+
+        if Instant::now() >= next_tick_at {
+            next_tick_at = Instant::now() + interval;
+            for message in node_heartbeats::tick(&groups) {
+                inner.spawn("raft node heartbeat", message.send(Arc::clone(&inner.transport), timeout));
+            }
+            for group in &groups {
+                let sync_wait = group.inner().stalls.tick(group, interval);
+                if sync_wait >= Duration::from_millis(inner.options.election_timeout_min_ms) {
+                    slow_sync_at = Some(Instant::now());
+                }
+                if sync_wait >= timeout
+                    && let Some(successor) = stalls::choose_successor(group)
+                {
+                    inner.spawn("raft leadership transfer", yield_leadership(group.clone(), successor, interval));
+                }
+            }
         }
+
+        let is_disk_slow = slow_sync_at.is_some_and(|time| time.elapsed() < SLOW_DISK_MEMORY);
+        for probe in freshness::plan_probes(&groups) {
+            inner.spawn("raft freshness probe", probe.send(Arc::clone(&inner.transport), is_disk_slow, timeout));
+        }
+    }
+}
+
+async fn yield_leadership(group: RaftGroup, successor: u64, timeout: Duration) {
+    tracing::info!(group = group.id(), successor, "transferring the leadership, because the disk has stalled");
+    // This replica learns of its successor only after a sync, so even a transfer that succeeds times out.
+    group.transfer_leadership(successor, timeout).await.ok();
+}
+
+impl MultiRaftInner {
+    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.supervisor.spawn_cancellable(name, OnExit::Log, async move {
+            work.await;
+            Ok(())
+        });
     }
 }
 
@@ -637,6 +688,7 @@ struct StatusSenders {
     leader: watch::Sender<LeaderTerm>,
     standbys: watch::Sender<Vec<u64>>,
     role_changes: watch::Sender<()>,
+    freshness_trigger: Arc<Notify>,
 }
 
 /// Publishes a new [`GroupStatus`] whenever openraft's metrics change, until the group stops. If it stops with an
@@ -644,6 +696,7 @@ struct StatusSenders {
 async fn publish_status(group: &RaftGroup, senders: &StatusSenders, supervisor: &Supervisor) {
     let metrics = &group.inner().metrics;
     let mut openraft_metrics = group.raft().metrics();
+    let mut applied_leader = None;
     loop {
         let previous = senders.status.borrow().clone();
         group.record_own_leader_contact();
@@ -690,6 +743,12 @@ async fn publish_status(group: &RaftGroup, senders: &StatusSenders, supervisor: 
         });
         if has_new_roles {
             senders.role_changes.send_replace(());
+        }
+
+        // A new leader can report its progress once its first entry is applied.
+        let latest_applied_leader = openraft_metrics.borrow_watched().last_applied.map(|id| id.leader_id);
+        if std::mem::replace(&mut applied_leader, latest_applied_leader) != latest_applied_leader {
+            senders.freshness_trigger.notify_one();
         }
 
         if let Some(message) = fatal_error {

@@ -13,14 +13,13 @@ use docent_runtime::BlockingExecutor;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
-use openraft::OptionalSend;
-use openraft::RaftNetworkFactory;
 use openraft::base::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::{OptionalSend, RaftNetworkFactory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -226,9 +225,10 @@ impl ReplicaLink {
 
     fn to_rpc_error(&self, error: &TransportError, kind: RaftMessageKind, timeout: Duration) -> RPCError<TypeConfig> {
         let action = match kind {
-            RaftMessageKind::Append | RaftMessageKind::Heartbeat | RaftMessageKind::NodeHeartbeat => {
-                RPCTypes::AppendEntries
-            }
+            RaftMessageKind::Append
+            | RaftMessageKind::Heartbeat
+            | RaftMessageKind::NodeHeartbeat
+            | RaftMessageKind::Freshness => RPCTypes::AppendEntries,
             RaftMessageKind::Vote | RaftMessageKind::PreVote => RPCTypes::Vote,
             RaftMessageKind::TransferLeader => RPCTypes::TransferLeader,
         };

@@ -108,7 +108,8 @@ pub(crate) fn handle(multi_raft: &MultiRaft, body: &[u8], is_disk_low: bool) -> 
             outcomes.push(HeartbeatOutcome::NotOpen);
             continue;
         };
-        let is_accepted = group.sleep().accept_heartbeat(group.raft(), now, last_entry);
+        let is_accepted = group.voted_for() == Some((last_entry.leader_id.term, last_entry.leader_id.node_id))
+            && group.sleep().accept_heartbeat(group.raft(), now, last_entry);
         outcomes.push(if is_accepted { HeartbeatOutcome::Accepted } else { HeartbeatOutcome::Rejected });
     }
     Ok(record::encode(&NodeHeartbeatResponse { outcomes, is_disk_low }))

@@ -17,10 +17,9 @@ use openraft::{Instant as _, ServerState};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::group::RaftGroup;
-use crate::read_leases::lease_holder;
 use crate::status::{is_sole_voter, is_voter};
-use crate::type_config::{OpenraftMetrics, TypeConfig};
-use crate::{ReadError, record, type_config};
+use crate::type_config::{LogId, OpenraftMetrics, TypeConfig};
+use crate::{ReadError, type_config};
 
 /// Proof that a read that starts now sees every write acknowledged before the barrier. Read the state, and then call
 /// [`ReadGuard::is_still_leader`].
@@ -135,10 +134,8 @@ fn share_last_barrier(group: &RaftGroup, max_ack_age: Duration, deadline: Instan
     if last_entry.term != term || last_entry.index != read_index {
         return None;
     }
-    // A leader that votes for another reports no lease of its own, and openraft may send that vote before it updates
-    // its metrics. The journal has the vote first.
-    let (replica, vote) = record::decode_vote(&group.journal().state().vote?).ok()?;
-    if lease_holder(&vote) != (term, replica) {
+    // A leader that votes for another reports no lease of its own.
+    if group.voted_for() != Some((term, group.replica_id())) {
         return None;
     }
     let guard = ReadGuard { group: group.clone(), term, confirmed_at, read_index, deadline };
@@ -151,6 +148,9 @@ fn share_last_barrier(group: &RaftGroup, max_ack_age: Duration, deadline: Instan
 async fn confirm_leadership(group: &RaftGroup, max_ack_age: Duration, deadline: Instant) -> Result<u64, ReadError> {
     let _pending_call = group.sleep().begin_call();
     let group_id = group.id();
+    if group.is_stepping_down() {
+        return Err(ReadError::NotLeader { group: group_id, hint: None });
+    }
     let time_left = || deadline.saturating_duration_since(Instant::now());
 
     let option = LinearizerOption::new(Some(max_ack_age), true).with_wait_timeout(time_left());
@@ -159,12 +159,28 @@ async fn confirm_leadership(group: &RaftGroup, max_ack_age: Duration, deadline: 
         .map_err(|_| ReadError::TimedOut { group: group_id })?
         .map_err(|error| to_read_error(group_id, error))?;
 
+    if let Some(index) = sufficient_read_index(group, *linearizer.read_log_id().log_id()) {
+        let mut status = group.watch_status();
+        let applied = timeout_at(deadline, status.wait_for(|status| status.applied_index >= Some(index))).await;
+        return if matches!(applied, Ok(Ok(_))) { Ok(index) } else { Err(ReadError::TimedOut { group: group_id }) };
+    }
     let ready = linearizer
         .try_await_ready(group.raft(), Some(time_left()))
         .await
         .map_err(|error| ReadError::Fatal { group: group_id, message: error.to_string() })?
         .map_err(|_| ReadError::TimedOut { group: group_id })?;
     Ok(ready.read_log_id().log_id().index)
+}
+
+/// Returns a read index below `committed`, if that spares the read the wait for this leader's disk.
+///
+/// The followers can commit an entry before the leader has synced it. Unless they act on it, nobody has seen that
+/// entry or its acknowledgement, provided that it is of this leader's term.
+fn sufficient_read_index(group: &RaftGroup, committed: LogId) -> Option<u64> {
+    let applied = group.raft().metrics().borrow_watched().last_applied?;
+    let index = group.acknowledged_index();
+    let may_skip = group.inner().compactor.state_machine.takes_effect_only_at_leader();
+    (may_skip && applied.leader_id == committed.leader_id && index < committed.index).then_some(index)
 }
 
 fn to_read_error(group: u64, error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> ReadError {

@@ -2,8 +2,8 @@
 //!
 //! A sleeping replica still handles every message and call. It only sends no heartbeats and starts no elections, and
 //! [node heartbeats](crate::node_heartbeats) stand in for both. openraft never sees those, so they commit nothing and
-//! grant no read lease. This module gives them the other effects of a heartbeat: they keep a replica fresh, make it
-//! reject votes, and postpone its election.
+//! grant no read lease. This module gives them the other effects of a heartbeat: they confirm the leader, make a
+//! follower reject votes, and postpone its election.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,8 +42,6 @@ struct SleepState {
     /// False during a change of voters, when a simple majority that includes this replica is not a quorum.
     has_simple_quorum: bool,
     members: Arc<[RaftMemberStatus]>,
-    /// The time of the last node heartbeat that this follower accepted, or that a quorum accepted from this leader.
-    caught_up_at: Option<Instant>,
     leadership: Leadership,
 }
 
@@ -51,7 +49,7 @@ struct SleepState {
 #[derive(Default)]
 struct Leadership {
     vote: Option<Vote>,
-    /// Like [`SleepState::caught_up_at`], but only for this leader.
+    /// The time of the last node heartbeat that this follower accepted, or that a quorum accepted from this leader.
     heartbeat_at: Option<Instant>,
     /// True once the leader has exited or begun a transfer.
     is_lease_revoked: bool,
@@ -86,7 +84,6 @@ impl SleepState {
     }
 
     fn record_heartbeat(&mut self, time: Instant) {
-        self.caught_up_at = self.caught_up_at.max(Some(time));
         self.leadership.heartbeat_at = self.leadership.heartbeat_at.max(Some(time));
     }
 }
@@ -111,9 +108,10 @@ impl ReplicaSleep {
         self.state.lock().is_asleep
     }
 
-    /// Returns the last time at which a node heartbeat showed that this replica had applied all committed entries.
-    pub(crate) fn caught_up_at(&self) -> Option<Instant> {
-        self.state.lock().caught_up_at
+    /// On a leader, returns the time at which it sent the last node heartbeat that a quorum accepted.
+    pub(crate) fn quorum_heartbeat_at(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        state.leadership.heartbeat_at.filter(|_| state.is_leader)
     }
 
     /// Wakes a leader at the next heartbeat interval and keeps it awake, unless the result has been dropped by then.

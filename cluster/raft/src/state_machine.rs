@@ -168,6 +168,12 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// Returns true if the next entries have no effect on anybody until the leader has applied them. Its reads then do
+    /// not wait for entries that the followers have committed ahead of its own disk. It must not block.
+    fn takes_effect_only_at_leader(&self) -> bool {
+        false
+    }
+
     /// Returns true if the group may sleep while it is idle. All its nodes must then understand
     /// [`crate::RaftMessageKind::NodeHeartbeat`]. It is called in every heartbeat interval, and must not block.
     fn can_sleep(&self) -> bool {

@@ -39,6 +39,8 @@ pub(crate) struct StateMachineAdapter {
     metrics: RaftMetrics,
     /// The payload bytes applied since the group was opened. Compaction uses it to decide when a snapshot is due.
     applied_bytes: Arc<AtomicU64>,
+    /// See [`crate::RaftGroup::acknowledged_index`].
+    pub(crate) acknowledged_index: Arc<AtomicU64>,
 }
 
 impl StateMachineAdapter {
@@ -65,6 +67,7 @@ impl StateMachineAdapter {
             executor,
             metrics,
             applied_bytes,
+            acknowledged_index: Arc::default(),
         })
     }
 
@@ -110,6 +113,7 @@ impl StateMachineAdapter {
     async fn apply_batch(&mut self, batch: ApplyBatch) -> io::Result<()> {
         let Some(last) = batch.last_log_id else { return Ok(()) };
         self.wait_for_local_sync(last).await?;
+        self.acknowledged_index.store(last.index, Ordering::Release);
         if let Some(membership) = batch.membership {
             self.membership = membership;
         }

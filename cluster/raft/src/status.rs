@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
-
-use tokio::time::Instant;
 
 use crate::RaftMember;
 use crate::type_config::{OpenraftFatal, OpenraftMetrics, Raft};
@@ -223,30 +220,13 @@ fn member_statuses(metrics: &OpenraftMetrics) -> Arc<[RaftMemberStatus]> {
     members.collect()
 }
 
-/// Returns [`millis_since_quorum_ack`] for openraft's current metrics.
-pub(crate) fn current_millis_since_quorum_ack(raft: &Raft) -> Option<u64> {
-    millis_since_quorum_ack(&raft.metrics().borrow_watched())
-}
-
-/// On a leader, returns the time of the last quorum acknowledgement and the commit index. Returns `None` until the
-/// leader has committed an entry of its own, because until then its commit index may be too low (Ongaro's dissertation,
-/// section 6.4).
-pub(crate) fn own_leader_contact(raft: &Raft) -> Option<(Instant, u64)> {
-    let receiver = raft.metrics();
-    let metrics = receiver.borrow_watched();
-    let commit = metrics.local_committed.as_ref()?;
-    let age = Duration::from_millis(millis_since_quorum_ack(&metrics)?);
-    let acked_at = Instant::now().checked_sub(age)?;
-    (commit.leader_id == metrics.vote.leader_id).then_some((acked_at, commit.index))
-}
-
 /// Returns the applied index from openraft's current metrics, which may be newer than the published status.
 pub(crate) fn current_applied_index(raft: &Raft) -> Option<u64> {
     raft.metrics().borrow_watched().last_applied.map(|id| id.index)
 }
 
 /// On a leader, returns the milliseconds since a quorum acknowledged it. This is always 0 for a sole voter.
-fn millis_since_quorum_ack(metrics: &OpenraftMetrics) -> Option<u64> {
+pub(crate) fn millis_since_quorum_ack(metrics: &OpenraftMetrics) -> Option<u64> {
     if metrics.state != ServerState::Leader {
         return None;
     }

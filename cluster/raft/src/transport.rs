@@ -34,14 +34,24 @@ pub enum RaftMessageKind {
     TransferLeader = 5,
     /// The heartbeats of all sleeping groups between two nodes. The group and replica that it is sent to are ignored.
     NodeHeartbeat = 6,
+    /// A node's request for the progress of all leaders on another. The group and replica are ignored here too.
+    Freshness = 7,
 }
 
 impl RaftMessageKind {
     /// Decodes a kind from its byte, or returns `None` if the byte is unknown.
     pub fn from_wire(byte: u8) -> Option<Self> {
-        [Self::Append, Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeader, Self::NodeHeartbeat]
-            .into_iter()
-            .find(|kind| kind.to_wire() == byte)
+        [
+            Self::Append,
+            Self::Heartbeat,
+            Self::Vote,
+            Self::PreVote,
+            Self::TransferLeader,
+            Self::NodeHeartbeat,
+            Self::Freshness,
+        ]
+        .into_iter()
+        .find(|kind| kind.to_wire() == byte)
     }
 
     /// Returns the byte that represents this kind in a message.

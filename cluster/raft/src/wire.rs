@@ -1,7 +1,10 @@
 //! The messages between replicas, and their dispatch to openraft. They are encoded as [`crate::record`]s, and checked
 //! for properties that openraft assumes without checking.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -14,6 +17,9 @@ use crate::read_leases::{LeaseHolder, lease_holder};
 use crate::record::{decode, encode, malformed};
 use crate::type_config::{Raft, SnapshotMeta, TypeConfig, Vote};
 use crate::{GroupError, RaftGroup};
+
+/// The time that openraft gets to reject a heartbeat. If it needs longer, it rejects the next one.
+const HEARTBEAT_REJECTION_WAIT: Duration = Duration::from_millis(10);
 
 /// The first message of a snapshot stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,31 +85,35 @@ fn encode_append_response(response: &AppendResponse, is_disk_full: bool) -> Byte
     if is_disk_full { [&encoded, DISK_FULL_FLAG].concat().into() } else { encoded }
 }
 
-/// Returns the leader's commit index if it is known to cover all committed entries. That holds only once the leader has
-/// committed an entry of its own (Ongaro's dissertation, section 6.4). Before that, openraft sends an older index or
-/// none.
-fn authoritative_commit_index(request: &AppendRequest) -> Option<u64> {
-    let commit = request.leader_commit.as_ref()?;
-    (commit.leader_id == request.vote.leader_id).then_some(commit.index)
-}
-
 pub(crate) async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let request = decode_append(body)?;
     let is_disk_low = group.is_disk_low();
-    if is_disk_low && !request.entries.is_empty() {
+    // The blank entry that begins a term may use the disk's reserve, because it commits the entries before it.
+    let needs_space = request.entries.last().is_some_and(|entry| !matches!(entry.payload, EntryPayload::Blank));
+    if is_disk_low && needs_space {
         return Err(GroupError::DiskFull { group: group.id() });
     }
-
-    let arrived_at = Instant::now();
-    let commit_index = authoritative_commit_index(&request);
-    group.leases().grant(arrived_at, lease_holder(&request.vote));
+    group.leases().grant(Instant::now(), lease_holder(&request.vote));
     let response = group.raft().append_entries(request).await.map_err(|error| group.fatal_error(&error))?;
-
-    let is_accepted = matches!(response, AppendResponse::Success | AppendResponse::PartialSuccess(_));
-    if is_accepted && let Some(commit_index) = commit_index {
-        group.record_leader_contact(arrived_at, commit_index);
-    }
     Ok(encode_append_response(&response, is_disk_low))
+}
+
+/// Acknowledges a heartbeat without waiting for the disk, provided that the vote for its leader is durable.
+///
+/// openraft rejects a heartbeat at once, but accepts it only after all earlier entries are synced. The leader takes the
+/// response as a renewal of its lease and never as a statement about the log, so that wait protects nothing.
+pub(crate) async fn handle_heartbeat(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+    let request = decode_append(body)?;
+    let mut response = std::pin::pin!(handle_append(group, body));
+    if let Ok(response) = tokio::time::timeout(HEARTBEAT_REJECTION_WAIT, &mut response).await {
+        return response;
+    }
+    // The lease has been granted by now, so any later vote for another candidate reports it.
+    let is_vote_durable = group.raft().metrics().borrow_watched().vote == request.vote;
+    if is_vote_durable && group.has_vote(&request.vote) && request.entries.is_empty() {
+        return Ok(encode_append_response(&AppendResponse::Success, group.is_disk_low()));
+    }
+    response.await
 }
 
 pub(crate) async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
@@ -181,21 +191,6 @@ mod tests {
         for broken in [append(Some(4), &[6]), append(Some(4), &[5, 7]), append(None, &[1])] {
             assert!(decode_append(&encode(&broken)).is_err(), "{broken:?}");
         }
-    }
-
-    /// Regression test for the scenario `move-kill-begun-target`. A restarted replica trusted the outdated commit index
-    /// in a new leader's first message, considered itself fresh, and served an item that had been taken down.
-    #[test]
-    fn a_commit_index_is_authoritative_only_if_the_leader_proposed_that_entry() {
-        let committed_in_term = |term, index| Some(LogId::new(LeaderId { term, node_id: 1 }, index));
-        let authoritative =
-            |leader_commit| authoritative_commit_index(&AppendRequest { leader_commit, ..append(Some(4), &[]) });
-        assert_eq!(
-            (authoritative(None), authoritative(committed_in_term(0, 9)), authoritative(committed_in_term(1, 9))),
-            (None, None, Some(9))
-        );
-        let other_leader_of_the_term = Some(LogId::new(LeaderId { term: 1, node_id: 0 }, 9));
-        assert_eq!(authoritative(other_leader_of_the_term), None);
     }
 
     proptest! {

@@ -64,6 +64,14 @@ impl DataKey {
         DataKey::from_bytes(blake3::keyed_hash(&root, name.as_str().as_bytes()).into())
     }
 
+    /// Derives the key of the pseudonyms that collection `name` exports if it stores those of another scope, whose key
+    /// this is. It differs from the key of a collection that has had that name in another scope.
+    #[must_use]
+    pub fn for_copy(&self, name: &CollectionName) -> DataKey {
+        let root = self.derive_key("docent 2026-12 exported pseudonyms of copies");
+        DataKey::from_bytes(blake3::keyed_hash(&root, name.as_str().as_bytes()).into())
+    }
+
     /// Derives an independent key for one purpose with BLAKE3. `context` must be a constant that no other purpose
     /// uses, such as `docent 2026-12 pseudonyms`.
     pub fn derive_key(&self, context: &'static str) -> SecretBytes {

@@ -1,8 +1,7 @@
 //! The folders of the collections in a backup location.
 //!
 //! The backups and erasure lists of the default collection lie in the location itself, and those of any other in
-//! `collections/NAME`. A restore reads only the lists beside its backup, so an erasure in a copy of a collection does
-//! not count for the original.
+//! `collections/NAME`. A restore reads the lists in all folders, because erasures belong to a lineage.
 
 use crate::location::Location;
 use docent_types::backup::ClusterLineage;
@@ -21,6 +20,12 @@ pub fn collection_folder(root: &Location, collection: &CollectionName) -> Locati
         return root.clone();
     }
     root.join(COLLECTIONS_FOLDER).join(collection.as_str())
+}
+
+/// Returns the backup location that a collection's folder belongs to.
+pub fn backup_root(folder: &Location) -> Location {
+    let collections = folder.parent().ok().filter(|parent| parent.name() == COLLECTIONS_FOLDER);
+    collections.and_then(|collections| collections.parent().ok()).unwrap_or_else(|| folder.clone())
 }
 
 /// Like [`collection_folder`], but creates a missing directory with the permissions of `root`, so that everybody who

@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 /// The maximum length of a lineage.
 pub const MAX_LINEAGE_LENGTH: usize = 32;
 
+/// The field of the error that refuses the erasure list of a collection whose users are not restored yet.
+pub const UNFINISHED_RESTORE_FIELD: &str = "unfinished_restore";
+
 /// Identifies a restore: 8 bytes for the backup, and 8 for the contents of the erasure lists that it applies.
 pub type RestoreId = [u8; 16];
 

@@ -1,7 +1,7 @@
 //! Collections: independent catalogs in one cluster, each with its own shards, models and rules (decision 0127).
 
 use crate::api_key::MAX_RATE_LIMIT;
-use crate::backup::RestoreState;
+use crate::backup::{ClusterLineage, RestoreState};
 use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
@@ -30,6 +30,8 @@ pub const MAX_DROP_KEEP_MS: u64 = 30 * 86_400_000;
 pub const DEFAULT_COLLECTION_NAME: &str = "default";
 /// The HTTP header, and the key of gRPC metadata, with which a request names its collection.
 pub const COLLECTION_HEADER: &str = "docent-collection";
+/// The field of the error with which a full collection refuses a write.
+pub const STORED_BYTES_FIELD: &str = "stored_bytes";
 /// About the time that the nodes take to learn that a full collection has room again.
 const FULL_RETRY_AFTER_MS: u32 = 1_000;
 
@@ -62,13 +64,15 @@ pub struct CollectionState {
     pub id: CollectionId,
     pub name: CollectionName,
     /// The name from which the key of the pseudonyms is derived: the collection's own, or for a restored copy that of
-    /// its origin. It never changes.
+    /// its origin. If an earlier collection had that name as its scope, it has a suffix. It never changes.
     pub pseudonym_scope: CollectionName,
     /// The time of creation in milliseconds since 1970, or 0 for the default collection.
     pub created_ms: i64,
     pub limits: CollectionLimits,
     /// The limit on stored bytes that the collection was last found to have reached, until it is below it again.
-    pub reached_stored_bytes: Option<u64>,
+    pub reached_stored_bytes: Option<ReachedStorageLimit>,
+    /// The number of the last purge that began before the collection was created, and so has not marked its shards.
+    pub purges_before_creation: u64,
     /// Set while the collection is dropped and can still be taken back.
     pub dropped: Option<PendingDrop>,
     /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
@@ -110,19 +114,98 @@ pub struct CollectionState {
 }
 
 impl CollectionState {
-    /// Returns `Overloaded` if the collection is full. Senders keep and repeat a write that is refused in this way.
-    pub fn ensure_not_full(&self) -> Result<()> {
+    /// Returns the phase, on which requests, the status, backups and deletions agree.
+    pub fn phase(&self) -> CollectionPhase {
+        match self.dropped.map(|dropped| dropped.deletion) {
+            Some(DeletionStep::Scheduled | DeletionStep::Suspended) => CollectionPhase::Dropped,
+            Some(DeletionStep::Closed { .. } | DeletionStep::ErasuresSaved(_)) => CollectionPhase::Deleting,
+            None if self.is_restore_pending() => CollectionPhase::Restoring,
+            None => CollectionPhase::Active,
+        }
+    }
+
+    /// Returns the time from which a dropped collection is deleted, unless its deletion is suspended.
+    pub fn deletion_time_ms(&self) -> Option<i64> {
+        self.dropped.filter(|dropped| dropped.deletion != DeletionStep::Suspended).map(|dropped| dropped.delete_at_ms)
+    }
+
+    /// Returns the first purge that covers a deletion for which a shard has recorded the number `recorded`. A shard
+    /// counts from its last mark, and so from 0 if it has none.
+    pub fn covering_purge(&self, recorded: u64) -> u64 {
+        recorded.max(self.purges_before_creation + 1)
+    }
+
+    /// Returns the error for a request that a dropped collection refuses.
+    pub fn dropped_error(&self) -> Error {
+        let name = &self.name;
+        let message = format!("collection {name} was dropped; `docent collections undrop {name}` takes that back");
+        Error::new(ErrorKind::NotFound, message).with_field_prefix("collection")
+    }
+
+    /// Returns `Overloaded` if a share of the stored bytes is used up. Senders keep and repeat a write that is refused
+    /// in this way.
+    pub fn ensure_not_full(&self, share: StorageShare) -> Result<()> {
         let Some(limit) = self.limits.stored_bytes else { return Ok(()) };
-        if self.reached_stored_bytes.is_none_or(|reached| reached < limit) {
+        let Some(reached) = self.reached_stored_bytes.filter(|reached| reached.limit >= limit) else { return Ok(()) };
+        if share == StorageShare::Backend && !reached.is_reached_by_backend {
             return Ok(());
         }
+        let refused = if reached.is_reached_by_backend { "new data" } else { "events of browsers" };
         let name = &self.name;
         let message = format!(
-            "collection {name} has reached its limit of {limit} stored bytes and accepts no new data; delete some, or \
+            "collection {name} has reached its limit of {limit} stored bytes and accepts no {refused}; delete some, or \
              raise the limit with `docent collections set-limits {name} --stored-bytes SIZE`"
         );
-        Err(Error { field: Some("stored_bytes".to_owned()), ..Error::overloaded(message, FULL_RETRY_AFTER_MS) })
+        Err(Error { field: Some(STORED_BYTES_FIELD.to_owned()), ..Error::overloaded(message, FULL_RETRY_AFTER_MS) })
     }
+}
+
+/// The phase of a collection's life (decision 0141).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CollectionPhase {
+    /// A restore has begun and has not finished. Each shard serves once it has all its records.
+    Restoring,
+    Active,
+    /// It serves nothing, but still accepts restrictions such as erasures.
+    Dropped,
+    /// It accepts nothing, and is removed once its last erasures are saved.
+    Deleting,
+}
+
+impl CollectionPhase {
+    /// Returns the name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            CollectionPhase::Restoring => "restoring",
+            CollectionPhase::Active => "active",
+            CollectionPhase::Dropped | CollectionPhase::Deleting => "dropped",
+        }
+    }
+}
+
+/// The senders to whom stored bytes are charged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageShare {
+    /// The backend is charged nothing that a page can multiply, so no stranger can use up its share.
+    Backend,
+    /// Browsers may use what the backend leaves.
+    Browsers,
+}
+
+/// The size of a shard's records before compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredBytes {
+    pub total: u64,
+    /// The part of the total that the events of browsers, served lists and enrollments take.
+    pub of_browsers: u64,
+}
+
+/// A limit that a collection's stored bytes have reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReachedStorageLimit {
+    pub limit: u64,
+    /// Whether they have reached it even without [`StoredBytes::of_browsers`].
+    pub is_reached_by_backend: bool,
 }
 
 /// What a collection may use. `None` is no limit.
@@ -158,16 +241,49 @@ pub struct PendingDrop {
     pub dropped_ms: i64,
     /// The time from which the collection is deleted and purged.
     pub delete_at_ms: i64,
+    pub deletion: DeletionStep,
 }
 
-/// An operator's change of the set of collections.
+/// How far the deletion of a dropped collection has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeletionStep {
+    /// It waits for its time.
+    Scheduled,
+    /// It waits for another drop, because the metadata was recovered from a copy that may have missed an undrop.
+    Suspended,
+    /// Since this time, a node is to save the collection's last erasure list.
+    Closed {
+        closed_ms: i64,
+    },
+    ErasuresSaved(FinalErasureList),
+}
+
+/// What is known about the erasure list that a collection had when it was deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FinalErasureList {
+    Empty,
+    /// The digest of its entries, by which a restore recognizes a stored copy.
+    Digest(u64),
+    Unknown,
+}
+
+/// What remains of a deleted collection, for restores and for later collections with its name. It names no person.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedCollection {
+    pub name: CollectionName,
+    pub pseudonym_scope: CollectionName,
+    pub lineage: ClusterLineage,
+    pub erasure_list: FinalErasureList,
+}
+
+/// A change of the set of collections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CollectionChange {
     /// Creates an empty collection, and places its shards.
     Create {
         name: CollectionName,
-        /// See [`CollectionState::pseudonym_scope`].
-        pseudonym_scope: CollectionName,
+        /// See [`CollectionState::pseudonym_scope`]. `None` chooses one that no other collection has had.
+        pseudonym_scope: Option<CollectionName>,
         limits: CollectionLimits,
         user_shards: u16,
         item_shards: u16,
@@ -178,6 +294,10 @@ pub enum CollectionChange {
     Drop { id: CollectionId, keep_ms: u64 },
     /// Takes a drop back.
     Undrop(CollectionId),
+    /// Stops a collection whose deletion is due from accepting restrictions.
+    Close(CollectionId),
+    /// Reports the erasure list of a collection that was closed at `closed_ms`.
+    RecordFinalErasures { id: CollectionId, closed_ms: i64, list: FinalErasureList },
 }
 
 /// One collection, and the state of the cluster metadata that it was taken from. Clones are cheap.

@@ -4,6 +4,7 @@
 
 use crate::backup::{ErasureListEntry, RestoreId};
 use crate::codec::{FieldSince34, after_namespace};
+use crate::collection::StorageShare;
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::experiment::{Enrollment, ExperimentId};
@@ -218,17 +219,37 @@ impl UserCommand {
         }
     }
 
-    /// Returns true if a full collection refuses the command. It still accepts whatever deletes, restricts or moves
-    /// data, what is bounded for each existing user, and restores.
-    pub fn adds_data(&self) -> bool {
-        match self.innermost() {
-            UserCommand::Append { .. } | UserCommand::ImportEvents { .. } | UserCommand::ReplaceEvents { .. } => true,
+    /// Returns the share of a collection's stored bytes that must have room for the command. It is `None` for whatever
+    /// deletes, restricts or moves data, for what is bounded for each existing user, and for restores.
+    pub fn charged_share(&self) -> Option<StorageShare> {
+        let adds_data = match self.innermost() {
+            UserCommand::Append { events, .. }
+            | UserCommand::ImportEvents { events }
+            | UserCommand::ReplaceEvents { events } => {
+                if events.iter().any(Event::has_browser_mark) {
+                    return Some(StorageShare::Browsers);
+                }
+                true
+            }
+            UserCommand::StoreRecommendations { .. } => return Some(StorageShare::Browsers),
             UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } | UserCommand::PutVectors { .. } => true,
             UserCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.user.attributes.is_empty())
             }
             UserCommand::Change { change, .. } => change.attributes.values().any(Option::is_some),
             _ => false,
+        };
+        adds_data.then_some(StorageShare::Backend)
+    }
+
+    /// Returns true if a full collection must measure how much the command adds to block lists. It never refuses an
+    /// opt-out, even together with blocks.
+    pub fn may_add_blocks(&self) -> bool {
+        match self.innermost() {
+            UserCommand::Change { change, .. } => {
+                ![change.collect, change.recommend, change.train].contains(&Some(false))
+            }
+            command => matches!(command, UserCommand::SetBlocks { .. } | UserCommand::ImportUpdates { .. }),
         }
     }
 }
@@ -399,18 +420,13 @@ pub enum ItemCommand {
     RemoveStubs { item_ids: Vec<ItemId> },
 }
 
-/// A full collection accepts a change of an existing item up to this size, so that stock and prices stay right.
-const MAX_SMALL_CHANGE_BYTES: usize = 256;
-
 impl ItemCommand {
-    /// See [`UserCommand::adds_data`].
-    pub fn adds_data(&self) -> bool {
+    /// Returns true if a full collection must measure how much the command adds. It always accepts deletions,
+    /// take-downs and restores.
+    pub fn may_add_data(&self) -> bool {
         match self {
-            ItemCommand::Idempotent { command, .. } | ItemCommand::IfRevision { command, .. } => command.adds_data(),
-            ItemCommand::Put { .. } | ItemCommand::Import { .. } => true,
-            ItemCommand::Change { changes } => {
-                changes.iter().any(|(_, change)| crate::codec::encoded_len(change) > MAX_SMALL_CHANGE_BYTES)
-            }
+            ItemCommand::Idempotent { command, .. } | ItemCommand::IfRevision { command, .. } => command.may_add_data(),
+            ItemCommand::Put { .. } | ItemCommand::Import { .. } | ItemCommand::Change { .. } => true,
             ItemCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.take_down || update.change != ItemChange::default())
             }

@@ -9,6 +9,10 @@ use crate::event::Event;
 /// The key of the mark in a stored context. It sorts before all other keys.
 pub const BROWSER_MARK_KEY: &str = "";
 
+/// The key under which a stored context lists the later imports that had the event too, separated by commas. An undo
+/// keeps the event while one of its imports stands. Clients neither see nor set this entry.
+pub const LATER_IMPORTS_KEY: &str = "docent.later_imports";
+
 /// The value of the mark consists of these flags in this order, and the time of arrival. Each part is optional.
 const DISLIKE_FLAG: char = '-';
 const LISTED_FLAG: char = '+';
@@ -60,6 +64,17 @@ impl Event {
         self.context.get(PUBLIC_KEY).is_some_and(|source| source == PUBLIC_VALUE)
     }
 
+    /// Returns true if the event is marked as a browser's claim.
+    pub fn has_browser_mark(&self) -> bool {
+        self.context.contains_key(BROWSER_MARK_KEY)
+    }
+
+    /// Returns the numbers of the import that created a stored event, and of the later ones that had it too.
+    pub fn imports(&self) -> impl Iterator<Item = u32> {
+        let later = self.context.get(LATER_IMPORTS_KEY).into_iter().flat_map(|numbers| numbers.split(','));
+        self.import.into_iter().chain(later.filter_map(|number| number.parse().ok()))
+    }
+
     /// Marks a validated event as a browser's claim.
     pub fn set_browser_mark(&mut self, mark: BrowserMark) {
         self.context.remove(PUBLIC_KEY);
@@ -68,6 +83,7 @@ impl Event {
 
     /// Replaces the mark by the entry that clients see.
     pub fn present_source(&mut self) {
+        self.context.remove(LATER_IMPORTS_KEY);
         if self.context.remove(BROWSER_MARK_KEY).is_some() {
             self.context.insert(PUBLIC_KEY.to_owned(), PUBLIC_VALUE.to_owned());
         }

@@ -64,6 +64,8 @@ pub enum HealthProblemKind {
     FirstPlaceTaken,
     /// Lists reach the goal less often than under the version before.
     GoalDeclined,
+    /// The restore of a collection is running, was interrupted or has failed.
+    RestoreUnfinished,
 }
 
 impl Ord for HealthProblemKind {
@@ -82,9 +84,9 @@ impl HealthProblemKind {
     /// The positions in the enum are part of the wire format, so an appended kind names the one that it follows.
     fn severity_rank(self) -> (u8, u8) {
         let follows = match self {
-            HealthProblemKind::CoordinatorsForeign | HealthProblemKind::EmptyCatalog => {
-                HealthProblemKind::CoordinatorsUnreachable
-            }
+            HealthProblemKind::CoordinatorsForeign
+            | HealthProblemKind::EmptyCatalog
+            | HealthProblemKind::RestoreUnfinished => HealthProblemKind::CoordinatorsUnreachable,
             kind => kind,
         };
         (follows as u8, self as u8)
@@ -121,6 +123,7 @@ impl HealthProblemKind {
             HealthProblemKind::EmptyCatalog => "empty_catalog",
             HealthProblemKind::FirstPlaceTaken => "first_place_taken",
             HealthProblemKind::GoalDeclined => "goal_declined",
+            HealthProblemKind::RestoreUnfinished => "restore_unfinished",
         }
     }
 
@@ -182,6 +185,9 @@ impl HealthProblemKind {
             }
             HealthProblemKind::FirstPlaceTaken => {
                 "Unless the item is pinned or is today's news, look for a boost that favours it, or take it down."
+            }
+            HealthProblemKind::RestoreUnfinished => {
+                "Unless the restore is still running, repeat its `docent backup restore`, or drop the collection."
             }
             HealthProblemKind::GoalDeclined => {
                 "Check that the goal's events still arrive. If they do, run `docent models rollback`."

@@ -4,6 +4,7 @@
 //! before the purge with that number started.
 
 use crate::codec::FieldSince34;
+use crate::collection::DeletedCollection;
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::{NodeId, ReplicaId};
 use crate::metadata::ClusterMetadata;
@@ -72,6 +73,9 @@ pub struct PurgeState {
     /// The number of the purge that followed the latest deletion of a collection, or 0 if none was deleted.
     #[serde(with = "FieldSince34::<8>")]
     pub after_deleted_collection: u64,
+    /// The most recently deleted collections, oldest first.
+    #[serde(with = "FieldSince34::<9>")]
+    pub deleted_collections: Vec<DeletedCollection>,
 }
 
 /// How far one replica of a user shard is purged.

@@ -55,6 +55,7 @@ bugs! {
     MixedVersions "mixed-versions" "a user's query vector from one model version is reused for all other versions"
     StaleUserVector "stale-user-vector" "a user's cached query vector is not invalidated by new events"
     StaleItemsNotRefused "stale-items-not-refused" "a replica keeps serving items however long it has been out of contact with its leader"
+    FreshOnArrival "fresh-on-arrival" "a follower counts as fresh when a message of its leader arrives, however long it was delayed"
     TakeDownAckedEarly "take-down-acked-early" "a take-down is acknowledged once it is committed, before it is applied"
     BlocksNotFiltered "blocks-not-filtered" "only the gateway on the node that leads the user's shard filters blocked items"
     MergeIgnoresMissingShard "merge-ignores-missing-shard" "coverage counts shards that did not respond as having responded"

@@ -1,15 +1,16 @@
-//! The lifecycle of a collection: `active <-> dropped -> deleted` (decision 0127).
+//! The lifecycle of a collection: `active <-> dropped -> deleting -> deleted` (decisions 0127 and 0141).
 
 use super::jobs::shards_not_placed;
 use super::placement::{REPLICA_ID_SHIFT, order_replica_deletions};
 use super::{
-    ApplyResult, CollectionEditor, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped,
+    ApplyResult, CollectionEditor, CommandEffect, CommandOutput, CoordinatorCommand, CoordinatorState, conflict,
+    not_bootstrapped,
 };
 use docent_placement::initial::{CandidateNode, place_in_collection, place_shards, slot_ranges};
 use docent_placement::moves::ShardAssignment;
 use docent_types::collection::{
-    CollectionChange, CollectionLimits, CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS, MAX_DROP_KEEP_MS,
-    PendingDrop,
+    CollectionChange, CollectionLimits, CollectionName, CollectionState, DeletedCollection, DeletionStep,
+    FinalErasureList, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS, MAX_DROP_KEEP_MS, PendingDrop, ReachedStorageLimit,
 };
 use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -21,12 +22,30 @@ use std::sync::Arc;
 const GENERATION_ID_SHIFT: u32 = 16;
 /// Up to this many collections keep their full history of jobs and versions. More of them share the same total.
 const COLLECTIONS_WITH_FULL_HISTORY: usize = 50;
+/// The number of deleted collections that the metadata remembers.
+const MAX_DELETED_COLLECTIONS: usize = 256;
+/// A collection is deleted after this time even if no node has saved its last erasure list.
+const FINAL_ERASURES_TIMEOUT_MS: u64 = 600_000;
+/// The same while a user shard has no majority. It outlasts a restart, but a lost shard must not hold up purges.
+const LOST_SHARD_TIMEOUT_MS: u64 = 30_000;
 
 impl CoordinatorState {
     pub(super) fn change_collections(&mut self, index: u64, change: CollectionChange, now_ms: i64) -> ApplyResult {
         match change {
             CollectionChange::Create { name, pseudonym_scope, limits, user_shards, item_shards } => {
-                let new = CollectionState { name, pseudonym_scope, limits, created_ms: now_ms, ..Default::default() };
+                let pseudonym_scope = match pseudonym_scope {
+                    Some(scope) => scope,
+                    None => default_pseudonym_scope(&self.metadata, &name, now_ms)?,
+                };
+                let purges_before_creation = self.metadata.purges.latest;
+                let new = CollectionState {
+                    name,
+                    pseudonym_scope,
+                    limits,
+                    created_ms: now_ms,
+                    purges_before_creation,
+                    ..Default::default()
+                };
                 self.create_collection(index, new, user_shards, item_shards)
             }
             CollectionChange::SetLimits { id, limits } => self.edit_collection(id, |editor| editor.set_limits(limits)),
@@ -34,6 +53,13 @@ impl CoordinatorState {
                 self.edit_collection(id, |editor| editor.mark_dropped(keep_ms, now_ms))
             }
             CollectionChange::Undrop(id) => self.edit_collection(id, |editor| Ok(editor.undrop())),
+            CollectionChange::Close(id) => self.edit_collection(id, |editor| {
+                check_deletion_is_due(&editor.collection, now_ms)?;
+                Ok(editor.advance_deletion(DeletionStep::Scheduled, DeletionStep::Closed { closed_ms: now_ms }))
+            }),
+            CollectionChange::RecordFinalErasures { id, closed_ms, list } => self.edit_collection(id, |editor| {
+                Ok(editor.advance_deletion(DeletionStep::Closed { closed_ms }, DeletionStep::ErasuresSaved(list)))
+            }),
         }
     }
 
@@ -80,16 +106,26 @@ impl CoordinatorState {
     /// Removes a dropped collection with its keys, has its replicas deleted, and starts a purge of what they leave.
     pub(super) fn delete_collection(&mut self, id: CollectionId, now_ms: i64) -> ApplyResult {
         let collection = self.metadata.collections.require(id)?.clone();
-        // The drop may have been taken back since this command was planned.
-        if !is_deletion_due(&collection, now_ms) {
-            return Err(conflict(format!("collection {} is not due for deletion", collection.name)));
-        }
+        check_deletion_is_due(&collection, now_ms)?;
+        let deleted = DeletedCollection {
+            name: collection.name.clone(),
+            pseudonym_scope: collection.pseudonym_scope.clone(),
+            lineage: collection.lineage(self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?.id),
+            erasure_list: match collection.dropped.map(|dropped| dropped.deletion) {
+                Some(DeletionStep::ErasuresSaved(list)) => list,
+                _ => FinalErasureList::Unknown,
+            },
+        };
         self.start_purge(now_ms)?;
         self.bookkeeping.remove_collection(id);
         let metadata = self.metadata_mut();
         metadata.collections.remove(id);
         metadata.api_keys.retain(|_, key| key.collection != Some(id));
         metadata.purges.after_deleted_collection = metadata.purges.latest;
+        if metadata.purges.deleted_collections.len() == MAX_DELETED_COLLECTIONS {
+            metadata.purges.deleted_collections.remove(0);
+        }
+        metadata.purges.deleted_collections.push(deleted);
         for shard in collection.hosted_shards() {
             order_replica_deletions(metadata, shard);
             // This purge also waits for the replicas of item shards.
@@ -121,7 +157,7 @@ impl CollectionEditor<'_> {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    pub(super) fn set_reached_stored_bytes(&mut self, reached: Option<u64>) -> CommandEffect {
+    pub(super) fn set_reached_stored_bytes(&mut self, reached: Option<ReachedStorageLimit>) -> CommandEffect {
         if self.collection.reached_stored_bytes == reached {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
@@ -129,7 +165,8 @@ impl CollectionEditor<'_> {
         CommandEffect::Changed(CommandOutput::Done)
     }
 
-    /// Drops the collection and cancels its jobs. Dropping it again can only bring its deletion forward.
+    /// Drops the collection and cancels its jobs. Dropping it again can only bring its deletion forward, or
+    /// resume a suspended one.
     fn mark_dropped(&mut self, keep_ms: u64, now_ms: i64) -> ApplyResult {
         if self.collection.id.is_default() {
             return Err(conflict("the default collection cannot be dropped"));
@@ -139,18 +176,28 @@ impl CollectionEditor<'_> {
             return Err(Error::invalid("keep", format!("a dropped collection can be kept for at most {days} days")));
         }
         let delete_at_ms = now_ms.saturating_add_unsigned(keep_ms);
-        if self.collection.dropped.is_some_and(|earlier| earlier.delete_at_ms <= delete_at_ms) {
+        if self.collection.deletion_time_ms().is_some_and(|earlier_ms| earlier_ms <= delete_at_ms) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let collection = self.collection_mut();
         let dropped_ms = collection.dropped.map_or(now_ms, |earlier| earlier.dropped_ms);
-        collection.dropped = Some(PendingDrop { dropped_ms, delete_at_ms });
+        collection.dropped = Some(PendingDrop { dropped_ms, delete_at_ms, deletion: DeletionStep::Scheduled });
         for job in collection.jobs.values_mut().filter(|job| !job.state.is_finished()) {
             job.state = JobState::Cancelled;
             job.driver = None;
             job.error = Some("its collection was dropped".to_owned());
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    fn advance_deletion(&mut self, from: DeletionStep, to: DeletionStep) -> CommandEffect {
+        match &mut self.collection_mut().dropped {
+            Some(dropped) if dropped.deletion == from => {
+                dropped.deletion = to;
+                CommandEffect::Changed(CommandOutput::Done)
+            }
+            _ => CommandEffect::Unchanged(CommandOutput::Done),
+        }
     }
 
     fn undrop(&mut self) -> CommandEffect {
@@ -216,8 +263,55 @@ pub(super) fn check_not_dropped(collection: &CollectionState) -> Result<()> {
     )))
 }
 
-pub(crate) fn is_deletion_due(collection: &CollectionState, now_ms: i64) -> bool {
-    collection.dropped.is_some_and(|dropped| now_ms >= dropped.delete_at_ms)
+/// Fails if the drop has been taken back since a step of the deletion was planned.
+fn check_deletion_is_due(collection: &CollectionState, now_ms: i64) -> Result<()> {
+    if collection.deletion_time_ms().is_none_or(|time_ms| now_ms < time_ms) {
+        return Err(conflict(format!("collection {} is not due for deletion", collection.name)));
+    }
+    Ok(())
+}
+
+/// Returns the next step of a dropped collection's deletion, if one is due.
+pub(crate) fn next_deletion_command(
+    metadata: &ClusterMetadata,
+    collection: &CollectionState,
+    now_ms: i64,
+) -> Option<CoordinatorCommand> {
+    let id = collection.id;
+    let dropped = collection.dropped.filter(|dropped| now_ms >= dropped.delete_at_ms)?;
+    let is_due = match dropped.deletion {
+        DeletionStep::Scheduled => {
+            return Some(CoordinatorCommand::ChangeCollections { change: CollectionChange::Close(id), now_ms });
+        }
+        DeletionStep::Suspended => false,
+        DeletionStep::Closed { closed_ms } => {
+            let is_unreadable = collection.shards_in_keyspace(Keyspace::Users).any(|shard| {
+                let alive = shard.replicas.iter().filter(|replica| metadata.is_node_alive(replica.node));
+                2 * alive.count() <= shard.replicas.len()
+            });
+            let timeout_ms = if is_unreadable { LOST_SHARD_TIMEOUT_MS } else { FINAL_ERASURES_TIMEOUT_MS };
+            now_ms.abs_diff(closed_ms) >= timeout_ms
+        }
+        DeletionStep::ErasuresSaved(_) => true,
+    };
+    is_due.then_some(CoordinatorCommand::DeleteCollection { id, now_ms })
+}
+
+/// Returns the scope for a new collection that names none. With the scope of an earlier one, its administrators could
+/// turn that one's pseudonyms into plain ids.
+fn default_pseudonym_scope(metadata: &ClusterMetadata, name: &CollectionName, now_ms: i64) -> Result<CollectionName> {
+    if let Ok(existing) = metadata.collections.require_named(name) {
+        return Ok(existing.pseudonym_scope.clone());
+    }
+    let deleted = &metadata.purges.deleted_collections;
+    let may_be_used = deleted.len() == MAX_DELETED_COLLECTIONS
+        || deleted.iter().any(|other| other.pseudonym_scope == *name)
+        || metadata.collections.iter().any(|other| other.pseudonym_scope == *name);
+    if !may_be_used {
+        return Ok(name.clone());
+    }
+    // The index makes the scope unique in this cluster, and the time among clusters with the same data key.
+    CollectionName::new(format!("{:.29}-{now_ms:x}-{:x}", name.as_str(), metadata.index))
 }
 
 /// Returns how many old records of one kind each collection keeps, given the number for a small cluster. Every member

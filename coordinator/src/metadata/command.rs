@@ -8,7 +8,7 @@ use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
-use docent_types::collection::CollectionChange;
+use docent_types::collection::{CollectionChange, ReachedStorageLimit};
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
@@ -237,7 +237,7 @@ pub enum CoordinatorCommand {
     /// Deletes a dropped collection, if that is due at this time, by the proposer's clock.
     DeleteCollection { id: CollectionId, now_ms: i64 },
     /// Records the limit on stored bytes that a collection has reached, or that it is below its limit.
-    SetReachedStoredBytes { id: CollectionId, reached: Option<u64> },
+    SetReachedStoredBytes { id: CollectionId, reached: Option<ReachedStorageLimit> },
     /// Changes the uploads of vectors and rankers at this time, by the proposer's clock.
     ChangeModelUploads { change: ModelUploadChange, now_ms: i64 },
     /// Applies a command about one collection, unless it makes that collection's metadata grow beyond `max_bytes`.

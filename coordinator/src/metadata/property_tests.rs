@@ -57,7 +57,7 @@ pub(crate) fn trained_model() -> TrainedModel {
 pub(crate) fn create_command(name: &str) -> CoordinatorCommand {
     let name = CollectionName::new(name).unwrap();
     let change = CollectionChange::Create {
-        pseudonym_scope: name.clone(),
+        pseudonym_scope: None,
         name,
         limits: Default::default(),
         user_shards: 1,

@@ -1,11 +1,11 @@
 //! Keeps in the cluster metadata what a recovery needs, and rebuilds the coordinators' state from it (decision 0109).
 
 use super::bookkeeping::CollectionBookkeeping;
+use super::collections::edit_affected_collections;
 use super::{Bookkeeping, CommandEffect, CommandOutput, CoordinatorState};
-use docent_types::codec;
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionState, DeletionStep};
 use docent_types::metadata::{ClusterMetadata, GENERATION_SHIFT};
-use docent_types::{NodeId, Result};
+use docent_types::{NodeId, Result, codec};
 use std::sync::Arc;
 
 /// A recovery skips this many node ids, job ids, model versions and import numbers, because the lost coordinators may
@@ -52,12 +52,20 @@ impl CoordinatorState {
             bookkeeping = codec::decode("the coordinators' bookkeeping", &metadata.bookkeeping)?;
         }
         bookkeeping.skip_numbers(&metadata);
+        edit_affected_collections(&mut metadata, |collection| collection.dropped.is_some(), suspend_deletion);
 
         metadata.begin_timeline(timeline, now_ms);
         metadata.index = generation << GENERATION_SHIFT;
         let mut state = CoordinatorState { metadata: Arc::new(metadata), bookkeeping };
         state.publish_bookkeeping();
         Ok(state)
+    }
+}
+
+/// Stops the timer of a dropped collection, because the lost coordinators may have taken the drop back.
+fn suspend_deletion(collection: &mut CollectionState) {
+    if let Some(dropped) = &mut collection.dropped {
+        dropped.deletion = DeletionStep::Suspended;
     }
 }
 

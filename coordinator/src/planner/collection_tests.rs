@@ -9,7 +9,7 @@ use docent_placement::leaders::preferred_leaders;
 use docent_placement::moves::ShardAssignment;
 use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes};
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeySpec, MAX_COLLECTION_API_KEYS, Role, RoleSet};
-use docent_types::collection::{CollectionChange, CollectionLimits};
+use docent_types::collection::{CollectionChange, CollectionLimits, CollectionPhase, FinalErasureList};
 use docent_types::split::SplitTarget;
 use docent_types::training::TrainSettings;
 use docent_types::{CollectionId, ErrorKind, Keyspace};
@@ -146,6 +146,14 @@ fn a_dropped_collection_can_return_until_it_is_deleted_with_its_keys_and_replica
         change(&mut log, CollectionChange::Drop { id: FIRST, keep_ms }).unwrap();
     }
     plan(&mut log, 100);
+    plan(&mut log, 100);
+    assert_eq!(log.state.metadata().collections.get(FIRST).unwrap().phase(), CollectionPhase::Deleting);
+    change(
+        &mut log,
+        CollectionChange::RecordFinalErasures { id: FIRST, closed_ms: 100, list: FinalErasureList::Empty },
+    )
+    .unwrap();
+    plan(&mut log, 100);
     let metadata = log.state.metadata();
     assert!(metadata.collections.has_only_default() && metadata.api_keys.keys().eq([&ApiKeyId(2)]));
     assert_eq!((metadata.pending_deletions.len(), metadata.purges.latest), (4 * 3, 1));
@@ -217,4 +225,18 @@ fn a_watcher_gets_only_the_changed_collections_and_shares_the_others() {
         received = next;
         sent = Some(metadata);
     }
+}
+
+#[test]
+fn a_recovery_suspends_a_deletion_until_the_collection_is_dropped_again() {
+    let mut log = MetadataFixture::with_collections(3, 1);
+    change(&mut log, CollectionChange::Drop { id: FIRST, keep_ms: 100 }).unwrap();
+    log.state = log.state.recovered(ClusterMetadata::clone(log.state.metadata()), &[], 1, 7, 50).unwrap();
+    let next_command = |log: &MetadataFixture| {
+        let metadata = log.state.metadata();
+        crate::metadata::next_deletion_command(metadata, metadata.collections.get(FIRST).unwrap(), 900)
+    };
+    assert!(next_command(&log).is_none());
+    change(&mut log, CollectionChange::Drop { id: FIRST, keep_ms: 500 }).unwrap();
+    assert!(next_command(&log).is_some());
 }

@@ -1,5 +1,8 @@
 //! A rate limiter that uses the generic cell rate algorithm (ITU-T I.371), which is equivalent to a token bucket.
 
+use docent_api::operations::Operation;
+use docent_types::api_key::ApiKeyId;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The state of one rate limit. It starts with its whole burst available.
@@ -42,6 +45,31 @@ impl RateLimiter {
     }
 }
 
+/// A limit on requests in which no flood can keep out a restriction, such as the revocation of the flood's key.
+///
+/// Once the limit is reached, each key has the same allowance again for each restricting operation.
+#[derive(Debug, Default)]
+pub(crate) struct RequestRateLimiter {
+    shared: RateLimiter,
+    restrictions: BTreeMap<(Option<ApiKeyId>, &'static str), RateLimiter>,
+}
+
+impl RequestRateLimiter {
+    /// Admits a request at the monotonic time `now`, in bursts of up to a second, or returns how long to wait.
+    pub(crate) fn try_acquire(
+        &mut self,
+        now: Duration,
+        per_second: u32,
+        key: Option<ApiKeyId>,
+        operation: Option<Operation>,
+    ) -> Result<(), Duration> {
+        let Err(wait) = self.shared.try_acquire(now, per_second, per_second) else { return Ok(()) };
+        let restriction = operation.filter(|operation| operation.permission().is_restriction).ok_or(wait)?;
+        self.restrictions.retain(|_, limiter| !limiter.is_refilled(now));
+        self.restrictions.entry((key, restriction.name())).or_default().try_acquire(now, per_second, per_second)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,5 +85,15 @@ mod tests {
         assert_eq!(wait, Duration::from_millis(100));
         assert_eq!(limiter.try_acquire(start + wait, 10, 4), Ok(()));
         assert!(limiter.try_acquire(start + wait, 10, 4).is_err());
+    }
+
+    #[test]
+    fn each_restriction_has_a_bounded_share_beyond_the_limit() {
+        let mut limiter = RequestRateLimiter::default();
+        let admitted =
+            [Operation::Recommend, Operation::GetSchema, Operation::SetBlocks, Operation::RevokeKey].map(|operation| {
+                (0..9).filter(|_| limiter.try_acquire(Duration::ZERO, 2, None, Some(operation)).is_ok()).count()
+            });
+        assert_eq!(admitted, [2, 0, 2, 2]);
     }
 }

@@ -132,6 +132,12 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
         if let Some(scores) = &request.candidate_scores {
+            // The score at which two items change places gives the ratio of their factors, and so of private values.
+            if rules.formula.is_some() && backend.is_browser() {
+                let message = "a browser may not send candidate_scores to a scenario with a boost formula; send them \
+                               from your backend, or use a scenario without one";
+                return Err(Error::new(ErrorKind::PermissionDenied, message).with_field_prefix("candidate_scores"));
+            }
             validate_candidate_scores(request, scores)?;
         } else if request.rules.personalization.is_some() {
             rules.warnings.push("personalization has no effect without candidate_scores".to_owned());

@@ -36,13 +36,13 @@ impl LikeStrengths {
 }
 
 /// The ascending times at which a user clicked on one item in Docent's lists.
-pub(crate) struct ListClicks(Vec<i64>);
+pub(crate) struct ListClickTimes(Vec<i64>);
 
-impl ListClicks {
-    pub(crate) fn new(times_ms: impl Iterator<Item = i64>) -> ListClicks {
+impl ListClickTimes {
+    pub(crate) fn new(times_ms: impl Iterator<Item = i64>) -> ListClickTimes {
         let mut times_ms = Vec::from_iter(times_ms);
         times_ms.sort_unstable();
-        ListClicks(times_ms)
+        ListClickTimes(times_ms)
     }
 
     /// Returns true if a like of the item at this time is one of the clicks, or is attributed to one.

@@ -17,6 +17,7 @@
 //! | [`browser_quota`] | the bound on the events that browsers can store for one user |
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
+//! | [`growth`] | what records and commands add to a collection's stored bytes |
 //! | `history_items` | reads of the items of a user's history that filters name |
 //! | `purchases` | reads of the items that a user has bought |
 //! | [`listing`] | reads of pages of items and users |
@@ -68,6 +69,7 @@ pub mod exposure;
 pub mod fatigue;
 mod feedback;
 mod forwarded_writes;
+pub mod growth;
 pub mod history;
 mod history_items;
 mod idempotency;

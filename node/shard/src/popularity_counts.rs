@@ -11,14 +11,14 @@ pub use segment::{decode_segments, encode_segment};
 
 use crate::UserShard;
 use crate::exposure::ExposureCounts;
-use crate::feedback::{ListClicks, extent_in_time};
+use crate::feedback::{ListClickTimes, extent_in_time};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
-use docent_types::goal::EventRoles;
+use docent_types::goal::GoalAndTrendTypes;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ pub struct BucketCounts {
     /// these counts can be compared between two spans of time.
     pub first_likes: i32,
     /// Users who still like the item, and whose newest *organic* like is in this bucket: one that Docent's lists did
-    /// not cause, of a type that [makes trends](EventRoles::makes_trends). Only [`encode_segment`] encodes it.
+    /// not cause, of a type that [makes trends](GoalAndTrendTypes::makes_trends). Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub organic_likes: i32,
     /// How much history these users have now. Only [`encode_segment`] encodes it.
@@ -278,12 +278,12 @@ struct PopularityEvent {
     is_feedback: bool,
     /// True for an impression, and for a like with a recommendation id.
     shows_exposure: bool,
-    /// See [`EventRoles::makes_trends`].
+    /// See [`GoalAndTrendTypes::makes_trends`].
     makes_trends: bool,
 }
 
 impl PopularityEvent {
-    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventRoles) -> PopularityEvent {
+    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &GoalAndTrendTypes) -> PopularityEvent {
         let event_type = schema.types.get(event.event_type);
         let signal = event_type.map_or(0.0, |declared| declared.signal(event.value));
         let is_impression = event_type.is_some_and(|declared| declared.meaning == FeedbackKind::Impression);
@@ -311,7 +311,7 @@ impl PopularityEvent {
     fn decode(
         value: &[u8],
         schema: &Schema,
-        roles: &EventRoles,
+        roles: &GoalAndTrendTypes,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<PopularityEvent> {
         let event: EventRecord<'_> = decode("event", value)?;
@@ -352,7 +352,7 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         schema: &Schema,
-        roles: &EventRoles,
+        roles: &GoalAndTrendTypes,
         exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
@@ -381,7 +381,7 @@ pub fn scan_user_item_signals(
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
-    roles: &EventRoles,
+    roles: &GoalAndTrendTypes,
     exposure_since_ms: i64,
     item_number: &mut dyn FnMut(&str) -> Result<u32>,
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
@@ -480,7 +480,7 @@ fn timed_feedback(events: &[PopularityEvent]) -> Option<TimedFeedback> {
 /// See [`BucketCounts::organic_likes`].
 fn newest_organic_like_ms(events: &[PopularityEvent]) -> Option<i64> {
     let clicks = events.iter().filter(|event| event.is_feedback && event.shows_exposure);
-    let clicks = ListClicks::new(clicks.map(|event| event.timestamp_ms));
+    let clicks = ListClickTimes::new(clicks.map(|event| event.timestamp_ms));
     let likes = events.iter().filter(|event| event.is_like == Some(true) && event.makes_trends);
     likes.map(|like| like.timestamp_ms).filter(|time_ms| !clicks.have_caused(*time_ms)).max()
 }

@@ -11,7 +11,7 @@ use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
 use docent_types::context::UNDATED_KEY;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
-use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark};
+use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
 use docent_types::user::Consent;
@@ -142,6 +142,19 @@ impl<'a> EventRecord<'a> {
     /// Returns true if the event is the claim of a browser, and not the report of a backend.
     pub fn is_from_browser(&self) -> bool {
         self.browser_mark().is_some()
+    }
+
+    /// Returns the entry of the context under [`LATER_IMPORTS_KEY`].
+    pub(crate) fn later_imports(&self) -> Option<&'a str> {
+        self.context.iter().find(|(key, _)| *key == LATER_IMPORTS_KEY).map(|(_, numbers)| *numbers)
+    }
+
+    /// Replaces that entry.
+    pub(crate) fn with_later_imports(mut self, numbers: Option<&'a str>) -> EventRecord<'a> {
+        self.context.retain(|(key, _)| *key != LATER_IMPORTS_KEY);
+        self.context.extend(numbers.map(|numbers| (LATER_IMPORTS_KEY, numbers)));
+        self.context.sort_unstable();
+        self
     }
 
     /// Returns `None` for the report of a backend.

@@ -4,13 +4,12 @@
 //! events gives the same input on any cluster. One scan covers a whole range of slots, because starting a scan costs as
 //! much as reading a few hundred records.
 
-use crate::UserShard;
-use crate::context_features;
 use crate::event_details::EventDetailsEncoder;
-use crate::feedback::{LikeStrengths, ListClicks, aggregate_likes, extent_in_time};
+use crate::feedback::{LikeStrengths, ListClickTimes, aggregate_likes, extent_in_time};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::view::StateView;
+use crate::{UserShard, context_features};
 use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
@@ -314,7 +313,8 @@ impl TrainingUserBuilder {
 
 /// Marks those of an item's likes as recommended that follow a click in one of Docent's lists.
 fn attribute_to_lists(likes: &mut [TrainingEvent]) {
-    let clicks = ListClicks::new(likes.iter().filter(|like| like.details.is_recommended).map(|like| like.timestamp_ms));
+    let clicks =
+        ListClickTimes::new(likes.iter().filter(|like| like.details.is_recommended).map(|like| like.timestamp_ms));
     for like in likes {
         like.details.is_recommended = clicks.have_caused(like.timestamp_ms);
     }

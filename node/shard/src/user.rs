@@ -83,16 +83,17 @@ impl UserShard {
         let ring_position = split_record.ring_position(log_index);
 
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
-        let is_restore = matches!(
+        let is_allowed_during_restore = matches!(
             command,
             UserCommandView::Owned(
                 UserCommand::Digest
                     | UserCommand::RestoreErasureList { .. }
                     | UserCommand::Restore(_)
+                    | UserCommand::MarkPurge { .. }
                     | UserCommand::RestoreDone(_)
             )
         );
-        if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
+        if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_allowed_during_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
         }
         // Offset the index so that new events are ordered after those from a backup or from a split's parent.
@@ -555,11 +556,13 @@ fn handle_duplicate(
     may_collect: bool,
 ) -> Result<EventOutcome> {
     let Some(stored_bytes) = tx.get(&key)? else { return Ok(EventOutcome::Duplicate) };
-    if policy == AppendPolicy::FromExport {
-        return Ok(EventOutcome::Duplicate);
+    let mut stored: EventRecord<'_> = decode("event", &stored_bytes)?;
+    let later_imports = extend_later_imports(&stored, &event);
+    if later_imports.is_some() {
+        stored = stored.with_later_imports(later_imports.as_deref());
+        tx.put(key.clone(), encode(&stored));
     }
-    let stored: EventRecord<'_> = decode("event", &stored_bytes)?;
-    if !has_different_value(&stored, &event) {
+    if policy == AppendPolicy::FromExport || !has_different_value(&stored, &event) {
         return Ok(EventOutcome::Duplicate);
     }
     if policy != AppendPolicy::ReplaceChanged {
@@ -571,8 +574,24 @@ fn handle_duplicate(
 
     // The event keeps its original import id, so that undoing the correcting import does not delete it.
     let corrected = EventRecord { import: stored.import, sequence: stored.sequence, ..event };
-    tx.put(key, encode(&corrected));
+    tx.put(key, encode(&corrected.with_later_imports(stored.later_imports())));
     Ok(EventOutcome::Accepted)
+}
+
+/// Returns the later imports of a stored event after a `duplicate` of it, or `None` if they stay the same.
+fn extend_later_imports(stored: &EventRecord<'_>, duplicate: &EventRecord<'_>) -> Option<String> {
+    /// A file that is imported every night must not make its events grow, so only the newest imports are recorded.
+    const MAX_LATER_IMPORTS: usize = 8;
+
+    let number = duplicate.later_imports()?;
+    let mut numbers: Vec<&str> = stored.later_imports().into_iter().flat_map(|numbers| numbers.split(',')).collect();
+    // No undo deletes an event that came without an import.
+    if stored.import? == duplicate.import? || numbers.contains(&number) {
+        return None;
+    }
+    numbers.insert(0, number);
+    numbers.truncate(MAX_LATER_IMPORTS);
+    Some(numbers.join(","))
 }
 
 /// Returns the outcome of a batch from the indexes of its entries that were not applied.

@@ -191,7 +191,9 @@ fn event_pages(view: Arc<dyn StateView>, slots: SlotRange, import: Option<u32>) 
             let page = export_events(&*view, slots, after, PAGE_BYTES)?;
             let next = page.next.map_or(EventExportCursor::End, EventExportCursor::After);
             let events = page.events.into_iter().map(|sequenced| sequenced.event);
-            let events = events.filter(|event| import.is_none() || event.import == import).collect();
+            let events = events
+                .filter(|event| import.is_none() || event.imports().any(|number| Some(number) == import))
+                .collect();
             Ok(Some((codec::encode(&ExportPage::Events(events)), next)))
         }
     });

@@ -195,7 +195,7 @@ impl ReadinessMonitor {
                 None => format!("the replica of shard {shard} is not open yet"),
             });
         };
-        if replica.group.millis_since_leader_contact().is_none_or(|elapsed_ms| elapsed_ms > self.max_lag_ms) {
+        if replica.group.staleness_ms().is_none_or(|elapsed_ms| elapsed_ms > self.max_lag_ms) {
             return Some(format!("the replica of shard {shard} has not caught up with its leader yet"));
         }
         if let ReplicaState::Items(items) = &replica.state

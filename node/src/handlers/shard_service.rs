@@ -15,15 +15,14 @@ use crate::internal_error;
 use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::queries::audience::AudienceReader;
-use crate::queries::listing;
-use crate::queries::purchases;
-use crate::queries::replica_blocks;
 use crate::queries::user_query::UserQueryServiceFactory;
+use crate::queries::{listing, purchases, replica_blocks};
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
 use crate::replicas::local_collection::LocalCollections;
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState, UserReplicaState};
 use crate::replicas::long_reads::read_blocking_at_leader;
+use crate::replicas::stored_bytes::charge_growth;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
@@ -449,6 +448,15 @@ impl ShardService {
         if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
             replica.wait_until_writable(deadline).await?;
         }
+        if let UserCommandView::Owned(command) = &command
+            && command.may_add_blocks()
+            && replica.group.is_leader()
+        {
+            let collection = self.collections.get(shard.collection)?.state();
+            charge_growth(&replica, &collection, |tx, index| {
+                users.machine.apply(tx, index, command.clone()).map(drop)
+            })?;
+        }
         let rejected = match &command {
             UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
             UserCommandView::Owned(_) => RejectedEvents::default(),
@@ -497,6 +505,12 @@ impl ShardService {
         if !matches!(command, ItemCommand::Split(_)) {
             replica.wait_until_writable(deadline).await?;
         }
+        if command.may_add_data() && replica.group.is_leader() {
+            let collection = self.collections.get(shard.collection)?.state();
+            charge_growth(&replica, &collection, |tx, index| {
+                items.machine.apply(tx, index, command.clone()).map(drop)
+            })?;
+        }
         if let ItemCommand::CreateStubs { item_ids, .. } = &command {
             items.released_stubs.forget(item_ids);
         }
@@ -521,7 +535,7 @@ impl ShardService {
         let replica = self.replicas.get(shard)?;
         let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         if let Some(bytes) = replica.store.counted_bytes() {
-            return Ok(bytes);
+            return Ok(bytes.total);
         }
         let estimate = move || docent_store::size::estimate_bytes(&*view, shard.keyspace, replica.slots);
         self.scan_pool.run(shard.collection, ScanPriority::Low, estimate).await?
@@ -659,7 +673,7 @@ impl StalenessLimits {
     /// Returns true if the replica's results must be marked as stale, and `Unavailable` if it must not serve at all.
     fn check(self, replica: &LocalReplica) -> Result<bool> {
         let shard = replica.shard_id;
-        let message = match replica.group.millis_since_leader_contact() {
+        let message = match replica.group.staleness_ms() {
             Some(lag_ms) if lag_ms <= self.refuse_after_ms => return Ok(lag_ms > self.stale_after_ms),
             Some(lag_ms) => {
                 format!("shard {shard}: this replica is {lag_ms} ms behind its leader; try another replica")

@@ -2,6 +2,8 @@
 //!
 //! Every node with that setting registers in the cluster metadata. The live one with the lowest id writes the list. If
 //! it fails, it keeps trying, and the next one tries too. All of them mark the backups of deleted collections.
+//!
+//! A collection is deleted only after its last list has been saved, because its backups outlast it (decision 0141).
 
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
@@ -14,8 +16,8 @@ use docent_security::erasure_list::ErasureListPart;
 use docent_storage::Location;
 use docent_storage::collection_folders::{collection_folder, create_collection_folder, mark_deleted};
 use docent_storage::erasure_list::{ErasureListPublisher, PublishedList};
-use docent_types::backup::BackupReport;
-use docent_types::collection::{CollectionId, CollectionState};
+use docent_types::backup::{BackupReport, UNFINISHED_RESTORE_FIELD};
+use docent_types::collection::{CollectionChange, CollectionId, CollectionState, DeletionStep, FinalErasureList};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::TryStreamExt;
@@ -59,12 +61,15 @@ impl ErasureListTask {
             previous = metadata.clone();
             let has_backup_dir = self.backup_dir.is_some();
             let is_registered = metadata.backups.list_writers.contains_key(&self.node);
+            let final_lists = self.save_final_lists(&metadata).await;
             let result = if is_registered != has_backup_dir {
                 self.report(BackupReport::Configured { node: self.node, has_backup_dir }).await
             } else if let Some(dir) = &self.backup_dir
                 && should_write(&metadata, self.node)
             {
                 self.write_and_report(dir, &metadata, &mut written).await
+            } else if final_lists.is_err() {
+                final_lists
             } else if metadata_watch.changed().await.is_ok() {
                 continue;
             } else {
@@ -129,16 +134,10 @@ impl ErasureListTask {
             if written.contains_key(&collection.id) {
                 continue;
             }
-            match self.write_list(dir, collection).await {
-                Ok(published) => {
-                    tracing::info!(purge, path = %published.location, "wrote the erasure list");
-                    for warning in &published.warnings {
-                        tracing::warn!("{warning}");
-                    }
+            match self.write_list(Some(dir), collection).await {
+                Ok(_) => {
                     written.insert(collection.id, purge);
                 }
-                // Somebody has given up a restore, whose shards are still closed.
-                Err(_) if collection.dropped.is_some() && collection.is_restore_pending() => {}
                 Err(error) => {
                     let folder = collection_folder(dir, &collection.name);
                     result = Err(Error::new(error.kind, format!("{folder}: {}", error.message)));
@@ -148,23 +147,71 @@ impl ErasureListTask {
         result
     }
 
-    async fn write_list(&self, dir: &Location, collection: &CollectionState) -> Result<PublishedList> {
-        let gateway = self.gateway.in_collection(collection.id)?;
-        let disk = self.disk.clone();
-        let dir = dir.clone();
-        let name = collection.name.clone();
-        let create = move || ErasureListPublisher::create(disk, &create_collection_folder(&dir, &name)?);
-        let mut writer = self.on_disk(create).await?;
-        let mut parts = ErasureListExporter::new(&gateway).export_erasure_list().await?;
-        loop {
-            match parts.try_next().await? {
-                Some(ErasureListPart::Page(page)) => {
-                    writer = self.on_disk(move || writer.write_page(&page).map(|()| writer)).await?;
-                }
-                Some(ErasureListPart::Header(header)) => return self.on_disk(move || writer.finish(&header)).await,
-                None => return Err(internal_error("the erasure list ended without its header")),
+    /// Saves and reports the lists of the collections that wait for their deletion.
+    ///
+    /// Every node with a `backup_dir` tries, because any of them may be down or unable to write. If there is no such
+    /// node, the first live one reports the lists without storing them.
+    async fn save_final_lists(&self, metadata: &ClusterMetadata) -> Result<()> {
+        let first_live_node = metadata.nodes.keys().find(|node| metadata.is_node_alive(**node));
+        let reports_without_storing = metadata.backups.list_writers.is_empty() && first_live_node == Some(&self.node);
+        if self.backup_dir.is_none() && !reports_without_storing {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        for collection in metadata.collections.iter() {
+            if let Some(DeletionStep::Closed { closed_ms }) = collection.dropped.map(|dropped| dropped.deletion) {
+                result = result.and(self.save_final_list(collection, closed_ms).await);
             }
         }
+        result
+    }
+
+    async fn save_final_list(&self, collection: &CollectionState, closed_ms: i64) -> Result<()> {
+        let list = self.write_list(self.backup_dir.as_ref(), collection).await?;
+        let change = CollectionChange::RecordFinalErasures { id: collection.id, closed_ms, list };
+        self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeCollections(change)).await
+    }
+
+    /// Reads a collection's list, and writes it to its folder of `dir` if there is one.
+    async fn write_list(&self, dir: Option<&Location>, collection: &CollectionState) -> Result<FinalErasureList> {
+        let gateway = self.gateway.in_collection(collection.id)?;
+        // The folder is locked before the list is read, so that an older list cannot replace a newer one.
+        let mut writer = None;
+        if let Some(dir) = dir.cloned() {
+            let disk = self.disk.clone();
+            let name = collection.name.clone();
+            let create = move || ErasureListPublisher::create(disk, &create_collection_folder(&dir, &name)?);
+            writer = Some(self.on_disk(create).await?);
+        }
+        let mut parts = match ErasureListExporter::new(&gateway).export_erasure_list().await {
+            Err(error) if error.field.as_deref() == Some(UNFINISHED_RESTORE_FIELD) => {
+                return Ok(FinalErasureList::Unknown);
+            }
+            parts => parts?,
+        };
+        let header = loop {
+            match parts.try_next().await? {
+                Some(ErasureListPart::Page(page)) => {
+                    if let Some(mut open) = writer.take() {
+                        writer = Some(self.on_disk(move || open.write_page(&page).map(|()| open)).await?);
+                    }
+                }
+                Some(ErasureListPart::Header(header)) => break header,
+                None => return Err(internal_error("the erasure list ended without its header")),
+            }
+        };
+        let list = match header.summary.pages {
+            0 => FinalErasureList::Empty,
+            _ => FinalErasureList::Digest(header.summary.entries_digest),
+        };
+        if let Some(writer) = writer {
+            let PublishedList { location, warnings } = self.on_disk(move || writer.finish(&header)).await?;
+            tracing::info!(path = %location, "wrote the erasure list");
+            for warning in warnings {
+                tracing::warn!("{warning}");
+            }
+        }
+        Ok(list)
     }
 
     /// Runs a file operation. One that hangs is not abandoned, or each retry would block another thread.

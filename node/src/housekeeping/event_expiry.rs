@@ -170,7 +170,8 @@ fn has_retention(metadata: &ClusterMetadata, id: CollectionId) -> bool {
 
 /// Returns true if the replica has applied the deletion of all events that had expired when purge `number` began.
 pub(crate) fn has_expired_for_purge(replica: &LocalReplica, metadata: &ClusterMetadata, number: u64) -> Result<bool> {
-    if !has_retention(metadata, replica.shard_id.collection) {
+    // A restored shard is scanned once it is complete, and the next purge removes what that has deleted.
+    if !has_retention(metadata, replica.shard_id.collection) || ensure_not_restoring(replica).is_err() {
         return Ok(true);
     }
     Ok(read_expiry_progress(&*replica.view()?)?.is_some_and(|progress| progress.finished_purge >= number))

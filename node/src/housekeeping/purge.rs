@@ -9,6 +9,7 @@
 //! 6. The node reports to the coordinators.
 //!
 //! Every step can be repeated, and nothing is recorded before the last, so after a crash the purge simply starts again.
+//! A collection that keeps failing at step 1 or 2 is left for a later run, so that it does not hold up the others.
 
 use crate::housekeeping::event_expiry::has_expired_for_purge;
 use crate::internal_error;
@@ -30,9 +31,9 @@ use docent_shard::purge::read_purge_record;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::purge::{PurgeProgress, PurgeReport};
+use docent_types::purge::{PurgeProgress, PurgeReport, ReplicaPurgeState};
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -98,9 +99,10 @@ pub(crate) struct Purger {
 }
 
 /// The work of one purge on this node.
+#[derive(Default)]
 struct PurgePlan {
     number: u64,
-    /// The local replicas of user shards. All have applied the purge's mark.
+    /// The local replicas of user shards that have applied the purge's mark.
     hosted: Vec<ReplicaId>,
     /// Those among them that may have deleted something since they were last purged.
     to_truncate: Vec<Arc<LocalReplica>>,
@@ -110,6 +112,8 @@ struct PurgePlan {
     must_rewrite: bool,
     /// Whether a collection was deleted since this node's last purge.
     has_deleted_collection: bool,
+    /// The reason why some collection is left out, if one is.
+    obstacle: Option<Error>,
 }
 
 impl Purger {
@@ -134,7 +138,8 @@ impl Purger {
             }
 
             let started_at = Instant::now();
-            let plan = match self.plan(&metadata, purged_through).await {
+            let may_leave_out = blocked_since.is_some_and(|time: Instant| time.elapsed() >= FAILING_AFTER);
+            let mut plan = match self.plan(&metadata, purged_through, may_leave_out).await {
                 Ok(plan) => plan,
                 Err(error) => {
                     let is_failing = blocked_since.get_or_insert(started_at).elapsed() >= FAILING_AFTER;
@@ -143,9 +148,12 @@ impl Purger {
                     continue;
                 }
             };
-            blocked_since = None;
+            let obstacle = plan.obstacle.take();
+            if obstacle.is_none() {
+                blocked_since = None;
+            }
             if plan.must_rewrite
-                && let Err(error) = self.rewrite_files(&plan).await
+                && let Err(error) = self.rewrite_files(&mut plan).await
             {
                 self.report_failure(number, &error, true).await;
                 tokio::time::sleep(LONG_RETRY_PAUSE).await;
@@ -160,54 +168,93 @@ impl Purger {
             metrics::histogram!("docent_purge_seconds").record(started_at.elapsed().as_secs_f64());
             tracing::info!(number, outcome, elapsed = ?started_at.elapsed(), "finished a purge");
             self.report_finished(plan).await;
+            if let Some(error) = obstacle {
+                self.report_failure(number, &error, true).await;
+            }
         }
     }
 
-    /// Brings the local replicas up to the purge's mark, and finds out what must be rewritten.
-    async fn plan(&self, metadata: &ClusterMetadata, purged_through: u64) -> Result<PurgePlan> {
+    /// Brings the local replicas up to the purge's mark, and finds out what must be rewritten. With `may_leave_out`, a
+    /// collection's failure fails the plan only if nothing else is left to do.
+    async fn plan(&self, metadata: &ClusterMetadata, purged_through: u64, may_leave_out: bool) -> Result<PurgePlan> {
         let number = metadata.purges.latest;
-        let mut hosted = Vec::new();
-        let mut deleted = Vec::new();
+        let mut known_shards = BTreeSet::new();
+        let mut pending: BTreeMap<CollectionId, Vec<(ReplicaId, ReplicaPurgeState)>> = BTreeMap::new();
         for (id, state) in metadata.purges.replicas.iter().filter(|(_, state)| state.node == self.node) {
-            if metadata.is_replica_hosted(state.shard, *id) {
-                hosted.push((self.serving_replica(state.shard, *id)?, state.purged_through));
-            } else {
-                self.ensure_deleted(metadata, state.shard, *id)?;
-                deleted.push(*id);
+            known_shards.insert(state.shard);
+            if purged_through.min(state.purged_through) < number {
+                pending.entry(state.shard.collection).or_default().push((*id, *state));
             }
         }
-        let hosted_shards: BTreeSet<ShardId> = hosted.iter().map(|(replica, _)| replica.shard_id).collect();
+
         // An old copy of the data directory can bring back replicas that the cluster metadata has forgotten.
         for shard in self.journal.group_ids().into_iter().filter_map(ShardId::from_group) {
             let must_be_purged =
                 shard.keyspace == Keyspace::Users || metadata.collections.get(shard.collection).is_none();
-            if must_be_purged && !hosted_shards.contains(&shard) {
+            if must_be_purged && !known_shards.contains(&shard) {
                 return Err(waiting_error(format!("the former replica of shard {shard} is deleted")));
             }
         }
 
-        let collections: BTreeSet<CollectionId> = hosted_shards.iter().map(|shard| shard.collection).collect();
-        for collection in collections {
-            PurgeAccess::new(&self.gateway.in_collection(collection)?).prepare_purge(number).await?;
-        }
-        let mut to_truncate = Vec::new();
-        for (replica, reported_through) in &hosted {
-            self.catch_up(replica, number).await?;
-            // The data directory's own number is the lower one if it was restored from an old copy.
-            if read_purge_record(&*replica.view()?)?.needed > purged_through.min(*reported_through) {
-                to_truncate.push(replica.clone());
+        let has_deleted_collection = purged_through < metadata.purges.after_deleted_collection;
+        let mut plan = PurgePlan { number, has_deleted_collection, ..PurgePlan::default() };
+        for replicas in pending.values() {
+            if let Err(error) = self.plan_collection(metadata, purged_through, replicas, &mut plan).await {
+                // After a return to an old copy, only the data directory's own number shows what is left to purge.
+                let is_old_copy = replicas.iter().any(|(_, state)| state.purged_through > purged_through);
+                if !may_leave_out || is_old_copy {
+                    return Err(error);
+                }
+                plan.obstacle = Some(error);
             }
+        }
+        if plan.hosted.is_empty()
+            && plan.deleted.is_empty()
+            && let Some(error) = plan.obstacle
+        {
+            return Err(error);
         }
 
         let has_missed_purges = purged_through < metadata.purges.completed;
-        let has_deleted_collection = purged_through < metadata.purges.after_deleted_collection;
-        let must_rewrite =
-            !to_truncate.is_empty() || !deleted.is_empty() || has_missed_purges || has_deleted_collection;
-        if must_rewrite {
+        plan.must_rewrite =
+            !plan.to_truncate.is_empty() || !plan.deleted.is_empty() || has_missed_purges || has_deleted_collection;
+        if plan.must_rewrite {
             self.ensure_free_space().await?;
         }
-        let hosted = hosted.iter().map(|(replica, _)| replica.replica_id).collect();
-        Ok(PurgePlan { number, hosted, to_truncate, deleted, must_rewrite, has_deleted_collection })
+        Ok(plan)
+    }
+
+    /// Adds the present and former local replicas of one collection to the plan.
+    async fn plan_collection(
+        &self,
+        metadata: &ClusterMetadata,
+        purged_through: u64,
+        replicas: &[(ReplicaId, ReplicaPurgeState)],
+        plan: &mut PurgePlan,
+    ) -> Result<()> {
+        let mut hosted = Vec::new();
+        for (id, state) in replicas {
+            if metadata.is_replica_hosted(state.shard, *id) {
+                hosted.push((self.serving_replica(state.shard, *id)?, state.purged_through));
+            } else {
+                self.ensure_deleted(metadata, state.shard, *id)?;
+                plan.deleted.push(*id);
+            }
+        }
+        let Some((first, _)) = hosted.first() else { return Ok(()) };
+        let collection = metadata.collections.require(first.shard_id.collection)?;
+        PurgeAccess::new(&self.gateway.in_collection(collection.id)?).prepare_purge(plan.number).await?;
+
+        for (replica, reported_through) in hosted {
+            self.catch_up(&replica, plan.number).await?;
+            let needed = read_purge_record(&*replica.view()?)?.needed;
+            plan.hosted.push(replica.replica_id);
+            // The data directory's own number is the lower one if it was restored from an old copy.
+            if needed > 0 && collection.covering_purge(needed) > purged_through.min(reported_through) {
+                plan.to_truncate.push(replica);
+            }
+        }
+        Ok(())
     }
 
     /// Waits until a replica has applied the purge's mark, and the deletion of all events that had expired before it.
@@ -247,7 +294,11 @@ impl Purger {
         let recorded_id: Option<ReplicaId> = self.meta_store.get(&replica_key(shard)).map_err(internal_error)?;
         let is_open = self.replicas.get(shard).is_ok_and(|replica| replica.replica_id == id);
         let is_lost = self.replicas.lost_replica(shard) == Some(id);
-        if is_open || is_lost || recorded_id == Some(id) || metadata.pending_deletions.contains_key(&id) {
+        let has_successor = metadata
+            .hosted_shard(shard)
+            .is_some_and(|shard| shard.all_replicas().any(|replica| replica.node == self.node));
+        let has_log = !has_successor && self.journal.group_ids().contains(&shard.group());
+        if is_open || is_lost || has_log || recorded_id == Some(id) || metadata.pending_deletions.contains_key(&id) {
             return Err(waiting_error(format!("the former replica of shard {shard} is deleted")));
         }
         Ok(())
@@ -272,7 +323,7 @@ impl Purger {
         check.await.map_err(internal_error)?
     }
 
-    async fn rewrite_files(&self, plan: &PurgePlan) -> Result<()> {
+    async fn rewrite_files(&self, plan: &mut PurgePlan) -> Result<()> {
         let started_at = Instant::now();
         if plan.has_deleted_collection {
             // The metadata must show every job and restore that has written a part by now.
@@ -286,7 +337,8 @@ impl Purger {
         let earlier_jobs: Vec<u64> = started_jobs.map(|job| job.id).collect();
 
         self.report_step("step 1 of 3: replacing Raft snapshots and compacting the journal").await;
-        for replica in &plan.to_truncate {
+        // A replica that is deleted during the purge pins the old store for as long as the plan holds it.
+        for replica in plan.to_truncate.drain(..) {
             let truncated = replica.group.truncate_applied_log().await;
             truncated
                 .map_err(|error| internal_error(format!("cannot truncate the log of {}: {error}", replica.shard_id)))?;
@@ -405,7 +457,6 @@ impl Purger {
     /// Reports a finished purge, and waits until the local cluster metadata shows it, so that it is not repeated.
     async fn report_finished(&self, plan: PurgePlan) {
         let report = PurgeReport::Finished { number: plan.number, hosted: plan.hosted, deleted: plan.deleted };
-        drop(plan.to_truncate);
         loop {
             match self.send_report(report.clone()).await {
                 Ok(index) => {

@@ -174,7 +174,7 @@ fn check_outcome(shard: ShardId, outcome: SplitCommandOutcome) -> Result<()> {
 
 /// Returns true if a child's replica could serve as well as its parent does, including these model versions.
 pub(crate) fn is_ready_to_serve(replica: &LocalReplica, versions: &[u64]) -> bool {
-    let is_caught_up = replica.group.millis_since_leader_contact().is_some_and(|lag_ms| lag_ms <= MAX_READY_LAG_MS);
+    let is_caught_up = replica.group.staleness_ms().is_some_and(|lag_ms| lag_ms <= MAX_READY_LAG_MS);
     let has_serving_state = match &replica.state {
         ReplicaState::Users(_) => true,
         ReplicaState::Items(items) => {

@@ -58,7 +58,7 @@ pub fn remove_unused_parts(
             referenced.extend(model.parts.iter().chain([&model.global]).map(|part| &part.hash));
         }
     }
-    let is_restore_pending = metadata.collections.iter().any(|collection| collection.is_restore_pending());
+    let is_restore_pending = metadata.collections.active().any(|collection| collection.is_restore_pending());
     let mut has_recent_parts = false;
     part_store.retain(|hash, arrival| {
         if referenced.contains(hash) || (is_restore_pending && arrival.may_be_from_backup) {

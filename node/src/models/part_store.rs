@@ -250,7 +250,24 @@ impl PartStore {
         result
     }
 
-    pub(super) async fn download_if_missing(
+    /// Sends a local part to another node.
+    pub(crate) async fn copy_to(&self, hash: [u8; 32], node: NodeId, peer_client: &dyn PeerClient) -> Result<()> {
+        const PIECE_BYTES: usize = 1 << 20;
+
+        let store = self.clone();
+        let bytes = self.threads.run_blocking(move || store.get(&hash)).await.map_err(internal_error)??;
+        let part_bytes = bytes.len() as u64;
+        for (offset, content) in (0..).step_by(PIECE_BYTES).zip(bytes.chunks(PIECE_BYTES)) {
+            let body = codec::encode(&StorePartRequest { hash, part_bytes, offset, content: content.to_vec() });
+            let response = peer_client.call(node, ServiceId::Parts, body, Deadline::after(STALL_TIMEOUT)).await?;
+            if codec::decode::<u64>("the stored size of a part", &response)? == part_bytes {
+                return Ok(());
+            }
+        }
+        Err(Error::new(ErrorKind::Unavailable, format!("node {node} has not stored a model part")))
+    }
+
+    pub(crate) async fn download_if_missing(
         &self,
         hash: &[u8; 32],
         size_bytes: u64,

@@ -12,8 +12,7 @@ use docent_gateway::data::items::ItemAccess;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::products::{ProductDirectory, ShardProductAssignments};
-use docent_types::collection::CollectionState;
-use docent_types::collection::CollectionView;
+use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::{Keyspace, Result, ShardId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,7 +148,7 @@ impl ProductRefresher {
     /// Returns the table of this node's replica of a shard, if it has one that is up to date.
     fn local_products(&self, shard: ShardId, attribute: &str) -> Option<Arc<ShardProductAssignments>> {
         let (replica, items) = self.replicas.item_replica(shard).ok()?;
-        let is_in_contact = replica.group.millis_since_leader_contact().is_some_and(|lag_ms| lag_ms <= self.max_lag_ms);
+        let is_in_contact = replica.group.staleness_ms().is_some_and(|lag_ms| lag_ms <= self.max_lag_ms);
         let is_current = is_in_contact && replica.split.owns_slots() && ensure_not_restoring(&replica).is_ok();
         is_current.then(|| items.serving.products(attribute))
     }

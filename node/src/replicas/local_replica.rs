@@ -43,7 +43,13 @@ pub struct LocalReplica {
     /// Caches that the replica is not being restored. Once set it stays set, because only an empty shard can be
     /// restored.
     pub is_complete: AtomicBool,
+    /// The bytes by which this replica, as the leader, has let its shard grow since the collection became full.
+    pub growth_while_full: Mutex<u64>,
 }
+
+/// A leader that has applied none of its waiting entries for this long is no longer reported as one, so that the status
+/// says that its shard takes no writes. Nobody would depose the sole voter of a shard.
+const STUCK_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An upper bound on how long a removed replica keeps serving. By default it stops six seconds after its last contact
 /// with a leader.
@@ -535,9 +541,10 @@ impl LocalReplicas {
 }
 
 fn replica_condition(group: &RaftGroup) -> ReplicaCondition {
+    let is_stuck = group.time_without_progress() > STUCK_LEADER_TIMEOUT;
     let status_watch = group.watch_status();
     let status = &*status_watch.borrow();
-    if !status.is_leader() {
+    if !status.is_leader() || is_stuck {
         return ReplicaCondition::Follower;
     }
     ReplicaCondition::Leader(GroupMembership {

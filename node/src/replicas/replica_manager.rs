@@ -526,6 +526,7 @@ impl ReplicaManager {
             split,
             removed_nodes: RemovedReplicaNodes::default(),
             is_complete: AtomicBool::new(false),
+            growth_while_full: Default::default(),
         });
         self.replicas.insert(local_replica.clone());
         if let Ok(collection) = self.collections.get(shard_id.collection) {

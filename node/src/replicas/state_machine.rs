@@ -246,6 +246,11 @@ impl StateMachine for ShardStateMachine {
         true
     }
 
+    /// The next entry of a sealed shard may be its retirement, on which any replica activates its children.
+    fn takes_effect_only_at_leader(&self) -> bool {
+        matches!(self.replica_state, ReplicaState::Users(_)) && self.split.record().phase.accepts_writes()
+    }
+
     /// Users are read at the leader, or from the logs of a majority. Items are served by every replica.
     fn can_followers_lag(&self) -> bool {
         matches!(self.replica_state, ReplicaState::Users(_))

@@ -100,7 +100,10 @@ pub(crate) async fn apply_step(
     step: SnapshotStep,
     deadline: Deadline,
 ) -> Result<MergeActivity> {
-    ensure_not_restoring(replica)?;
+    // A purge reads the activity of every shard. One that is being restored has none.
+    if !matches!(step, SnapshotStep::ReadActivity) {
+        ensure_not_restoring(replica)?;
+    }
     let snapshots = users.services.get::<ReplicaSnapshots>();
     match step {
         SnapshotStep::PauseMerges => snapshots.pause(snapshot_id),

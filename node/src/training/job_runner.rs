@@ -21,8 +21,7 @@ use docent_train::{
     JobResult, JobSettings, LiveBaseline, LiveComparison, ParentVersion, PartRef, PopularityBaseline, PublishedPart,
     TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
 };
-use docent_types::collection::CollectionState;
-use docent_types::collection::CollectionView;
+use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::metadata::{
     ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
 };
@@ -157,7 +156,12 @@ impl JobRunner {
             reporter.report_progress(attempt, progress_receiver).await
         });
 
-        let update = match self.run_attempt(attempt, &job, progress_sender, cancel.clone()).await {
+        let result = match self.run_attempt(attempt, &job, progress_sender, cancel.clone()).await {
+            // The upload is removed when the job succeeds, so unlike a trained model, this one cannot be made again.
+            Ok(model) if job.settings.upload_id().is_some() => self.store_second_copies(model).await,
+            result => result,
+        };
+        let update = match result {
             Ok(model) => JobUpdate::Finished(model),
             Err(_) if cancel.is_cancelled() => return Ok(()),
             Err(error) => {
@@ -167,6 +171,31 @@ impl JobRunner {
             }
         };
         self.report_until_acknowledged(attempt, update).await
+    }
+
+    /// Stores each part on a second node, if one is up, so that the model survives a node's loss before it is staged.
+    async fn store_second_copies(&self, mut model: TrainedModel) -> Result<TrainedModel> {
+        let metadata = self.gateway.newest_metadata();
+        let mut other_nodes: Vec<NodeId> =
+            alive_nodes(&metadata).map(NodeId).filter(|node| *node != self.node).collect();
+        for part in model.parts.iter_mut().chain([&mut model.global]) {
+            if !part.holders.contains(&self.node) {
+                self.part_store.download_if_missing(&part.hash, part.bytes, &part.holders, &*self.peer_client).await?;
+                part.holders.push(self.node);
+                continue;
+            }
+            while let Some(&node) = other_nodes.last() {
+                match self.part_store.copy_to(part.hash, node, &*self.peer_client).await {
+                    Ok(()) => {
+                        part.holders.push(node);
+                        break;
+                    }
+                    Err(error) if other_nodes.len() == 1 => return Err(error),
+                    Err(_) => other_nodes.retain(|other| *other != node),
+                }
+            }
+        }
+        Ok(model)
     }
 
     /// Retries a report for as long as the coordinators are unavailable, so that a finished model is not discarded.

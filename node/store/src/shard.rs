@@ -9,6 +9,7 @@ use crate::view::{ShardView, StoreId};
 use bytes::Bytes;
 use docent_shard::WriteBatch;
 use docent_types::ShardId;
+use docent_types::collection::StoredBytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
@@ -140,7 +141,7 @@ impl ShardStore {
     }
 
     /// Returns the shard's exact size, if [`ShardStore::advance_size_count`] has reached its end.
-    pub fn counted_bytes(&self) -> Option<u64> {
+    pub fn counted_bytes(&self) -> Option<StoredBytes> {
         self.inner.size.lock().as_ref()?.total_bytes()
     }
 

@@ -2,7 +2,9 @@
 //!
 //! An exact count costs one more read for each written record, so it is kept only on request, and only in memory.
 
+use docent_shard::growth::is_charged_to_browsers;
 use docent_shard::{StateView, WriteBatch, key};
+use docent_types::collection::StoredBytes;
 use docent_types::{Keyspace, Result, SLOTS, SlotRange};
 use std::ops::ControlFlow;
 
@@ -14,7 +16,7 @@ const SAMPLED_RECORDS: usize = 200_000;
 /// The exact size of the records before a key that advances through the shard.
 #[derive(Clone)]
 pub(crate) struct SizeCounter {
-    bytes: u64,
+    bytes: StoredBytes,
     next_key: Vec<u8>,
     end_key: Vec<u8>,
 }
@@ -22,11 +24,11 @@ pub(crate) struct SizeCounter {
 impl SizeCounter {
     pub(crate) fn new(keyspace: Keyspace) -> SizeCounter {
         let (next_key, end_key) = key::slot_bounds(keyspace, SlotRange { first: 0, end: SLOTS });
-        SizeCounter { bytes: 0, next_key, end_key }
+        SizeCounter { bytes: StoredBytes::default(), next_key, end_key }
     }
 
     /// Returns the shard's size, once all of it has been counted.
-    pub(crate) fn total_bytes(&self) -> Option<u64> {
+    pub(crate) fn total_bytes(&self) -> Option<StoredBytes> {
         (self.next_key == self.end_key).then_some(self.bytes)
     }
 
@@ -40,7 +42,8 @@ impl SizeCounter {
                 return Ok(ControlFlow::Break(()));
             }
             record_count += 1;
-            self.bytes += record_bytes(key, value);
+            self.bytes.total += record_bytes(key, value);
+            self.bytes.of_browsers += browser_bytes(key, value);
             Ok(ControlFlow::Continue(()))
         })
     }
@@ -48,8 +51,14 @@ impl SizeCounter {
     /// Accounts for a batch that is about to be committed on top of `view`.
     pub(crate) fn record_writes(&mut self, view: &dyn StateView, batch: &WriteBatch) -> Result<()> {
         for (key, value) in batch.iter().take_while(|(key, _)| *key < self.next_key.as_slice()) {
-            self.bytes += value.map_or(0, |value| record_bytes(key, value));
-            self.bytes -= view.get(key)?.map_or(0, |old_value| record_bytes(key, &old_value));
+            if let Some(value) = value {
+                self.bytes.total += record_bytes(key, value);
+                self.bytes.of_browsers += browser_bytes(key, value);
+            }
+            if let Some(old_value) = view.get(key)? {
+                self.bytes.total -= record_bytes(key, &old_value);
+                self.bytes.of_browsers -= browser_bytes(key, &old_value);
+            }
         }
         Ok(())
     }
@@ -79,4 +88,8 @@ pub fn estimate_bytes(view: &dyn StateView, keyspace: Keyspace, slots: SlotRange
 
 fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
+}
+
+fn browser_bytes(key: &[u8], value: &[u8]) -> u64 {
+    if is_charged_to_browsers(key, value) { record_bytes(key, value) } else { 0 }
 }

@@ -6,7 +6,7 @@ use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
 use docent_types::codec::FieldSince34;
-use docent_types::collection::CollectionChange;
+use docent_types::collection::{CollectionChange, StoredBytes};
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
@@ -241,7 +241,7 @@ pub struct Heartbeat {
     pub collection_reports: BTreeMap<CollectionId, CollectionReport>,
     /// The size of each shard that this node leads, if its collection has a limit on stored bytes.
     #[serde(with = "FieldSince34::<14>")]
-    pub stored_bytes: Vec<(ShardId, u64)>,
+    pub stored_bytes: Vec<(ShardId, StoredBytes)>,
 }
 
 /// What has gone wrong in one collection on one node.

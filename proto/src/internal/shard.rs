@@ -217,15 +217,6 @@ pub enum ShardRequest {
 }
 
 impl ShardRequest {
-    /// Returns true for a write that a full collection refuses.
-    pub fn adds_data(&self) -> bool {
-        match self {
-            ShardRequest::WriteUsers { command, .. } => command.adds_data(),
-            ShardRequest::WriteItems { command, .. } => command.adds_data(),
-            _ => false,
-        }
-    }
-
     /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
     /// the log. A packed command, such as any batch of events, is not encoded again.
     ///

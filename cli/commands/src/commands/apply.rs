@@ -6,6 +6,7 @@ mod current;
 pub mod file;
 mod plan;
 
+use crate::commands::collections::is_dropped;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::output;
@@ -15,8 +16,8 @@ use docent_backup::schema::describe_expiry;
 use docent_client::{ClusterClient, CollectionName, GrpcClient, GrpcMethod};
 use docent_proto::v1;
 use docent_types::collection::MAX_COLLECTIONS;
-use docent_types::schema::Schema;
 use docent_types::schema::spec::SchemaSpec;
+use docent_types::schema::{EventType, Schema};
 use docent_types::{Error, ErrorKind};
 use file::{ClusterConfig, CollectionConfig, ConfigContent, ConfigFile};
 use plan::{ApplyAction, ApplyStep, CollectionPlan};
@@ -41,7 +42,7 @@ pub struct ApplyArgs {
     /// Also remove what the file lacks
     #[arg(long)]
     prune: bool,
-    /// Confirm the steps that delete data: dropping a collection, and shortening a retention period
+    /// Confirm the steps that delete data or change a privacy setting, such as a drop or another retention period
     #[arg(long)]
     accept_loss: bool,
 }
@@ -52,11 +53,13 @@ pub async fn run_export(flags: &GlobalFlags) -> Result<()> {
     let visible = VisibleCollections::fetch(&cluster).await?;
     let content = if visible.selected.is_some() || visible.active().count() == 1 {
         let name = visible.selected.clone().unwrap_or_default();
-        ConfigContent::Selected(Box::new(without_revision(visible.fetch_config(&cluster, &name).await?)))
+        let config = for_export(visible.fetch_config(&cluster, &name).await?);
+        // This form creates no collection.
+        ConfigContent::Selected(Box::new(CollectionConfig { pseudonym_scope: None, ..config }))
     } else {
         let mut collections = BTreeMap::new();
         for name in visible.active() {
-            collections.insert(name.clone(), without_revision(visible.fetch_config(&cluster, name).await?));
+            collections.insert(name.clone(), for_export(visible.fetch_config(&cluster, name).await?));
         }
         ConfigContent::Named(ClusterConfig { collections })
     };
@@ -74,9 +77,17 @@ pub async fn run_export(flags: &GlobalFlags) -> Result<()> {
     stdout.write_all(text.as_bytes()).map_err(|error| CliError::failed(format!("cannot write the output: {error}")))
 }
 
-fn without_revision(mut config: CollectionConfig) -> CollectionConfig {
+/// Removes the revision, and spells out the defaults of event types for which a new collection has other values.
+fn for_export(mut config: CollectionConfig) -> CollectionConfig {
     if let Some(schema) = &mut config.schema {
         schema.revision = None;
+        for (name, built_in) in SchemaSpec::from(&Schema::default()).types {
+            let Some(spec) = schema.types.get_mut(&name) else { continue };
+            let effective = EventType::from(spec.clone());
+            spec.weight = spec.weight.or(built_in.weight.and(Some(effective.weight.into())));
+            spec.counts_as_popular =
+                spec.counts_as_popular.or(built_in.counts_as_popular.and(Some(effective.counts_as_popular)));
+        }
     }
     config
 }
@@ -175,11 +186,12 @@ impl ApplyCommand<'_> {
         let mut plan = CollectionPlan::new(name.clone(), self.args.prune);
         match visible.by_name.get(name) {
             None => {
-                plan.add_step(ApplyAction::Create, "create the collection");
-                plan.may_replace_schema = true;
+                let step = plan.add_step(ApplyAction::Create(desired.pseudonym_scope.clone()), "create the collection");
+                step.details.extend(desired.pseudonym_scope.iter().map(|scope| format!("pseudonym_scope: {scope}")));
+                plan.is_unused = true;
                 plan.compare(&CollectionConfig::default(), desired).map_err(|error| self.file.mistake(name, error))?;
             }
-            Some(collection) if collection.delete_at_ms.is_some() => {
+            Some(collection) if is_dropped(collection) => {
                 let detail = "its data and keys come back, and its settings are compared afterwards";
                 plan.add_step(ApplyAction::Undrop, "take back the drop").details.push(detail.to_owned());
             }
@@ -198,11 +210,14 @@ impl ApplyCommand<'_> {
         let mut plan = CollectionPlan::new(name.clone(), self.args.prune);
         let client = self.cluster.with_collection(name.clone());
         plan.may_set_limits = visible.has_cluster_key;
-        if let Some(spec) = &desired.schema
-            && current.schema == Some(SchemaSpec::from(&Schema::default()))
-        {
-            let effect = preview_schema(&client, spec).await?;
-            plan.may_replace_schema = effect.is_complete && effect.events == 0;
+        if desired.schema.is_some() && current.schema == Some(SchemaSpec::from(&Schema::default())) {
+            let request = v1::ListUsersRequest { limit: 1, ..Default::default() };
+            plan.is_unused =
+                call(&client, GrpcClient::list_users, request).await.is_ok_and(|page| page.users.is_empty());
+        }
+        let scope = current.pseudonym_scope.as_ref().unwrap_or(name);
+        if desired.pseudonym_scope.as_ref().is_some_and(|desired_scope| desired_scope != scope) {
+            plan.unmanaged.push(format!("the pseudonym scope {scope}, which never changes"));
         }
         plan.compare(&current, desired).map_err(|error| self.file.mistake(name, error))?;
         check_removals(&client, &plan.steps).await?;
@@ -223,8 +238,10 @@ impl ApplyCommand<'_> {
             let changes = output::pluralize(step_count, "change");
             return Err(CliError::differs(format!("dry run: the cluster needs {changes} to match the file")));
         }
-        if !self.args.accept_loss && steps(plans).any(|step| !step.losses.is_empty()) {
-            let error = CliError::usage("some of these changes delete data, so none of them was applied");
+        if !self.args.accept_loss
+            && steps(plans).any(|step| !step.losses.is_empty() || !step.privacy_changes.is_empty())
+        {
+            let error = CliError::usage("some of these changes delete data or affect privacy, so none was applied");
             return Err(error.with_hint("check them, and confirm with --accept-loss"));
         }
         for plan in plans {
@@ -257,6 +274,7 @@ fn print_plan(plan: &CollectionPlan, has_heading: bool) {
         lines.push(step.summary.clone());
         lines.extend(step.details.iter().map(|detail| format!("  {detail}")));
         lines.extend(step.losses.iter().map(|loss| format!("  DELETES DATA: {loss}")));
+        lines.extend(step.privacy_changes.iter().map(|setting| format!("  CHANGES PRIVACY: {setting}")));
     }
     lines.extend(plan.unmanaged.iter().map(|subject| format!("unmanaged: {subject}")));
     for line in lines {
@@ -302,8 +320,9 @@ async fn execute(cluster: &ClusterClient, collection: &CollectionName, action: &
     let cluster = cluster.without_collection();
     let name = collection.to_string();
     match action {
-        ApplyAction::Create => {
-            let request = v1::CreateCollectionRequest { name, ..Default::default() };
+        ApplyAction::Create(scope) => {
+            let pseudonym_scope = scope.as_ref().map(ToString::to_string);
+            let request = v1::CreateCollectionRequest { name, pseudonym_scope, ..Default::default() };
             call(&cluster, GrpcClient::create_collection, request).await?;
         }
         ApplyAction::Undrop => {

@@ -106,7 +106,11 @@ pub struct ErasureListArgs {
 
 impl ErasureListArgs {
     pub(super) fn options(&self) -> ErasureListOptions {
-        ErasureListOptions { files: self.erasure_list.clone(), allows_missing_list: self.allow_missing_erasure_list }
+        ErasureListOptions {
+            files: self.erasure_list.clone(),
+            allows_missing_list: self.allow_missing_erasure_list,
+            ..Default::default()
+        }
     }
 }
 
@@ -119,7 +123,7 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
         BackupCommand::Verify { dir, args } => run_verify(flags, dir, args).await,
         BackupCommand::Restore { dir, lists, with_api_keys, all_collections } => {
             let backups = choose_backups_to_restore(flags, dir, *all_collections)?;
-            run_restore(flags, &backups, lists, *with_api_keys).await
+            run_restore(flags, backups, lists, *with_api_keys).await
         }
         BackupCommand::Expire { dir, older_than, dry_run } => run_expire(flags, dir, *older_than, *dry_run),
     }
@@ -357,13 +361,13 @@ fn run_show(dir: &Location, settings: bool, data_key_file: &Path) -> Result<()> 
 async fn run_verify(flags: &GlobalFlags, dir: &Location, args: &VerifyArgs) -> Result<()> {
     let backups = collections::read_current_backups(&TerminalObserver, dir)
         .map_err(|failure| backup_verify::classify_failure(&dir.to_string(), failure.into()))?;
-    let mut results = Vec::new();
-    for backup in &backups {
+    let classify = |failure| backup_verify::classify_failure(&dir.to_string(), CliError::from(failure));
+    let backups = backups.into_iter().map(|backup| backup.map_err(classify)).collect();
+    run_for_each_backup(flags, backups, async |backup| {
         let sample = backup_verify::verify_backup(backup, args).await?;
         let mut value = backup_json(&backup.location, &backup.manifest, None);
         value["queried_users"] = Value::from(sample.users);
         value["recommended_items"] = Value::from(sample.items);
-        results.push(value);
         if !flags.is_json() {
             output::print_line(format!(
                 "{} is restorable: a temporary cluster restored {} with {}, and recommended {} to {}",
@@ -374,19 +378,56 @@ async fn run_verify(flags: &GlobalFlags, dir: &Location, args: &VerifyArgs) -> R
                 output::pluralize(sample.users, "user")
             ));
         }
-    }
-    print_json_results(flags, results);
-    Ok(())
+        Ok(value)
+    })
+    .await
 }
 
-fn choose_backups_to_restore(flags: &GlobalFlags, dir: &Location, all_collections: bool) -> Result<Vec<StoredBackup>> {
+/// Runs `work` for the backup of each collection, and prints the results. One failure does not stop the others.
+async fn run_for_each_backup(
+    flags: &GlobalFlags,
+    backups: Vec<Result<StoredBackup>>,
+    work: impl AsyncFn(&StoredBackup) -> Result<Value>,
+) -> Result<()> {
+    let total = backups.len();
+    let mut results = Vec::new();
+    let mut messages = Vec::new();
+    let mut first_failure = None;
+    for backup in backups {
+        let (subject, result) = match backup {
+            Ok(backup) => (format!("collection {}", backup.manifest.collection.name), work(&backup).await),
+            Err(failure) => ("unreadable backup".to_owned(), Err(failure)),
+        };
+        match result {
+            Ok(value) => results.push(value),
+            Err(failure) if backup_verify::is_interruption(&failure) => return Err(failure),
+            Err(failure) => {
+                messages.push(format!("{subject}: {}", failure.error.message));
+                first_failure.get_or_insert(failure);
+            }
+        }
+    }
+    print_json_results(flags, results);
+    let Some(mut failure) = first_failure else { return Ok(()) };
+    if total > 1 {
+        failure.error.message = format!("{} of {total} collections failed\n{}", messages.len(), messages.join("\n"));
+    }
+    Err(failure)
+}
+
+fn choose_backups_to_restore(
+    flags: &GlobalFlags,
+    dir: &Location,
+    all_collections: bool,
+) -> Result<Vec<Result<StoredBackup>>> {
     if all_collections {
         reject_collection_flag(flags, dir)?;
         if manifest::is_backup(dir)? {
             return Err(CliError::usage(format!("{dir} is the backup of one collection"))
                 .with_hint("with --all-collections, name the directory that holds the backups"));
         }
-        return Ok(collections::read_current_backups(&TerminalObserver, dir)?);
+        let backups = collections::read_current_backups(&TerminalObserver, dir)?;
+        return Ok(backups.into_iter().map(|backup| backup.map_err(CliError::from)).collect());
     }
     let path = manifest::locate_backup(dir)?;
     if flags.collection()?.is_none()
@@ -397,21 +438,20 @@ fn choose_backups_to_restore(flags: &GlobalFlags, dir: &Location, all_collection
             "this restores only one collection; `docent backup restore {parent} --all-collections` restores all"
         ));
     }
-    Ok(vec![manifest::read(&path)?])
+    Ok(vec![Ok(manifest::read(&path)?)])
 }
 
 async fn run_restore(
     flags: &GlobalFlags,
-    backups: &[StoredBackup],
+    backups: Vec<Result<StoredBackup>>,
     list_args: &ErasureListArgs,
     with_api_keys: bool,
 ) -> Result<()> {
     let cluster = flags.cluster_client()?;
-    let mut results = Vec::new();
-    for backup in backups {
+    let list_options = list_args.options();
+    run_for_each_backup(flags, backups, async |backup| {
         let manifest = &backup.manifest;
-        let result =
-            restore::restore_backup(&cluster, &TerminalObserver, backup, &list_args.options(), with_api_keys).await?;
+        let result = restore::restore_backup(&cluster, &TerminalObserver, backup, &list_options, with_api_keys).await?;
         let target = cluster.collection().unwrap_or(&manifest.collection.name);
         if manifest.serving_state.api_keys > 0 && *target == manifest.collection.name {
             let keys = output::pluralize(manifest.serving_state.api_keys, "API key");
@@ -421,14 +461,12 @@ async fn run_restore(
                 format!("left out {keys}; an admin restores them by running this command again with --with-api-keys")
             });
         }
-        if flags.is_json() {
-            results.push(restore_json(backup, &result));
-        } else {
+        if !flags.is_json() {
             print_restored(backup, target, &result);
         }
-    }
-    print_json_results(flags, results);
-    Ok(())
+        Ok(restore_json(backup, &result))
+    })
+    .await
 }
 
 fn restore_json(backup: &StoredBackup, result: &RestoreResult) -> Value {
@@ -455,7 +493,9 @@ fn print_restored(backup: &StoredBackup, target: &CollectionName, result: &Resto
         RestoreResult::Restored(lists) => {
             output::print_line(format!("restored {contents} from {path}; every digest matches the backup"));
             output::print_line(format!("the {subject} serves with {}", describe_serving_state(manifest)));
-            if let Some(newest) = lists.iter().max_by_key(|list| list.summary.created_ms) {
+            // The list of a copy says nothing about how recent the erasures of its original are.
+            let is_of_source = |list: &ErasureListFile| list.summary.lineage.latest() == manifest.lineage.latest();
+            if let Some(newest) = lists.iter().max_by_key(|list| (is_of_source(list), list.summary.created_ms)) {
                 output::print_line(format!(
                     "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
                     newest.format_age(SystemClock::default().now_ms()),

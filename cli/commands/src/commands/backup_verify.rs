@@ -27,6 +27,8 @@ const QUERY_DEADLINE_MS: u32 = 10_000;
 /// Base ports are drawn from below the range that Linux uses for outgoing connections.
 const BASE_PORTS: Range<u16> = 10_000..20_000;
 const MAX_PORT_ATTEMPTS: u32 = 100;
+/// The field of the error of a verification that a signal has ended.
+const SIGNAL_FIELD: &str = "signal";
 
 /// Flags of `docent backup verify`.
 #[derive(Debug, clap::Args)]
@@ -73,7 +75,7 @@ pub async fn verify_backup(backup: &StoredBackup, args: &VerifyArgs) -> Result<Q
     let mut members = MemberProcesses::start(&layout).map_err(inconclusive)?;
     let result = tokio::select! {
         result = restore_and_query(&layout, &mut members, backup, &args.lists) => result,
-        signal = signals.next() => Err(inconclusive(CliError::failed(format!("it was interrupted by {signal}")))),
+        signal = signals.next() => Err(interruption(signal)),
     };
     members.stop(STOP_TIMEOUT).await;
     result
@@ -166,4 +168,15 @@ fn inconclusive(failure: CliError) -> CliError {
     }
     CliError::unreachable(format!("the verification did not finish: {}", failure.error.message))
         .with_hint("the backup may be intact; check this machine's memory, disk and network, and try again")
+}
+
+fn interruption(signal: impl std::fmt::Display) -> CliError {
+    let mut failure = inconclusive(CliError::failed(format!("it was interrupted by {signal}")));
+    failure.error.field = Some(SIGNAL_FIELD.to_owned());
+    failure
+}
+
+/// Returns true if the operator has ended the verification, so that no further backup is to be verified.
+pub(super) fn is_interruption(failure: &CliError) -> bool {
+    failure.error.field.as_deref() == Some(SIGNAL_FIELD)
 }

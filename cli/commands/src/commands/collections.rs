@@ -7,6 +7,7 @@ use crate::output::{self, format_bytes, format_count, format_time};
 use docent_api::collections::{CollectionLimitsChange, parse_keep_ms};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_types::collection::CollectionPhase;
 use docent_types::{Error, ErrorKind};
 use std::io::IsTerminal;
 use std::str::FromStr;
@@ -215,9 +216,14 @@ fn print_collection(collection: &v1::Collection) {
     }
 }
 
+pub(crate) fn is_dropped(collection: &v1::Collection) -> bool {
+    collection.state == CollectionPhase::Dropped.name()
+}
+
 fn describe_state(collection: &v1::Collection) -> String {
     match collection.delete_at_ms {
         Some(time_ms) => format!("dropped, kept until {}", format_time(time_ms)),
+        None if is_dropped(collection) => "dropped, kept until it is dropped again".to_owned(),
         None => collection.state.clone(),
     }
 }

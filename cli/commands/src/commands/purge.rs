@@ -70,11 +70,17 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
 
 /// Writes the list of each collection into its folder of `dir`.
 async fn write_erasure_lists(cluster: &ClusterClient, dir: &Location) -> Result<()> {
-    let selection = CollectionSelection::fetch(cluster).await?;
+    let mut selection = CollectionSelection::fetch(cluster).await?;
+    selection.included.append(&mut selection.dropped);
     let writes = selection.run_for_each(cluster, async |client, name| {
         let folder = collections::create_folder(dir, name)?;
-        let path = erasure_list::write_list(client, &output::TerminalObserver, &folder).await?;
-        output::print_note(format!("wrote the erasure list to {path}"));
+        match erasure_list::write_list(client, &output::TerminalObserver, &folder).await {
+            Ok(path) => output::print_note(format!("wrote the erasure list to {path}")),
+            Err(failure) if failure.is_unfinished_restore() => {
+                output::print_note(format!("left out collection {name}: {}", failure.error.message))
+            }
+            Err(failure) => return Err(failure),
+        }
         Ok(())
     });
     writes.await?;

@@ -2411,7 +2411,7 @@ export interface components {
       created_ms: number;
       /**
        * Format: int64
-       * @description If it is dropped, the time at which it is deleted for good.
+       * @description If it is dropped, the time at which it is deleted for good. Absent after a recovery, which suspends that.
        */
       delete_at_ms?: number | null;
       /**
@@ -2430,7 +2430,7 @@ export interface components {
       name: string;
       /** @description The name from which its pseudonyms are derived: its own, or for a restored copy that of its origin. */
       pseudonym_scope: string;
-      /** @description `active` or `dropped`. */
+      /** @description `active`, `restoring` or `dropped`. */
       state: string;
       usage?: null | components["schemas"]["CollectionUsage"];
       /** Format: int32 */
@@ -2693,7 +2693,7 @@ export interface components {
       limits?: components["schemas"]["CollectionLimits"];
       /** @description 1 to 63 characters from `a-z`, `0-9`, `-` and `_`, of which the first is a letter or a digit. */
       name: string;
-      /** @description Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: the name. */
+      /** @description Only for a restore: the `pseudonym_scope` of the collection that was backed up. Default: an unused one. */
       pseudonym_scope?: string | null;
       /**
        * Format: int32
@@ -3451,7 +3451,7 @@ export interface components {
      * @description Kind of a problem.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */

@@ -102,7 +102,7 @@ operations! {
         /// Deletes events, which then no longer affect recommendations, counts or later training jobs.
         DeleteUserEvents {
             name: "delete_user_events",
-            permission: write(&[Ingest, Operate, PersonalData]),
+            permission: write(&[Ingest, Operate, PersonalData]).restriction(),
             rpcs: ["DeleteUserEvents"],
             DeleteItemEvents: delete("/v1/users/{id}/events", "delete_item_events")
                 .summary("Delete a user's events for one item")
@@ -217,7 +217,7 @@ operations! {
         /// Changes some fields of a user.
         ChangeUser {
             name: "change_user",
-            permission: write(&[Ingest, PersonalData]),
+            permission: write(&[Ingest, PersonalData]).restriction(),
             rpcs: ["ChangeUser"],
             PatchUser: patch("/v1/users/{id}", "patch_user")
                 .summary("Change some fields of a user")
@@ -229,7 +229,7 @@ operations! {
         /// Performs a `PUT` or `PATCH` of one user that has an `If-Match` header.
         ChangeUserIfRevision {
             name: "change_user_if",
-            permission: write(&[Ingest, PersonalData]),
+            permission: write(&[Ingest, PersonalData]).restriction(),
             rpcs: [],
         }
         /// Exports everything that is stored about a person, for a data-subject access request.
@@ -251,7 +251,7 @@ operations! {
         /// Erases a person under all of their ids.
         DeleteUser {
             name: "delete_user",
-            permission: write(&[PersonalData]).audit_personal(),
+            permission: write(&[PersonalData]).audit_personal().restriction(),
             rpcs: ["DeleteUser"],
             DeleteUser: delete("/v1/users/{id}", "delete_user")
                 .summary("Erase a user")
@@ -316,7 +316,7 @@ operations! {
         /// Sets a user's consent flags. A `PUT` or a change of a user that includes consent needs this permission too.
         SetConsent {
             name: "set_consent",
-            permission: write(&[PersonalData]).audit_personal(),
+            permission: write(&[PersonalData]).audit_personal().restriction(),
             rpcs: ["SetConsent"],
             PutConsent: put("/v1/users/{id}/consent", "put_consent")
                 .summary("Write a user's consent")
@@ -327,7 +327,7 @@ operations! {
         /// Replaces the list of items that are never recommended to a user.
         SetBlocks {
             name: "set_blocks",
-            permission: write(&[Ingest, PersonalData]),
+            permission: write(&[Ingest, PersonalData]).restriction(),
             rpcs: ["SetBlocks"],
             PutBlocks: put("/v1/users/{id}/blocks", "put_blocks")
                 .summary("Replace a user's blocked items")
@@ -417,7 +417,7 @@ operations! {
         /// Deletes an item.
         DeleteItem {
             name: "delete_item",
-            permission: write(&[Catalog]),
+            permission: write(&[Catalog]).restriction(),
             rpcs: ["DeleteItem"],
             DeleteItem: delete("/v1/items/{id}", "delete_item")
                 .summary("Delete an item")
@@ -432,7 +432,7 @@ operations! {
         /// Hides an item from all recommendations, or makes it visible again.
         TakeDownItem {
             name: "take_down_item",
-            permission: write(&[Catalog]),
+            permission: write(&[Catalog]).restriction(),
             rpcs: ["TakeDownItem"],
             TakeDownItem: post("/v1/items/{id}:take-down", "take_down_item")
                 .summary("Take an item down")
@@ -816,7 +816,7 @@ operations! {
         /// Revokes an API key.
         RevokeKey {
             name: "revoke_key",
-            permission: write(&[Admin]).audit_admin(),
+            permission: write(&[Admin]).audit_admin().restriction(),
             rpcs: ["RevokeKey"],
             RevokeKey: delete("/v1/keys/{key_id}", "revoke_key")
                 .summary("Revoke an API key")
@@ -1202,7 +1202,7 @@ operations! {
         /// Applies the erasures of another cluster.
         ImportErasures {
             name: "import_erasures",
-            permission: write(&[Operate, PersonalData]).audit_personal(),
+            permission: write(&[Operate, PersonalData]).audit_personal().restriction(),
             rpcs: ["ImportErasures"],
         }
         /// Creates items or changes the given fields.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use docent_raft::RaftMessageKind;
 use tokio::time::Instant;
 
-use crate::cluster::{RaftTestCluster, RaftTestNode, leader, options, propose};
+use crate::cluster::{GROUP, RaftTestCluster, RaftTestNode, leader, options, propose};
 
 /// Waits until a leader with two followers has sent this many more rounds of heartbeats.
 async fn heartbeats(cluster: &RaftTestCluster, leader: &RaftTestNode, rounds: u64) {
@@ -15,8 +15,14 @@ async fn heartbeats(cluster: &RaftTestCluster, leader: &RaftTestNode, rounds: u6
     cluster.net.wait_sent(leader.id, RaftMessageKind::Heartbeat, sent + 2 * rounds).await;
 }
 
+async fn wait_until_fresh(cluster: &RaftTestCluster, leader: &RaftTestNode, node: &RaftTestNode) {
+    while staleness(node).is_none() {
+        heartbeats(cluster, leader, 1).await;
+    }
+}
+
 fn staleness(node: &RaftTestNode) -> Option<Duration> {
-    node.group.millis_since_leader_contact().map(Duration::from_millis)
+    node.group.staleness_ms().map(Duration::from_millis)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -28,6 +34,7 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_grows_stale() {
     let leader_node = &nodes[leader_index];
     let starved = &nodes[(leader_index + 1) % 3];
     starved.wait_applied(last.index).await;
+    wait_until_fresh(&cluster, leader_node, starved).await;
     cluster.net.drop_appends_to(starved.id);
     let missed = leader_node.propose("missed").await.unwrap();
     // Let the heartbeats from before the commit arrive.
@@ -40,6 +47,10 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_grows_stale() {
         "the staleness should be at least {min_staleness:?}, but the replica caught up {:?} ago",
         staleness(starved)
     );
+    // A learner that lags in this way must not be taken for one that its leader has forgotten.
+    while starved.group.millis_since_leader_contact().map(Duration::from_millis).unwrap() >= since.elapsed() {
+        heartbeats(&cluster, leader_node, 1).await;
+    }
     cluster.net.heal();
     starved.wait_applied(missed.index).await;
     let healed = Instant::now();
@@ -62,8 +73,7 @@ async fn replicas_keep_their_freshness_across_a_leader_change() {
         }
         let from = leader(&nodes).await;
         for node in &nodes {
-            heartbeats(&cluster, &nodes[from], 2).await;
-            assert!(staleness(node).is_some());
+            wait_until_fresh(&cluster, &nodes[from], node).await;
         }
         let to = (from + 1) % 3;
         let is_finished = AtomicBool::new(false);
@@ -123,4 +133,24 @@ async fn a_follower_that_comes_back_far_behind_is_not_fresh_before_it_has_caught
         heartbeats(&cluster, &nodes[leader_index], 1).await;
     }
     assert!(returned.group.status().applied_index >= Some(last) || returned.state_machine.payloads().len() == 51);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_heartbeat_that_was_delayed_across_a_write_does_not_make_a_follower_fresh() {
+    let cluster = RaftTestCluster::new(options());
+    let nodes = cluster.start_all(3).await;
+    propose(&nodes, "before").await;
+    let leader_index = leader(&nodes).await;
+    let follower = &nodes[(leader_index + 1) % 3];
+    wait_until_fresh(&cluster, &nodes[leader_index], follower).await;
+    heartbeats(&cluster, &nodes[leader_index], 3).await;
+    let delayed = cluster.net.last_heartbeats.lock()[&follower.id].clone();
+
+    cluster.net.isolate(follower.id, 1..=3);
+    propose(&nodes, "missed").await;
+    let acknowledged_at = Instant::now();
+    heartbeats(&cluster, &nodes[leader_index], 3).await;
+    follower.multi_raft.handle_message(GROUP, follower.id, RaftMessageKind::Heartbeat, delayed).await.unwrap();
+    let min_staleness = acknowledged_at.elapsed() - Duration::from_millis(1);
+    assert!(staleness(follower).unwrap() >= min_staleness);
 }

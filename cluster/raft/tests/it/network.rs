@@ -34,6 +34,8 @@ pub(crate) struct InMemoryNetwork {
     partitioned_links: Mutex<BTreeSet<(u64, u64)>>,
     /// The nodes that receive every kind of message except appends.
     append_blocked_nodes: Mutex<BTreeSet<u64>>,
+    /// The last heartbeat that each node has been sent.
+    pub(crate) last_heartbeats: Mutex<BTreeMap<u64, Bytes>>,
     /// A node behind a slow link, and that link's bandwidth for appends in bytes per second.
     slow_link: Mutex<Option<(u64, u64)>>,
     /// Held while a message crosses the slow link, so that messages cross it one at a time.
@@ -138,6 +140,9 @@ impl GroupTransport for InMemoryTransport {
         let net = Arc::clone(&self.net);
         let from = self.node;
         let RaftMember { replica, node, .. } = *target;
+        if kind == RaftMessageKind::Heartbeat {
+            net.last_heartbeats.lock().insert(node, body.clone());
+        }
         let call = async move {
             let is_blocked = kind == RaftMessageKind::Append && net.append_blocked_nodes.lock().contains(&node);
             let Some(multi_raft) = net.route(from, node).filter(|_| !is_blocked) else {

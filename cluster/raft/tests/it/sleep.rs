@@ -60,7 +60,7 @@ async fn sleep_long(cluster: &RaftTestCluster, leader: &RaftTestNode) {
 
 fn has_caught_up_since(node: &RaftTestNode, time: Instant) -> bool {
     let elapsed_ms = time.elapsed().as_millis() as u64;
-    node.group.millis_since_leader_contact().is_some_and(|age_ms| age_ms < elapsed_ms)
+    node.group.staleness_ms().is_some_and(|age_ms| age_ms < elapsed_ms)
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn a_sleeping_follower_that_misses_an_entry_grows_stale_despite_node_heart
     wait_rounds(&cluster, &nodes[0], RaftMessageKind::NodeHeartbeat, 1).await;
     let missed_at = Instant::now();
     wait_rounds(&cluster, &nodes[0], RaftMessageKind::NodeHeartbeat, 3).await;
-    assert!(has_caught_up_since(&nodes[1], missed_at));
+    wait_until("the other follower to be fresh", || has_caught_up_since(&nodes[1], missed_at)).await;
     assert!(!has_caught_up_since(&nodes[2], missed_at));
 }
 
@@ -128,10 +128,10 @@ async fn a_sleeping_leader_with_one_follower_of_four_grows_stale_and_lets_it_vot
     // The next leader needs the vote of `nodes[1]`, which still hears from the old one.
     cluster.net.isolate(nodes[4].id, 1..=5);
     cluster.net.isolate(nodes[0].id, [nodes[2].id, nodes[3].id]);
-    let cut_at = Instant::now();
+    let lease_end = Instant::now() + Duration::from_millis(options().read_lease_ms);
     propose(&nodes[1..4], "after").await;
     // The old leader can be reached by only one of the possible successors.
-    assert!(nodes[1].group.status().is_leader() || !has_caught_up_since(&nodes[0], cut_at));
+    assert!(nodes[1].group.status().is_leader() || !has_caught_up_since(&nodes[0], lease_end));
     assert!(nodes[0].group.read_barrier(Duration::from_millis(100)).await.is_err());
 }
 

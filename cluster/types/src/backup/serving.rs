@@ -67,7 +67,7 @@ impl CollectionState {
     }
 
     /// Returns true from the start of a restore until its last step, unless a version has gone live by other means.
-    /// Meanwhile, nodes keep all model parts, no restored version is retired, and no backup is taken.
+    /// Meanwhile, nodes keep all model parts, and no restored version is retired.
     pub fn is_restore_pending(&self) -> bool {
         self.restore.is_restoring && self.live.is_none()
     }

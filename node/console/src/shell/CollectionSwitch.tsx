@@ -8,7 +8,7 @@ import { SelectField } from "@/ui";
 /** `segment` is that of the current view, which stays open. Its details, such as an item's id, do not. */
 export function CollectionSwitch({ segment }: { segment: string }) {
   const ownCollection = useCaller().data?.collection;
-  const active = useCollections().data?.filter(({ state }) => state === "active") ?? [];
+  const active = useCollections().data?.filter(({ state }) => state !== "dropped") ?? [];
   if (ownCollection != null) {
     return (
       <p className="collection-switch truncate" title={ownCollection}>

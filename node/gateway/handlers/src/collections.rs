@@ -13,7 +13,7 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::api_key::Role;
-use docent_types::collection::{CollectionChange, CollectionName, CollectionState, PendingDrop};
+use docent_types::collection::{CollectionChange, CollectionName, CollectionState, DeletionStep, PendingDrop};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, ShardId};
 use futures::future::BoxFuture;
@@ -46,10 +46,10 @@ impl<'a> CollectionHandlers<'a> {
         let work = async move {
             let name = parse_name("name", &request.name)?;
             self.gateway.principal().set_audited_collection(name.clone());
-            let scope = request.pseudonym_scope.as_ref().unwrap_or(&request.name);
+            let scope = request.pseudonym_scope.as_ref().map(|scope| parse_name("pseudonym_scope", scope));
             let change = CollectionChange::Create {
                 name: name.clone(),
-                pseudonym_scope: parse_name("pseudonym_scope", scope)?,
+                pseudonym_scope: scope.transpose()?,
                 limits: request.limits.into(),
                 user_shards: shard_count(request.user_shards),
                 item_shards: shard_count(request.item_shards),
@@ -133,7 +133,8 @@ impl<'a> CollectionHandlers<'a> {
             // After a short time of keeping, the collection may have left the metadata already.
             let recorded = self.gateway.newest_metadata().collections.get(state.id).and_then(|state| state.dropped);
             let dropped_ms = self.gateway.clock().now_ms();
-            let expected = PendingDrop { dropped_ms, delete_at_ms: dropped_ms.saturating_add_unsigned(keep_ms) };
+            let delete_at_ms = dropped_ms.saturating_add_unsigned(keep_ms);
+            let expected = PendingDrop { dropped_ms, delete_at_ms, deletion: DeletionStep::Scheduled };
             let dropped = Some(recorded.unwrap_or(expected));
             Ok(Collection::from(&CollectionState { dropped, ..Arc::unwrap_or_clone(state) }))
         };

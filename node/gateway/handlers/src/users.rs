@@ -245,7 +245,7 @@ impl<'a> UserHandlers<'a> {
                     |target: &UserId| Ok(UserCommand::Change { user_id: target.clone(), change: change.clone() });
                 self.write_person(&self.gateway.identify_user(&user_id)?, &apply).await
             };
-            self.gateway.admit(Operation::ChangeUser, work).await
+            self.gateway.admit_user_change(Operation::ChangeUser, &change, work).await
         })
     }
 

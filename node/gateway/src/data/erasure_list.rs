@@ -2,12 +2,13 @@
 
 use crate::data::export::{ExportReadPoint, ShardExporter};
 use crate::gateway::Gateway;
+use crate::routing::router::RetryPolicy;
 use docent_api::operations::Operation;
-use docent_proto::internal::shard::{ExportKind, ExportPage};
+use docent_proto::internal::shard::{ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse};
 use docent_runtime::entropy;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureListSummary, hash_page};
-use docent_types::backup::ErasureListEntry;
+use docent_types::backup::{ErasureListEntry, UNFINISHED_RESTORE_FIELD};
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, codec};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -105,13 +106,31 @@ impl<'a> ErasureListExporter<'a> {
         Self { gateway }
     }
 
+    async fn ensure_users_are_restored(self) -> Result<()> {
+        let view = self.gateway.metadata_view()?;
+        if !view.collection.is_restore_pending() {
+            return Ok(());
+        }
+        for shard in view.shards(Keyspace::Users) {
+            let request = ShardRequest::GetRestoreStatus { shard };
+            let deadline = self.gateway.write_deadline();
+            let response = self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
+            if !matches!(response, ShardResponse::RestoreStatus(RestoreStatus::Restored(_) | RestoreStatus::Live)) {
+                let message = format!("shard {shard} is being restored, so its collection has no erasure list yet");
+                return Err(Error::new(ErrorKind::Conflict, message).with_field_prefix(UNFINISHED_RESTORE_FIELD));
+            }
+        }
+        Ok(())
+    }
+
     /// Streams the erasure list, as of a new snapshot in which no merge or erasure is half done. Its header comes last.
     ///
     /// # Errors
-    /// `Overloaded` if too many exports are running; `Unavailable` if a user shard has no leader or is being restored.
-    /// An error ends the stream.
+    /// `Overloaded` if too many exports are running; `Unavailable` if a user shard has no leader; `Conflict` for
+    /// [`UNFINISHED_RESTORE_FIELD`] if one is being restored. An error ends the stream.
     pub fn export_erasure_list(self) -> BoxFuture<'a, Result<BoxStream<'static, Result<ErasureListPart>>>> {
         Box::pin(async move {
+            self.ensure_users_are_restored().await?;
             let created_ms = self.gateway.clock().now_ms();
             let operation = Operation::ExportErasureList;
             let shard_pages = ShardExporter::new(self.gateway).export_keyspace(

@@ -30,7 +30,7 @@ use docent_runtime::Deadline;
 use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::event_source::BrowserMark;
+use docent_types::event_source::{BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
@@ -245,6 +245,7 @@ impl<'a> EventConverter<'a> {
             context: input.context,
             import: input.import,
         };
+        event.context.remove(LATER_IMPORTS_KEY);
         event.validate(self.now_ms)?;
         if self.browser_scope.is_some() || event.is_relayed_from_browser() {
             event.set_browser_mark(self.browser_mark(&event));
@@ -306,6 +307,19 @@ fn to_indexed_result(batch_index: usize, outcome: EventOutcome, position: LogPos
         other => other,
     };
     (batch_index, EventResult { outcome, log_position: Some(position) })
+}
+
+/// If an import's event was stored already, returns the copy that makes its shard record this import too. Only
+/// duplicates pay for that, and the commands of older releases keep their effect.
+fn repeat_to_record_import(event: &Event, outcome: &EventOutcome) -> Option<Event> {
+    let import = event.import?;
+    let is_stored = matches!(outcome, EventOutcome::Duplicate | EventOutcome::ValueDiffers);
+    if !is_stored || event.context.contains_key(LATER_IMPORTS_KEY) {
+        return None;
+    }
+    let mut repeated = event.clone();
+    repeated.context.insert(LATER_IMPORTS_KEY.to_owned(), import.to_string());
+    Some(repeated)
 }
 
 /// An event that has no final outcome yet.
@@ -650,6 +664,10 @@ impl<'a> EventIngester<'a> {
             };
             for ((&batch_index, event), outcome) in batch_indexes.iter().zip(proposed_events(&request)).zip(outcomes) {
                 self.store_referenced_list(shard, event, &outcome);
+                if let Some(event) = repeat_to_record_import(event, &outcome) {
+                    result.pending.push(PendingEvent { batch_index, event, route: EventRoute::Direct });
+                    continue;
+                }
                 let route = match outcome {
                     EventOutcome::Alias(_) if !self.gateway.principal().follows_merges() => {
                         result.finished.push(to_indexed_result(batch_index, EventOutcome::NotCollected, position));
@@ -691,13 +709,19 @@ impl<'a> EventIngester<'a> {
                 Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
                     if outcomes.len() == batch_indexes.len() =>
                 {
-                    for (event, outcome) in events.iter().zip(&outcomes) {
-                        self.store_referenced_list(shard, &event.moved, outcome);
+                    for (ForwardedEvent { batch_index, original, moved, link }, outcome) in
+                        events.into_iter().zip(outcomes)
+                    {
+                        self.store_referenced_list(shard, &moved, &outcome);
+                        match repeat_to_record_import(&original, &outcome) {
+                            Some(event) => result.pending.push(PendingEvent {
+                                batch_index,
+                                event,
+                                route: EventRoute::Forwarded(link),
+                            }),
+                            None => result.finished.push(to_indexed_result(batch_index, outcome, position)),
+                        }
                     }
-                    let outcomes = batch_indexes.into_iter().zip(outcomes);
-                    result.finished.extend(
-                        outcomes.map(|(batch_index, outcome)| to_indexed_result(batch_index, outcome, position)),
-                    );
                 }
                 Ok(ShardResponse::WroteUsers { outcome: UserOutcome::LinksEnded(ended), .. }) => {
                     let ended: BTreeSet<u64> =

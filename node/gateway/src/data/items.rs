@@ -219,9 +219,8 @@ impl<'a> ItemAccess<'a> {
 
     /// Returns true if `error` shows that the node's replica has been retired or removed.
     ///
-    /// A node that is starting also responds with `WrongShard`, until it has opened its replicas. It may then serve a
-    /// state from before the write: openraft puts the commit index into a message before it backs off, so the first
-    /// message from the leader can be outdated.
+    /// A node that is starting also responds with `WrongShard`, until it has opened its replicas. It is not gone, so
+    /// the caller goes on waiting for it.
     fn is_replica_gone(self, node: NodeId, shard: ShardId, error: &Error) -> bool {
         let metadata = self.gateway.newest_metadata();
         let placement = metadata.hosted_shard(shard);

@@ -8,6 +8,7 @@ use crate::admission::shares::CollectionPermit;
 use crate::admission::slot_queue::{CallerKey, RequestSlot};
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
+use docent_types::user::UserChange;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 use std::future::Future;
@@ -29,6 +30,27 @@ pub(super) fn slot_wait() -> Duration {
 /// Returns the deadline for a timeout that includes the current operation's wait for its slot.
 fn deadline_after_ms(timeout_ms: u64) -> Deadline {
     Deadline::after(Duration::from_millis(timeout_ms).saturating_sub(slot_wait()))
+}
+
+/// The kinds of requests that have slots of their own.
+#[derive(Clone, Copy, PartialEq)]
+enum SlotKind {
+    Query,
+    Write,
+    Restriction,
+}
+
+impl SlotKind {
+    fn of(operation: Operation) -> SlotKind {
+        let permission = operation.permission();
+        if permission.is_restriction {
+            SlotKind::Restriction
+        } else if permission.kind == AccessKind::Write {
+            SlotKind::Write
+        } else {
+            SlotKind::Query
+        }
+    }
 }
 
 impl Gateway {
@@ -68,7 +90,19 @@ impl Gateway {
         operation: Operation,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
-        self.admit_boxed(operation, None, Box::pin(work))
+        self.admit_boxed(operation, SlotKind::of(operation), None, Box::pin(work))
+    }
+
+    /// Works like [`Gateway::admit`], for a change of a user. One that sets attributes counts as an ordinary write, so
+    /// that a synchronization of profiles cannot take the slots of erasures and opt-outs.
+    pub fn admit_user_change<'a, T: Send + 'a>(
+        &'a self,
+        operation: Operation,
+        change: &UserChange,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T>> {
+        let kind = if change.attributes.is_empty() { SlotKind::Restriction } else { SlotKind::Write };
+        self.admit_boxed(operation, kind, None, Box::pin(work))
     }
 
     /// Works like [`Gateway::admit`], for a request that has a deadline of its own.
@@ -78,12 +112,13 @@ impl Gateway {
         deadline: Deadline,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
-        self.admit_boxed(operation, Some(deadline), Box::pin(work))
+        self.admit_boxed(operation, SlotKind::of(operation), Some(deadline), Box::pin(work))
     }
 
     fn admit_boxed<'a, T: Send + 'a>(
         &'a self,
         operation: Operation,
+        kind: SlotKind,
         deadline: Option<Deadline>,
         work: BoxFuture<'a, Result<T>>,
     ) -> BoxFuture<'a, Result<T>> {
@@ -93,7 +128,7 @@ impl Gateway {
                 .is_collection_traffic(operation)
                 .then(|| self.flood_throttle().start_request(self.collection_id(), self.caller_class()));
             let window = unfinished.as_ref().map_or(f64::INFINITY, |request| request.window);
-            let mut slot = self.acquire_slot(operation, window, deadline, started_at).await?;
+            let mut slot = self.acquire_slot(operation, kind, window, deadline, started_at).await?;
             slot.load = unfinished;
             let result = SLOT_WAIT.scope(slot.waited, slot.run(work)).await;
             self.record_request_metrics(operation, started_at, result.as_ref().err());
@@ -105,15 +140,20 @@ impl Gateway {
     async fn acquire_slot(
         &self,
         operation: Operation,
+        kind: SlotKind,
         window: f64,
         deadline: Option<Deadline>,
         started_at: Duration,
     ) -> Result<RequestSlot<'_>> {
         self.principal.authorize(operation)?;
         self.check_not_dropped(operation)?;
-        let is_write = operation.permission().kind == AccessKind::Write;
+        let is_write = kind != SlotKind::Query;
         let pool = self.caller_pool();
-        let slots = if is_write { &pool.write_slots } else { &pool.query_slots };
+        let slots = match kind {
+            SlotKind::Query => &pool.query_slots,
+            SlotKind::Write => &pool.write_slots,
+            SlotKind::Restriction => &pool.restriction_slots,
+        };
         let deadline = match deadline {
             Some(deadline) => deadline,
             None if is_write => self.write_deadline(),

@@ -5,7 +5,7 @@ use super::{CoordinatorClient, Gateway, GatewayInner};
 use crate::identity::authenticator::CREATION_PROPAGATION_TIMEOUT;
 use crate::identity::browser::permission_denied;
 use crate::identity::pseudonyms::CollectionPseudonymKeys;
-use crate::rate_limiter::RateLimiter;
+use crate::rate_limiter::RequestRateLimiter;
 use crate::routing::router::ShardRouter;
 use crate::state::known_items::KnownItems;
 use crate::state::traffic::TrafficRecorder;
@@ -14,10 +14,10 @@ use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::{Deadline, RecentAlerts};
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionPhase, CollectionState};
 use docent_types::health::HealthProblem;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{CollectionId, CollectionName, Error, ErrorKind, Result, ShardId, codec};
+use docent_types::{CollectionId, CollectionName, Error, Result, ShardId, codec};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub(super) struct CollectionContext {
     pub(super) recent_unused_input: Mutex<RecentUnusedInput>,
     pub(super) list_problems: Mutex<Vec<HealthProblem>>,
     pub(super) public_shard_work: ShardWorkLimiter,
-    pub(super) backend_rate: Mutex<RateLimiter>,
-    pub(super) public_rate: Mutex<RateLimiter>,
+    pub(super) backend_rate: Mutex<RequestRateLimiter>,
+    pub(super) public_rate: Mutex<RequestRateLimiter>,
     /// Average size of an item in recent responses, used to reserve memory for the next ones.
     pub(super) item_bytes_estimate: AtomicUsize,
     /// The monotonic time at which this node last reported the collection's traffic for an overview.
@@ -132,23 +132,25 @@ impl Gateway {
         self.in_collection(self.newest_metadata().collections.require_named(name)?.id)
     }
 
-    /// Refuses a client's request in a dropped collection, except that a key of the cluster may describe it. The node's
-    /// own work, such as a purge, goes on.
+    /// Refuses a client's request in a dropped collection, unless it is a restriction or reads the erasures. A key of
+    /// the cluster may also describe the collection. The node's own work, such as a purge, goes on.
     ///
     /// # Errors
     /// `NotFound` for the field `collection`.
     pub fn check_not_dropped(&self, operation: Operation) -> Result<()> {
         let is_exempt = self.received_at.is_none()
+            || matches!(operation, Operation::ExportErasureList | Operation::GetErasureReceipt)
             || (operation == Operation::GetCollection && self.principal.own_collection().is_none());
         if self.collection_id().is_default() || is_exempt {
             return Ok(());
         }
-        if self.newest_metadata().collections.require(self.collection_id())?.dropped.is_none() {
-            return Ok(());
+        let metadata = self.newest_metadata();
+        let collection = metadata.collections.require(self.collection_id())?;
+        match collection.phase() {
+            CollectionPhase::Active | CollectionPhase::Restoring => Ok(()),
+            CollectionPhase::Dropped if operation.permission().is_restriction => Ok(()),
+            CollectionPhase::Dropped | CollectionPhase::Deleting => Err(collection.dropped_error()),
         }
-        let name = self.collection_name();
-        let message = format!("collection {name} was dropped; `docent collections undrop {name}` takes that back");
-        Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("collection"))
     }
 
     pub fn collection_id(&self) -> CollectionId {

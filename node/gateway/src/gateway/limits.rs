@@ -37,7 +37,10 @@ impl Gateway {
         }
         let context = &self.context;
         let limiter = if self.principal.is_browser() { &context.public_rate } else { &context.backend_rate };
-        let Err(wait) = limiter.lock().try_acquire(self.clock().monotonic(), limit, limit) else { return Ok(()) };
+        let key = self.principal.key().map(|key| key.id);
+        let Err(wait) = limiter.lock().try_acquire(self.clock().monotonic(), limit, key, Some(operation)) else {
+            return Ok(());
+        };
 
         let pause = Duration::from_millis(self.settings().retry_after_ms.into());
         tokio::time::sleep(pause).await; // Slows down a client that ignores `retry_after_ms`.

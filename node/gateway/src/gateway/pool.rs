@@ -40,6 +40,8 @@ pub struct AdmissionPool {
     pub(super) query_slots: SlotQueue,
     pub(super) long_lists: LongListQueue,
     pub(super) write_slots: SlotQueue,
+    /// Restrictions do not wait behind other writes.
+    pub(super) restriction_slots: SlotQueue,
 }
 
 impl AdmissionPool {
@@ -59,6 +61,7 @@ impl AdmissionPool {
             long_lists: LongListQueue::new(settings.large_queries_in_flight_max),
             // Concurrent writes share messages and syncs, so all of them may be active.
             write_slots: new_slot_queue(settings.writes_in_flight_max, settings.writes_in_flight_max),
+            restriction_slots: new_slot_queue(settings.writes_in_flight_max, settings.writes_in_flight_max),
         }
     }
 }

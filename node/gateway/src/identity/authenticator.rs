@@ -3,7 +3,8 @@
 //! Nothing here calls a coordinator, and nothing is cached: a key stops working as soon as the copy says so.
 
 use super::principal::Principal;
-use crate::rate_limiter::RateLimiter;
+use crate::rate_limiter::RequestRateLimiter;
+use docent_api::operations::Operation;
 use docent_runtime::{Clock, Deadline};
 use docent_security::api_key::{self, KeyRejection};
 use docent_security::data_key::DataKey;
@@ -37,7 +38,7 @@ pub struct KeyAuthenticator {
 #[derive(Default)]
 struct KeyUsage {
     last_used_ms: i64,
-    rate_limiter: RateLimiter,
+    rate_limiter: RequestRateLimiter,
 }
 
 impl KeyAuthenticator {
@@ -107,13 +108,13 @@ impl KeyAuthenticator {
     ///
     /// # Errors
     /// `Overloaded`, with the time after which the next request is admitted.
-    pub fn record_request(&self, key: &ApiKey) -> Result<()> {
+    pub fn record_request(&self, key: &ApiKey, operation: Option<Operation>) -> Result<()> {
         let now_ms = self.clock.now_ms();
         let mut usage_by_key = self.usage.lock();
         let usage = usage_by_key.entry(key.id).or_default();
         usage.last_used_ms = now_ms;
         let Some(limit) = key.rate_limit else { return Ok(()) };
-        usage.rate_limiter.try_acquire(self.clock.monotonic(), limit, limit).map_err(|wait| {
+        usage.rate_limiter.try_acquire(self.clock.monotonic(), limit, Some(key.id), operation).map_err(|wait| {
             let message = format!(
                 "API key {} ({}) has reached its rate_limit of {limit} per second on this node; send fewer requests",
                 key.id, key.name

@@ -31,10 +31,11 @@ pub(crate) struct CollectionPseudonymKeys {
 
 impl CollectionPseudonymKeys {
     pub(crate) fn new(data_key: &DataKey, collection: &CollectionState) -> CollectionPseudonymKeys {
+        let scope_key = data_key.for_collection(&collection.pseudonym_scope);
         let is_copy = collection.name != collection.pseudonym_scope;
         CollectionPseudonymKeys {
-            stored: PseudonymKey::new(&data_key.for_collection(&collection.pseudonym_scope)),
-            exported_by_copy: is_copy.then(|| PseudonymKey::new(&data_key.for_collection(&collection.name))),
+            stored: PseudonymKey::new(&scope_key),
+            exported_by_copy: is_copy.then(|| PseudonymKey::new(&scope_key.for_copy(&collection.name))),
         }
     }
 }
@@ -146,7 +147,9 @@ impl IdTranslator {
 
     fn pseudonymize_attribute(&mut self, name: &str, value: &mut String, types: &AttributeTypes) -> Result<()> {
         // Reading such a value back would reveal whom a pseudonym of the copy's origin stands for.
-        if self.copy_cipher.is_some() && self.cipher.reveal(IdKind::User, value).is_some() {
+        if self.copy_cipher.is_some()
+            && (self.cipher.reveal(IdKind::User, value).is_some() || self.reveal_shown_owner(value).is_some())
+        {
             return Err(Error::invalid(format!("attributes.{name}"), "this is a pseudonym of another collection"));
         }
         // An item keeps its pseudonyms when their declaration is removed, and writing it back must not change them.

@@ -27,6 +27,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::{Clock, Deadline, Supervisor, traces};
+use docent_types::collection::{STORED_BYTES_FIELD, StorageShare};
 use docent_types::command::UserCommand;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
@@ -129,8 +130,10 @@ impl ShardRouter {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<ShardResponse>> {
         Box::pin(async move {
-            if request.adds_data() {
-                self.cluster_metadata.borrow().collections.require(self.collection)?.ensure_not_full()?;
+            if let ShardRequest::WriteUsers { command, .. } = request
+                && let Some(share) = command.charged_share()
+            {
+                self.ensure_accepts_data(share)?;
             }
             let mut search = LeaderSearch::new(shard, retry_policy);
             let mut body = request.encode();
@@ -175,6 +178,16 @@ impl ShardRouter {
                 }
             }
         })
+    }
+
+    fn ensure_accepts_data(&self, share: StorageShare) -> Result<()> {
+        let metadata = self.cluster_metadata.borrow();
+        let collection = metadata.collections.require(self.collection)?;
+        // A dropped collection admits the change of a user, which may opt out, but it stores no attribute.
+        if collection.dropped.is_some() {
+            return Err(collection.dropped_error());
+        }
+        collection.ensure_not_full(share)
     }
 
     /// Spawns the task that sends small appends in rounds while there are many. Without it, each is sent on its own.
@@ -321,6 +334,11 @@ impl ShardRouter {
                     search.last_error = Some(error);
                     return Ok(Duration::ZERO);
                 }
+            }
+            ErrorKind::Overloaded
+                if error.field.as_deref() == Some(STORED_BYTES_FIELD) && !search.is_outcome_unknown =>
+            {
+                return Err(error);
             }
             ErrorKind::Overloaded => {
                 let wait =

@@ -185,7 +185,7 @@ impl AccessPolicy {
             return Err(Refusal::new(&principal, error));
         }
         if let Some(key) = principal.key()
-            && let Err(error) = authenticator.record_request(key)
+            && let Err(error) = authenticator.record_request(key, operation)
         {
             return Err(Refusal { error, result: "rate_limited", key: Some(key.clone()) });
         }

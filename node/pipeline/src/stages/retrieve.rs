@@ -160,7 +160,8 @@ pub(crate) fn formula_search(
     Some(Box::new(FormulaSearch {
         formula: EncodedQuery::new(formula),
         store_code: rules.selected_store().map(str::to_owned),
-        request_ms: context.request_time_ms(),
+        // A browser that chose the time could weigh an age against a private value.
+        request_ms: if context.backend.is_browser() { context.now_ms } else { context.request_time_ms() },
         pool_size: pool_size as u32,
     }))
 }

@@ -21,6 +21,6 @@ fn the_count_is_exact_although_records_come_and_go_during_and_after_it() {
         store.advance_size_count().unwrap();
         apply(&store, &log, 10 * step, 10 * (step + 1), 3);
         let scanned = estimate_bytes(&store.view().unwrap(), Keyspace::Users, SlotRange { first: 0, end: SLOTS });
-        assert_eq!(store.counted_bytes(), (step >= 2).then_some(scanned.unwrap()));
+        assert_eq!(store.counted_bytes().map(|bytes| bytes.total), (step >= 2).then_some(scanned.unwrap()));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::call;
 use super::file::CollectionConfig;
+use crate::commands::collections::is_dropped;
 use crate::commands::training_flags::algorithm_registry;
 use docent_api::rules::Scenario;
 use docent_api::schedules::SetScheduleRequest;
@@ -46,7 +47,7 @@ impl VisibleCollections {
 
     /// Returns the names of the collections that are not dropped.
     pub(super) fn active(&self) -> impl Iterator<Item = &CollectionName> {
-        self.by_name.iter().filter(|(_, collection)| collection.delete_at_ms.is_none()).map(|(name, _)| name)
+        self.by_name.iter().filter(|(_, collection)| !is_dropped(collection)).map(|(name, _)| name)
     }
 
     /// Reads the configuration of one collection. Its schema has the current revision.
@@ -59,6 +60,9 @@ impl VisibleCollections {
         let limits = self.by_name.get(name).and_then(|collection| collection.limits).unwrap_or_default();
         let schema = call(&client, GrpcClient::get_schema, v1::GetSchemaRequest {}).await?.try_into()?;
         let mut config = CollectionConfig { limits: limits.into(), schema: Some(schema), ..Default::default() };
+        if let Some(collection) = self.by_name.get(name) {
+            config.pseudonym_scope = Some(CollectionName::new(&collection.pseudonym_scope)?);
+        }
         for (name, message) in call(&client, GrpcClient::list_scenarios, v1::ListScenariosRequest {}).await?.scenarios {
             let mut scenario = Scenario::default();
             scenario.set_rules(message.try_into()?);

@@ -12,17 +12,21 @@ use docent_types::Error;
 use docent_types::collection::{CollectionLimits, CollectionName};
 use docent_types::rules::{self, BusinessRules};
 use docent_types::schedule::{TrainingSchedule, check_name};
-use docent_types::schema::AttributeTypes;
 use docent_types::schema::spec::SchemaSpec;
+use docent_types::schema::{AttributeTypes, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use toml::de::DeTable;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue, Deserializer};
 
 /// The configuration of one collection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CollectionConfig {
+    /// The scope with which the collection is created, so that its backups can be restored into it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pseudonym_scope: Option<CollectionName>,
     #[serde(skip_serializing_if = "LimitsConfig::is_empty")]
     pub(super) limits: LimitsConfig,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -169,10 +173,26 @@ impl ConfigFile {
 }
 
 fn parse_content(text: &str) -> Result<ConfigContent, toml::de::Error> {
-    if find_field(DeTable::parse(text)?.get_ref(), "collections").is_some() {
-        toml::from_str(text).map(ConfigContent::Named)
-    } else {
-        toml::from_str(text).map(ConfigContent::Selected)
+    let mut root = DeTable::parse(text)?;
+    if find_field(root.get_ref(), "collections").is_none() {
+        add_missing_types(root.get_mut());
+        return Box::deserialize(Deserializer::from(root)).map(ConfigContent::Selected);
+    }
+    if let Some(DeValue::Table(collections)) = root.get_mut().get_mut("collections").map(Spanned::get_mut) {
+        for (_, config) in collections.iter_mut() {
+            if let DeValue::Table(config) = config.get_mut() {
+                add_missing_types(config);
+            }
+        }
+    }
+    ClusterConfig::deserialize(Deserializer::from(root)).map(ConfigContent::Named)
+}
+
+/// Lets a file leave out the event types, which a whole schema must have.
+fn add_missing_types(config: &mut DeTable<'_>) {
+    if let Some(DeValue::Table(schema)) = config.get_mut("schema").map(Spanned::get_mut) {
+        let no_types = Spanned::new(0..0, DeValue::Table(DeTable::new()));
+        schema.entry(Spanned::new(0..0, "types".into())).or_insert(no_types);
     }
 }
 
@@ -200,7 +220,9 @@ fn validate(config: &CollectionConfig) -> Result<(), Error> {
         if spec.revision.is_some() {
             return Err(Error::invalid("schema.revision", "the cluster counts the revisions; leave this out"));
         }
-        spec.clone().into_schema().map_err(|error| error.with_field_prefix("schema"))?;
+        let mut types = SchemaSpec::from(&Schema::default()).types;
+        types.extend(spec.types.clone());
+        SchemaSpec { types, ..spec.clone() }.into_schema().map_err(|error| error.with_field_prefix("schema"))?;
     }
     for (name, scenario) in &config.scenarios {
         // The types of attributes are checked with the plan, because the cluster may declare more than the file.

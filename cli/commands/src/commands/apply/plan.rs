@@ -10,8 +10,8 @@ use docent_types::pseudonym::parse_exported;
 use docent_types::retention::EventRetention;
 use docent_types::rules::MAX_SCENARIOS;
 use docent_types::schedule::MAX_SCHEDULES;
-use docent_types::schema::spec::SchemaSpec;
-use docent_types::schema::{AttributeTypes, Schema};
+use docent_types::schema::spec::{EventTypeSpec, SchemaSpec};
+use docent_types::schema::{AttributeTypes, HidePolicy, Schema};
 use docent_types::{Error, Result};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -19,9 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One call that changes the cluster.
 pub(super) enum ApplyAction {
-    Create,
+    /// Creates the collection with this pseudonym scope.
+    Create(Option<CollectionName>),
     Undrop,
-    SetSchema { spec: Box<SchemaSpec>, shortens_retention: bool },
+    SetSchema {
+        spec: Box<SchemaSpec>,
+        shortens_retention: bool,
+    },
     SetScenario(String, Box<v1::Scenario>),
     RemoveScenario(String),
     SetSchedule(v1::Schedule),
@@ -41,6 +45,8 @@ pub(super) struct ApplyStep {
     pub(super) details: Vec<String>,
     /// One line for each kind of data that the step deletes.
     pub(super) losses: Vec<String>,
+    /// One line for each kind of privacy setting that the step changes.
+    pub(super) privacy_changes: Vec<String>,
 }
 
 /// What `docent apply` does in one collection.
@@ -56,9 +62,9 @@ pub(super) struct CollectionPlan {
     /// False for a collection's own key.
     #[serde(skip)]
     pub(super) may_set_limits: bool,
-    /// Whether the schema is the built-in one, and no stored event would change its meaning under that of the file.
+    /// Whether the schema is the built-in one, and there is no user whose privacy a first one could affect.
     #[serde(skip)]
-    pub(super) may_replace_schema: bool,
+    pub(super) is_unused: bool,
 }
 
 impl CollectionPlan {
@@ -69,13 +75,19 @@ impl CollectionPlan {
             unmanaged: Vec::new(),
             should_prune,
             may_set_limits: true,
-            may_replace_schema: false,
+            is_unused: false,
         }
     }
 
     pub(super) fn add_step(&mut self, action: ApplyAction, summary: impl Into<String>) -> &mut ApplyStep {
         let index = self.steps.len();
-        self.steps.push(ApplyStep { action, summary: summary.into(), details: Vec::new(), losses: Vec::new() });
+        self.steps.push(ApplyStep {
+            action,
+            summary: summary.into(),
+            details: Vec::new(),
+            losses: Vec::new(),
+            privacy_changes: Vec::new(),
+        });
         &mut self.steps[index]
     }
 
@@ -110,24 +122,7 @@ impl CollectionPlan {
             }
             return Ok(old.clone());
         };
-        // Imports declare types and attributes too, so the file's author may not know of them.
-        if !self.may_replace_schema {
-            let old = SchemaSpec::from(old);
-            self.keep_entries("event type", old.types, &mut spec.types);
-            self.keep_entries("item attribute", old.item_attributes, &mut spec.item_attributes);
-            self.keep_entries("user attribute", old.user_attributes, &mut spec.user_attributes);
-            self.keep_entries("feature", old.features, &mut spec.features);
-            self.keep_entries("tracked event", old.collector, &mut spec.collector);
-            self.keep_entries("ancillary item", old.ancillary_items, &mut spec.ancillary_items);
-            self.keep_value("setting anonymity_threshold", old.anonymity_threshold, &mut spec.anonymity_threshold);
-            self.keep_value("setting default_keep_days", old.default_keep_days, &mut spec.default_keep_days);
-            self.keep_value("setting product_attribute", old.product_attribute, &mut spec.product_attribute);
-            self.keep_value("setting goal", old.goal, &mut spec.goal);
-            self.keep_value("setting users_are_items", old.users_are_items, &mut spec.users_are_items);
-            self.keep_value("setting series", old.series, &mut spec.series);
-            self.keep_value("setting daily_training", old.daily_training, &mut spec.daily_training);
-            self.keep_value("setting recommendations", old.recommendations, &mut spec.recommendations);
-        }
+        self.keep_omitted_values(SchemaSpec::from(old), &mut spec);
         // If someone changes the schema after this comparison, the step fails instead of overwriting that.
         spec.revision = Some(old.revision);
         let new = spec.clone().into_schema()?;
@@ -135,17 +130,86 @@ impl CollectionPlan {
             return Ok(new);
         }
 
-        let shortens_retention = EventRetention::from_schema(&new).is_shorter_than(&EventRetention::from_schema(old));
-        let action = ApplyAction::SetSchema { spec: Box::new(spec), shortens_retention };
-        let details = if self.may_replace_schema { describe_first_schema(&new) } else { old.describe_changes(&new) };
-        let step = self.add_step(action, "change the schema");
-        step.details = details;
-        if let Some(store) = &old.recommendations
-            && new.recommendations.as_ref().is_none_or(|new_store| new_store.keep_days < store.keep_days)
-        {
-            step.losses.push(format!("stored recommendations are no longer kept for {} days", store.keep_days));
+        let old_retention = EventRetention::from_schema(old);
+        let new_retention = EventRetention::from_schema(&new);
+        let shortens_retention = new_retention.is_shorter_than(&old_retention);
+        let is_unused = self.is_unused;
+        let step =
+            self.add_step(ApplyAction::SetSchema { spec: Box::new(spec), shortens_retention }, "change the schema");
+        step.details = old.describe_changes(&new);
+        if is_unused {
+            return Ok(new);
+        }
+        if shortens_retention || old_retention.is_shorter_than(&new_retention) {
+            step.privacy_changes.push("the retention of events".to_owned());
+        }
+        step.privacy_changes.extend(old.changed_privacy_setting(&new));
+        let keep_days = old.recommendation_keep_days();
+        if new.recommendation_keep_days() < keep_days {
+            step.losses.push(format!("stored recommendations are no longer kept for {keep_days} days"));
         }
         Ok(new)
+    }
+
+    /// Adds what the file lacks and the collection keeps. Imports declare types and attributes too, so the file's author
+    /// may not know of them.
+    fn keep_omitted_values(&mut self, old: SchemaSpec, spec: &mut SchemaSpec) {
+        let built_in_types = SchemaSpec::from(&Schema::default()).types;
+        for (name, current) in &old.types {
+            if let Some(desired) = spec.types.get_mut(name) {
+                self.keep_type_fields(name, current, desired);
+            } else if let Some(built_in) = built_in_types.get(name)
+                && (self.should_prune || current == built_in)
+            {
+                // A file extends the built-in schema, so even --prune only resets such a type.
+                spec.types.insert(name.clone(), built_in.clone());
+            }
+        }
+        self.keep_entries("event type", old.types, &mut spec.types);
+        self.keep_entries("item attribute", old.item_attributes, &mut spec.item_attributes);
+        self.keep_entries("user attribute", old.user_attributes, &mut spec.user_attributes);
+        self.keep_entries("feature", old.features, &mut spec.features);
+        self.keep_entries("tracked event", old.collector, &mut spec.collector);
+        self.keep_entries("ancillary item", old.ancillary_items, &mut spec.ancillary_items);
+        self.keep_value("setting anonymity_threshold", old.anonymity_threshold, &mut spec.anonymity_threshold);
+        self.keep_value("setting default_keep_days", old.default_keep_days, &mut spec.default_keep_days);
+        self.keep_value("setting product_attribute", old.product_attribute, &mut spec.product_attribute);
+        self.keep_value("setting goal", old.goal, &mut spec.goal);
+        self.keep_value("setting users_are_items", old.users_are_items, &mut spec.users_are_items);
+        self.keep_value("setting series", old.series, &mut spec.series);
+        self.keep_value("setting daily_training", old.daily_training, &mut spec.daily_training);
+        self.keep_value("setting recommendations", old.recommendations, &mut spec.recommendations);
+    }
+
+    fn keep_type_fields(&mut self, name: &str, current: &EventTypeSpec, desired: &mut EventTypeSpec) {
+        let EventTypeSpec {
+            meaning,
+            weight,
+            scale,
+            likes_from,
+            dislikes_below,
+            hides,
+            counts_as_popular,
+            keep_days,
+            measure,
+        } = *current;
+        let subject = |field: &str| format!("setting types.{name}.{field}");
+        self.keep_value(&subject("keep_days"), keep_days, &mut desired.keep_days);
+        // The other fields qualify the meaning, and the thresholds also the scale.
+        if desired.meaning != meaning {
+            return;
+        }
+        self.keep_value(&subject("weight"), weight, &mut desired.weight);
+        self.keep_value(&subject("hides"), hides.filter(|hides| hides.0 != HidePolicy::Never), &mut desired.hides);
+        self.keep_value(&subject("counts_as_popular"), counts_as_popular, &mut desired.counts_as_popular);
+        if desired.scale.is_none() && desired.measure.is_none() {
+            self.keep_value(&subject("measure"), measure, &mut desired.measure);
+            self.keep_value(&subject("scale"), scale, &mut desired.scale);
+            if desired.likes_from.is_none() && desired.dislikes_below.is_none() {
+                self.keep_value(&subject("likes_from"), likes_from, &mut desired.likes_from);
+                self.keep_value(&subject("dislikes_below"), dislikes_below, &mut desired.dislikes_below);
+            }
+        }
     }
 
     fn keep_entries<T>(&mut self, kind: &str, current: BTreeMap<String, T>, desired: &mut BTreeMap<String, T>) {
@@ -236,18 +300,6 @@ impl CollectionPlan {
             *desired = current;
         }
     }
-}
-
-/// Describes how a schema differs from the built-in one, whose many unused types get only one line.
-fn describe_first_schema(new: &Schema) -> Vec<String> {
-    let mut built_in = Schema::default();
-    let type_count = built_in.types.len();
-    built_in.types.retain(|name, _| new.types.contains_key(name));
-    let mut lines = built_in.describe_changes(new);
-    if built_in.types.len() < type_count {
-        lines.push(format!("built-in event types that are no longer declared: {}", type_count - built_in.types.len()));
-    }
-    lines
 }
 
 /// Checks that the old and the new entries fit together, because entries are added before others are removed.

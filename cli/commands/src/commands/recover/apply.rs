@@ -5,6 +5,7 @@
 
 use super::plan::{RecoveryPlan, RecoveryStep};
 use super::{POLL_INTERVAL, fetch_plan, no_survivor_message};
+use crate::commands::collections::is_dropped;
 use crate::error::{CliError, Result, is_refusal};
 use crate::global_flags::GlobalFlags;
 use crate::output;
@@ -27,7 +28,10 @@ pub(super) async fn run(flags: &GlobalFlags, given_up: &BTreeSet<u64>) -> Result
     loop {
         let (_, plan) = fetch_plan(&cluster, given_up).await?;
         let steps = due_steps(&plan, given_up)?;
-        let Some(first_step) = steps.first() else { return report(flags, &plan, &done) };
+        let Some(first_step) = steps.first() else {
+            note_suspended_deletions(&cluster).await;
+            return report(flags, &plan, &done);
+        };
 
         let mut obstacle = format!("`{}` has not taken effect", first_step.command());
         for step in steps {
@@ -95,6 +99,16 @@ async fn change_placement(cluster: &ClusterClient, change: Change) -> Result<()>
         output::print_note(format!("warning: {warning}"));
     }
     Ok(())
+}
+
+async fn note_suspended_deletions(cluster: &ClusterClient) {
+    let listed = cluster.call_idempotent(GrpcClient::list_collections, v1::ListCollectionsRequest {}).await;
+    for collection in listed.into_iter().flat_map(|response| response.collections) {
+        if is_dropped(&collection) && collection.delete_at_ms.is_none() {
+            let name = collection.name;
+            output::print_note(format!("the deletion of collection {name} is suspended: undrop it, or drop it again"));
+        }
+    }
 }
 
 fn report(flags: &GlobalFlags, plan: &RecoveryPlan, done: &[RecoveryStep]) -> Result<()> {

@@ -65,7 +65,7 @@ impl<'a> ImportHandlers<'a> {
         };
 
         if cursor.user_slot < SLOTS && !has_only_items {
-            self.undo_events_of_shard(number, is_dry_run, &mut cursor).await?;
+            self.undo_events_of_shard(number, &imports, is_dry_run, &mut cursor).await?;
         } else if cursor.item_slot < SLOTS {
             let step = self.undo_item_import(number, cursor.item_slot.into(), is_dry_run).await?;
             cursor.item_slot = step.next_slot;
@@ -95,8 +95,15 @@ impl<'a> ImportHandlers<'a> {
         Ok(UndoImportProgress { next_cursor: Some(cursors.encode(&cursor)), counts: cursor.counts, notes: Vec::new() })
     }
 
-    /// Deletes the import's events in the cursor's shard, and advances the cursor if none are left there.
-    async fn undo_events_of_shard(self, number: u32, is_dry_run: bool, cursor: &mut UndoCursor) -> Result<()> {
+    /// Deletes the import's events in the cursor's shard, and advances the cursor if none are left there. An event
+    /// stays if another import had it too, as [`keeps_shared_events`] decides.
+    async fn undo_events_of_shard(
+        self,
+        number: u32,
+        imports: &[ImportEntry],
+        is_dry_run: bool,
+        cursor: &mut UndoCursor,
+    ) -> Result<()> {
         self.gateway.principal().authorize(Operation::ExportEvents)?;
         let view = self.gateway.metadata_view()?;
         let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
@@ -111,7 +118,8 @@ impl<'a> ImportHandlers<'a> {
         let step_start = clock.monotonic();
         let mut deletion_time = Duration::ZERO;
         while let Some(page) = pages.try_next().await? {
-            let ExportPage::Events(events) = page else { return Err(unexpected_page_error()) };
+            let ExportPage::Events(mut events) = page else { return Err(unexpected_page_error()) };
+            events.retain(|event| !event.imports().any(|other| keeps_shared_events(imports, other, number)));
             if is_dry_run {
                 cursor.counts.deleted_events += events.len() as u64;
                 continue;
@@ -169,13 +177,36 @@ fn find_entry(imports: &[ImportEntry], number: u32) -> Result<Option<&ImportEntr
     Ok(entry)
 }
 
-/// Names the later imports whose duplicates may be events of import `number`. An event records only its first import.
+/// Returns true if the events of import `other` stay when import `undone` is undone.
+///
+/// Whether an import that is too old to be listed was undone is not known. It keeps its events, except from another
+/// such import, or the events that the two share could never be deleted.
+fn keeps_shared_events(imports: &[ImportEntry], other: u32, undone: u32) -> bool {
+    if other == undone {
+        return false;
+    }
+    let is_too_old = |number: u32| imports.first().is_some_and(|oldest| number < oldest.number);
+    match imports.iter().find(|entry| entry.number == other) {
+        Some(entry) => entry.undone_ms.is_none(),
+        None => !(is_too_old(other) && is_too_old(undone)),
+    }
+}
+
+/// Says which other imports may share events with import `number`.
 fn describe_overlapping_imports(imports: &[ImportEntry], number: u32) -> Vec<String> {
     let mut notes = Vec::new();
+    if let Some(entry) = imports.iter().find(|entry| entry.number == number && entry.duplicate > 0) {
+        notes.push(format!(
+            "import {number} skipped {}; those that earlier imports stored stay until these are undone too, which \
+             must be repeated for one that is no longer listed",
+            pluralize(entry.duplicate, "duplicate")
+        ));
+    }
     for later in imports {
         if later.number > number && later.duplicate > 0 && later.undone_ms.is_none() {
             notes.push(format!(
-                "import {} skipped {}, which may be events of import {number}: run it again to keep them",
+                "import {} skipped {}; events that it shares with import {number} stay until it is undone too, \
+                 unless release 0.1.0 ran it or eight newer imports had them",
                 later.number,
                 pluralize(later.duplicate, "duplicate")
             ));

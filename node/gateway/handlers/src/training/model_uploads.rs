@@ -198,7 +198,7 @@ impl<'a> TrainingHandlers<'a> {
         reservation.hold_until_response_is_sent();
         let mut file = Vec::with_capacity(size_bytes);
         for chunk in upload.chunks.values() {
-            file.extend(self.read_chunk(chunk.hash, deadline).await?);
+            file.extend(self.read_chunk(chunk.hash, self.gateway.write_deadline()).await?);
         }
         Ok(file)
     }
@@ -206,6 +206,8 @@ impl<'a> TrainingHandlers<'a> {
     async fn read_chunk(self, hash: [u8; 32], deadline: Deadline) -> Result<Vec<u8>> {
         let body = codec::encode(&FetchPartRequest { hash, offset: 0 });
         for node in self.nodes_for_chunk(hash) {
+            // A node that hangs must leave time for the other copy.
+            let deadline = deadline.at_most(deadline.remaining() / 2);
             let download = async {
                 let stream =
                     self.gateway.router().peer_client.fetch(node, ServiceId::Parts, body.clone(), deadline).await?;

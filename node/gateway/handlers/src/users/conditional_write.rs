@@ -78,7 +78,8 @@ impl<'a> UserHandlers<'a> {
                 command: Box::new(change),
             })
         };
-        self.gateway.admit(Operation::ChangeUserIfRevision, self.write_person(&user_id, &command_for)).await
+        let work = self.write_person(&user_id, &command_for);
+        self.gateway.admit_user_change(Operation::ChangeUserIfRevision, &change, work).await
     }
 
     /// Replaces a user who still has `revision` with the desired state.

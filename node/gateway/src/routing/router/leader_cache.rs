@@ -50,6 +50,11 @@ impl LeaderCache {
         self.lock().get(&shard).and_then(|entry| entry.leader)
     }
 
+    /// Returns the last leader that was confirmed, even if a call to it has failed since.
+    pub(crate) fn last_confirmed(&self, shard: ShardId) -> Option<NodeId> {
+        self.lock().get(&shard)?.confirmed
+    }
+
     /// Records a leader that another replica has named.
     pub(crate) fn record_hint(&self, shard: ShardId, leader: NodeId) {
         self.lock().entry(shard).or_default().leader = Some(leader);

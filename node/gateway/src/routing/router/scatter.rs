@@ -145,6 +145,8 @@ struct ScatterState<'a> {
     errors: BTreeMap<ShardId, Vec<(NodeId, Error)>>,
     /// The shards that have been split. Their other replicas are not tried.
     retired: Vec<ShardId>,
+    /// The shards of which a stale result was discarded. That happens once for each, and its leader is asked next.
+    stale: Vec<ShardId>,
 }
 
 impl ShardRouter {
@@ -185,6 +187,7 @@ impl ShardRouter {
                 pending: shards.iter().copied().collect(),
                 errors: BTreeMap::new(),
                 retired: Vec::new(),
+                stale: Vec::new(),
             };
             // The calls are queued first, so no timer is ever registered if the local node responds immediately.
             scatter.send_calls(shards.to_vec());
@@ -216,6 +219,11 @@ impl ScatterState<'_> {
     /// Returns the best replicas of a shard among those not tried yet. Healthy ones rank first, and then preferred
     /// ones.
     fn candidate_replicas(&self, shard: ShardId) -> Vec<NodeId> {
+        if self.stale.contains(&shard)
+            && let Some(leader) = self.untried_leader(shard)
+        {
+            return vec![leader];
+        }
         let now = self.router.clock.monotonic();
         let rank = |node: NodeId| {
             let is_unhealthy = !self.view.is_alive(node) || self.router.peer_health.is_suspect(node, now);
@@ -226,6 +234,24 @@ impl ScatterState<'_> {
         let best_rank = replicas.iter().map(|node| rank(*node)).min();
         replicas.retain(|node| Some(rank(*node)) == best_rank);
         replicas
+    }
+
+    fn untried_leader(&self, shard: ShardId) -> Option<NodeId> {
+        // Writes that time out on slow disks make a leader suspect, although it serves reads.
+        let leader = self.router.leaders.last_confirmed(shard)?;
+        let is_usable = self.view.is_alive(leader) && self.read.is_preferred(shard, leader);
+        (is_usable && !self.attempted.contains(&(shard, leader))).then_some(leader)
+    }
+
+    /// Makes a shard's leader the next replica to ask, and returns true, if there is time to come back to `stale_node`.
+    fn redirect_to_leader(&mut self, shard: ShardId, stale_node: NodeId) -> bool {
+        let has_time = self.deadline.remaining() > 2 * Duration::from_millis(self.router.settings.force_hedge_after_ms);
+        if !has_time || self.stale.contains(&shard) || self.untried_leader(shard).is_none() {
+            return false;
+        }
+        self.stale.push(shard);
+        self.attempted.remove(&(shard, stale_node));
+        true
     }
 
     /// Sends calls for those of `shards` that still have an untried replica.
@@ -302,7 +328,13 @@ impl ScatterState<'_> {
         self.calls[call].is_in_flight = false;
         self.in_flight[call] = None;
         let node = self.calls[call].node;
-        let shard_results = outcome.and_then(|response| {
+        let shard_results = outcome.and_then(|mut response| {
+            if let ShardResponse::Hits(results) = &mut *response {
+                results.retain(|(shard, hits)| {
+                    let is_stale = hits.as_ref().is_ok_and(|hits| hits.is_stale);
+                    !(is_stale && self.redirect_to_leader(*shard, node))
+                });
+            }
             self.read
                 .keep_results(node, *response, &self.pending)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))

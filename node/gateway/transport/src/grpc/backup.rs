@@ -17,7 +17,7 @@ use docent_proto::v1;
 use docent_security::backup_key::PageContext;
 use docent_security::erasure_list::ErasureListPart;
 use docent_types::backup::{ClusterLineage, RestoreId};
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionState, FinalErasureList};
 use docent_types::command::RestoreEnd;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement};
 use docent_types::{Error, Result, ShardId};
@@ -109,7 +109,8 @@ fn encode_placement(
     collection: &CollectionState,
     is_collection_key: bool,
 ) -> v1::Placement {
-    let others = cluster_metadata.collections.active().filter(|other| !is_collection_key && other.id != collection.id);
+    let others = cluster_metadata.collections.iter().filter(|other| !is_collection_key && other.id != collection.id);
+    let (dropped, others): (Vec<_>, Vec<_>) = others.partition(|other| other.dropped.is_some());
     let cluster = cluster_metadata.cluster.as_ref();
     v1::Placement {
         cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
@@ -126,9 +127,42 @@ fn encode_placement(
         pseudonym_scope: collection.pseudonym_scope.to_string(),
         limits: Some(collection.limits.into()),
         format: cluster_metadata.format().into(),
-        other_collections: others.map(|other| other.name.to_string()).collect(),
+        other_collections: others.iter().map(|other| other.name.to_string()).collect(),
+        dropped_collections: dropped.iter().map(|other| other.name.to_string()).collect(),
+        related_collections: if is_collection_key {
+            Vec::new()
+        } else {
+            related_collections(cluster_metadata, collection)
+        },
         is_collection_key,
     }
+}
+
+fn related_collections(metadata: &ClusterMetadata, collection: &CollectionState) -> Vec<v1::RelatedCollection> {
+    let Some(cluster) = &metadata.cluster else { return Vec::new() };
+    let scope = &collection.pseudonym_scope;
+    let mut related = Vec::new();
+    for other in
+        metadata.collections.iter().filter(|other| other.pseudonym_scope == *scope && other.id != collection.id)
+    {
+        let lineage = other.lineage(cluster.id).into();
+        related.push(v1::RelatedCollection { name: other.name.to_string(), lineage, ..Default::default() });
+    }
+    for deleted in metadata.purges.deleted_collections.iter().filter(|deleted| deleted.pseudonym_scope == *scope) {
+        let entries_digest = match deleted.erasure_list {
+            FinalErasureList::Empty => continue,
+            FinalErasureList::Digest(digest) => Some(digest),
+            FinalErasureList::Unknown => None,
+        };
+        let lineage = deleted.lineage.clone().into();
+        related.push(v1::RelatedCollection {
+            name: deleted.name.to_string(),
+            lineage,
+            is_deleted: true,
+            entries_digest,
+        });
+    }
+    related
 }
 
 pub(super) async fn create_snapshot(gateway: &Gateway) -> GrpcResult<v1::Snapshot> {

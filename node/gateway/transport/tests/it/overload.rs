@@ -76,7 +76,7 @@ async fn a_write_that_has_waited_for_a_slot_tells_the_shard_that_it_is_late() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway_with(one_slot());
     let write = gateway.users().set_consent(user_id("ann"), Consent::default());
-    run_behind(&gateway, Operation::IngestEvents, write).await.unwrap();
+    run_behind(&gateway, Operation::SetConsent, write).await.unwrap();
     let timings = fake.requests(|request| match request {
         ShardRequest::WriteUsers { command: UserCommand::Idempotent { timing, .. }, .. } => *timing,
         _ => None,

@@ -9,7 +9,7 @@ use crate::composite::training::message::CompositeBlob;
 use docent_placement::hash::fingerprint;
 use docent_train::timeline::UserTimelines;
 use docent_train::{TrainError, wire};
-use docent_types::goal::{EventRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
+use docent_types::goal::{GoalAndTrendTypes, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
 use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const MIN_GOAL_WEIGHT: f32 = 0.05;
 
 /// The key by which likes are counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct LikeGroup {
+struct LikeGroupKey {
     week: i64,
     /// The index among the schema's types.
     event_type: u8,
@@ -31,7 +31,7 @@ struct LikeGroup {
     outcome: OutcomeLevel,
 }
 
-type GroupCounts = BTreeMap<LikeGroup, u64>;
+type GroupCounts = BTreeMap<LikeGroupKey, u64>;
 
 fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
     let levels = Vec::from_iter(schema.types.keys().map(|name| schema.outcome_level(name)));
@@ -49,7 +49,7 @@ fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
             events.dedup_by_key(|event| event.details.event_type);
             for event in &events {
                 let week = event.timestamp_ms.div_euclid(WEEK_MS);
-                *counts.entry(LikeGroup { week, event_type: event.details.event_type, outcome }).or_default() += 1;
+                *counts.entry(LikeGroupKey { week, event_type: event.details.event_type, outcome }).or_default() += 1;
             }
         }
     }
@@ -57,10 +57,10 @@ fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
 }
 
 /// The recent likes of all users.
-pub(super) struct RecentLikes(Vec<(LikeGroup, u64)>);
+pub(super) struct RecentLikeCounts(Vec<(LikeGroupKey, u64)>);
 
-impl RecentLikes {
-    fn select(all: GroupCounts) -> RecentLikes {
+impl RecentLikeCounts {
+    fn select(all: GroupCounts) -> RecentLikeCounts {
         let newest_first = Vec::from_iter(all.into_iter().rev());
         let mut recent = Vec::new();
         let mut like_count = 0;
@@ -71,7 +71,7 @@ impl RecentLikes {
             like_count += week.iter().map(|(_, count)| count).sum::<u64>();
             recent.extend(week);
         }
-        RecentLikes(recent)
+        RecentLikeCounts(recent)
     }
 
     /// Returns, by the name of their type, the numbers of the likes whose outcome was at least `min_outcome`.
@@ -94,7 +94,7 @@ impl RecentLikes {
     /// Returns the schema's types, each weighted by the share of its likes that led to the goal.
     fn event_types(&self, schema: &Schema) -> EventTypeTable {
         let likes = self.by_type(schema, OutcomeLevel::Engagement);
-        let roles = EventRoles::new(schema, &likes);
+        let roles = GoalAndTrendTypes::new(schema, &likes);
         let converted = self.by_type(schema, roles.goal_level);
         let mut table = EventTypeTable::new(schema);
         for (name, traits) in schema.types.keys().zip(table.iter_mut()) {
@@ -125,14 +125,14 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    pub(super) async fn pull_recent_likes(&self) -> Result<RecentLikes, TrainError> {
+    pub(super) async fn pull_recent_likes(&self) -> Result<RecentLikeCounts, TrainError> {
         let mut all = GroupCounts::new();
         for node in self.session.request.assignment.user_nodes() {
             for (group, count) in self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await? {
                 *all.entry(group).or_default() += count;
             }
         }
-        Ok(RecentLikes::select(all))
+        Ok(RecentLikeCounts::select(all))
     }
 
     /// Returns the event types with the roles that the likes of all users give them.
@@ -149,7 +149,7 @@ mod tests {
     fn a_weaker_event_counts_as_often_as_it_has_lately_led_to_the_goal() {
         let schema = Schema::default();
         let index = |name: &str| schema.types.keys().position(|declared| declared == name).unwrap();
-        let group = |week, name, outcome| LikeGroup { week, event_type: index(name) as u8, outcome };
+        let group = |week, name, outcome| LikeGroupKey { week, event_type: index(name) as u8, outcome };
         let mut counts = GroupCounts::from([(group(0, "view", OutcomeLevel::Purchase), 1_000_000)]);
         for week in 1..=5 {
             counts.insert(group(week, "purchase", OutcomeLevel::Purchase), 1_000);
@@ -157,7 +157,7 @@ mod tests {
             counts.insert(group(week, "view", OutcomeLevel::Engagement), 3_000);
             counts.insert(group(week, "click", OutcomeLevel::Engagement), 3_000);
         }
-        let weights = RecentLikes::select(counts).event_types(&schema).goal_weights();
+        let weights = RecentLikeCounts::select(counts).event_types(&schema).goal_weights();
         assert_eq!(["purchase", "view", "click"].map(|name| weights[index(name)]), [1.0, 0.25, MIN_GOAL_WEIGHT]);
     }
 }

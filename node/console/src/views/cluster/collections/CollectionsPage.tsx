@@ -98,14 +98,16 @@ function CollectionsTable({ rows }: { rows: Collection[] }) {
   );
 }
 
-function CollectionName({ collection: { name, delete_at_ms: deleteAtMs } }: { collection: Collection }) {
-  if (deleteAtMs == null) {
+function CollectionName({ collection: { name, state, delete_at_ms: deleteAtMs } }: { collection: Collection }) {
+  if (state !== "dropped") {
     return <a href={hrefToCollection(name)}>{name}</a>;
   }
   return (
     <>
       {name} <Badge tone="warning">Dropped</Badge>
-      <div className="muted small">Will be deleted on {formatTime(deleteAtMs)}</div>
+      <div className="muted small">
+        {deleteAtMs == null ? "Kept until it is dropped again" : `Will be deleted on ${formatTime(deleteAtMs)}`}
+      </div>
     </>
   );
 }

@@ -33,6 +33,7 @@ const KINDS: Record<ProblemKind, KindDescription> = {
   no_writes: { title: "Some writes are failing", severity: "danger" },
   coordinators_unreachable: { title: "The coordinators have no leader", severity: "danger" },
   coordinators_foreign: { title: "The coordinators lack this cluster's metadata", severity: "danger" },
+  restore_unfinished: { title: "A restore has not finished", severity: "warning", link: DATA_LINK },
   empty_catalog: { title: "There is no item to recommend", severity: "danger", link: DATA_LINK },
   under_replicated: { title: "One more failure would stop writes", severity: "warning" },
   replica_lagging: { title: "A replica is behind", severity: "warning" },

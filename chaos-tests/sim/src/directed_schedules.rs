@@ -21,6 +21,7 @@ pub fn steps_for_theme(theme: FaultTheme, seed: u64, topology: &SimTopology) -> 
         FaultTheme::DeadTargets => dead_targets(&mut rng, topology),
         FaultTheme::SlowLink => slow_link(&mut rng, topology),
         FaultTheme::Disasters => DisasterPlan::for_seed(seed).steps(),
+        FaultTheme::Pauses => pauses(&mut rng, topology),
         _ => return None,
     })
 }
@@ -38,6 +39,20 @@ fn blackout(rng: &mut SimRng) -> Vec<FaultStep> {
         FaultStep::with_duration(at, 100 + rng.below(600), Fault::PowerLoss(FaultTarget::All))
     });
     steps.collect()
+}
+
+/// Pauses three nodes in turn, each for longer than a take-down waits for it. Slow syncs then prolong the time in
+/// which it has received old messages of its leaders, but not yet applied the take-down.
+fn pauses(rng: &mut SimRng, topology: &SimTopology) -> Vec<FaultStep> {
+    let first = random_node(rng, topology);
+    let mut steps = Vec::new();
+    for round in 0..3 {
+        let victim: FaultTarget = MemberName::node((first + round) % topology.nodes + 1).into();
+        let at = u64::from(round) * CHAOS_MS / 3 + rng.below(300);
+        steps.push(FaultStep::with_duration(at, 2_500 + rng.below(300), Fault::Pause(victim.clone())));
+        steps.push(FaultStep::with_duration(at + 2_000, 1_500, Fault::SlowSync { on: victim, ms: 100 }));
+    }
+    steps
 }
 
 /// Repeatedly kills a node with slow syncs, which may have applied committed entries that its own log has not synced

@@ -1,8 +1,6 @@
 //! Executes one simulated run: bootstraps a cluster, applies load, injects faults, heals them, and audits the data.
 
-use crate::audit;
 use crate::cluster::{SimCluster, TICK};
-use crate::collections;
 use crate::identity::IdentityClient;
 use crate::log_capture::LogCapture;
 use crate::member::{collection_id, in_collection};
@@ -15,6 +13,7 @@ use crate::theme::CHAOS_MS;
 use crate::topology::{MAX_ELECTION_TIMEOUT_MS, SimTopology};
 use crate::trace::{RunTrace, TraceDigest};
 use crate::workload::{self, ITEM_COUNT, SimClient};
+use crate::{audit, collections};
 use anyhow::{Context, Result, bail};
 use docent_checker::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
 use docent_checker::collections::{DEFAULT_COLLECTION, IDLE_COLLECTION, TEMPORARY_COLLECTIONS, own_item_events};
@@ -135,6 +134,11 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
         run.recorder.in_collection(IDLE_COLLECTION).record_header(header(plan, IDLE_COLLECTION));
         run.add_idle_client(plan.seed);
         run.add_lifecycle_clients(plan.seed);
+    }
+    if topology.has_pause_client {
+        let name = "pause-client";
+        let client = run.new_client(name, DEFAULT_COLLECTION, topology.clients + 1, plan.seed);
+        run.add_load(name, client.take_down_during_pauses());
     }
     let stuck_reason = run.run_phases(&plan.schedule)?;
     run.forward_pending();

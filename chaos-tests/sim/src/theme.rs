@@ -39,12 +39,17 @@ pub enum FaultTheme {
     SlowLink,
     /// The coordinators lose their data or go back to old copies, and an operator recovers them.
     Disasters,
+    /// Nodes are paused while items are taken down, and then receive the delayed messages.
+    Pauses,
 }
 
 /// The seeds with disasters. They stay out of the rotation, which would otherwise change the theme of every other seed.
 const DISASTER_SEEDS: std::ops::Range<u64> = 1_000_001..2_000_000;
 /// The seeds whose clusters have several collections. They have every theme.
 const COLLECTION_SEEDS: std::ops::Range<u64> = 2_000_001..3_000_000;
+
+/// The seeds with pauses across take-downs, which stay out of the rotation too.
+const PAUSE_SEEDS: std::ops::Range<u64> = 3_000_001..4_000_000;
 
 /// The order in which seeds cycle through the themes. The smoke test runs only a dozen seeds, so the themes that are
 /// most likely to catch a regression come first.
@@ -68,6 +73,9 @@ const THEMES: &[FaultTheme] = &[
 
 /// Returns the theme of a seed. Themes rotate, so that a short range of consecutive seeds covers most of them.
 pub fn theme_for_seed(seed: u64) -> FaultTheme {
+    if PAUSE_SEEDS.contains(&seed) {
+        return FaultTheme::Pauses;
+    }
     // Eleven has no factor in common with the lengths of the other cycles, so no combination is left out.
     if DISASTER_SEEDS.contains(&seed) || (has_collections(seed) && seed % 11 < 2) {
         return FaultTheme::Disasters;
@@ -77,6 +85,9 @@ pub fn theme_for_seed(seed: u64) -> FaultTheme {
 
 /// Returns the `nth` seed of a theme, counted from 1.
 pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
+    if theme == FaultTheme::Pauses {
+        return PAUSE_SEEDS.start + nth.saturating_sub(1);
+    }
     if theme == FaultTheme::Disasters {
         return DISASTER_SEEDS.start + nth.saturating_sub(1);
     }

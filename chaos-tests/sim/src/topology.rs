@@ -18,6 +18,9 @@ use std::path::PathBuf;
 pub const MAX_ELECTION_TIMEOUT_MS: u64 = 1_500;
 const INTERNAL_PORT: u16 = 7600;
 const QUERY_PORT: u16 = 7500;
+/// The time after which a replica without a leader stops serving, in runs with pauses. With the default, a client
+/// would time out before its take-down is acknowledged.
+const SHORT_REFUSE_AFTER_MS: u64 = 1_500;
 /// A snapshot interval so long that a short run never takes a second Raft snapshot, which could hide missing log
 /// entries.
 const PRODUCTION_SNAPSHOT_ENTRIES: u64 = 20_000;
@@ -52,6 +55,8 @@ pub struct SimTopology {
     pub has_disaster: bool,
     /// Whether the run has [several collections](docent_checker::collections).
     pub has_collections: bool,
+    /// Whether a client takes an item down during each pause of a node.
+    pub has_pause_client: bool,
 }
 
 impl Default for SimTopology {
@@ -72,6 +77,7 @@ impl Default for SimTopology {
             long_attribute_count: 0,
             has_disaster: false,
             has_collections: false,
+            has_pause_client: false,
         }
     }
 }
@@ -93,6 +99,7 @@ impl SimTopology {
         }
         match theme {
             FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..base },
+            FaultTheme::Pauses => SimTopology { nodes: 3, clients: 2, has_pause_client: true, ..base },
             FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..base },
             FaultTheme::StaleDataDirs => SimTopology { nodes: 3, coordinators: 3, ..base },
             FaultTheme::DeadTargets => SimTopology {
@@ -323,7 +330,7 @@ pub fn node_settings(
         "" => "default",
         zone => zone,
     };
-    let settings = json!({
+    let mut settings = json!({
         "name": member.to_string(),
         "data_dir": format!("/sim/{member}"),
         "data_key_file": credentials.data_key_path(),
@@ -340,5 +347,9 @@ pub fn node_settings(
         "train": { "threads": 1 },
         "raft": raft_settings(topology),
     });
+    if topology.has_pause_client {
+        settings["serving"]["refuse_after_ms"] = SHORT_REFUSE_AFTER_MS.into();
+        settings["gateway"]["staleness_ms_max"] = SHORT_REFUSE_AFTER_MS.into();
+    }
     serde_json::from_value(settings).context("the settings of a node")
 }

@@ -34,6 +34,11 @@ const PUT_USER: u64 = 86;
 const MAX_RESENDS: u32 = 3;
 /// The number of acknowledged events that a client remembers in order to resend them much later.
 const MAX_REMEMBERED_EVENTS: usize = 40;
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time from the start of a pause to its take-down, which is longer than a heartbeat interval.
+const TAKE_DOWN_DELAY: Duration = Duration::from_millis(400);
+/// The time for which a node is queried after a pause.
+const CATCH_UP_TIME: Duration = Duration::from_millis(500);
 
 /// A simulated client that makes random calls and records them in the history.
 pub struct SimClient {
@@ -121,6 +126,33 @@ impl SimClient {
                         self.resend_acked_events(Some(user)).await;
                     }
                 }
+            }
+        }
+    }
+
+    /// Takes an item down whenever a node is paused, and asks that node for the whole catalog as soon as it resumes.
+    pub async fn take_down_during_pauses(mut self) {
+        let all_gateways = self.gateways.clone();
+        let mut items = Vec::from_iter((ITEM_COUNT..).map(item).take(all_gateways.len()));
+        for item in &items {
+            self.call(ClientCall::PutItem { item: item.clone(), title: item.clone() }).await;
+        }
+        while !self.should_stop.get() {
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await; // simulated: until a node is paused
+            let Some(paused) = all_gateways.iter().find(|(_, addr)| !self.is_up(addr)) else { continue };
+            let Some(item) = items.pop() else { return };
+            tokio::time::sleep(TAKE_DOWN_DELAY).await; // simulated: older heartbeats pile up
+            self.gateways = all_gateways.iter().filter(|gateway| *gateway != paused).cloned().collect();
+            self.call(ClientCall::TakeDown { item }).await;
+
+            self.gateways = vec![paused.clone()];
+            let popular = ClientCall::Popular { n: 2 * ITEM_COUNT as u32 };
+            // The first request waits in the node's socket.
+            self.call(popular.clone()).await;
+            let resumed_at = tokio::time::Instant::now();
+            while resumed_at.elapsed() < CATCH_UP_TIME {
+                self.call(popular.clone()).await;
+                tokio::time::sleep(PAUSE_POLL_INTERVAL).await; // simulated: the client's think time
             }
         }
     }

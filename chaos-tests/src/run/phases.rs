@@ -6,6 +6,7 @@ use crate::run::history_writer::{CheckedCollection, HistoryWriter};
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::{self, ClusterTopology};
 use crate::run::{RunOptions, audit, collections, describe_phase};
+use crate::test_cluster::shim::MAX_SYNC_HOLD_MS;
 use crate::workload::WorkloadRunner;
 use anyhow::{Result, ensure};
 use docent_checker::collections::IDLE_COLLECTION;
@@ -13,9 +14,9 @@ use docent_checker::history::{ClientCall, FaultRecord, HistoryRecord, Observatio
 use docent_checker::schedule::{Nemesis, NemesisAction};
 use docent_checker::{
     BackendKind, ChaosScenario, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultSchedule, FaultTarget,
-    FaultTrigger, GroupName, InjectionResult, RunPhase,
+    FaultTrigger, GroupName, InjectionResult, MemberName, RunPhase,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,9 @@ const TICK: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for which the cluster must stay healthy to count as recovered.
 const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
+
+/// The stall of a node's disk is recorded as this step plus the node's number, which no schedule reaches.
+const FIRST_STALL_STEP: usize = 1_000_000;
 
 /// The state of a run in progress.
 pub(super) struct PhaseRunner<'a> {
@@ -44,6 +48,8 @@ struct FaultInjector<'a> {
     history_writer: &'a HistoryWriter,
     gateway_tracker: &'a GatewayTracker,
     injection_times: VecDeque<InjectionTime>,
+    /// The members whose stalled disks have been recorded as a fault that has not ended.
+    stalled_members: BTreeSet<MemberName>,
 }
 
 /// When the injection of a fault started and finished, in microseconds since the start of the run.
@@ -51,6 +57,25 @@ struct InjectionTime {
     fault: Fault,
     started_us: u64,
     finished_us: u64,
+}
+
+impl FaultInjector<'_> {
+    /// Records the start and the end of the stalls that triggers cause, so that the checkers know of them.
+    fn record_stalls(&mut self) {
+        let stalled = self.backend.stalled_members();
+        let now_us = self.history_writer.now_us();
+        for member in stalled.symmetric_difference(&self.stalled_members) {
+            self.history_writer.write(HistoryRecord::Fault(FaultRecord {
+                from_us: now_us,
+                at_us: now_us,
+                step: Some(FIRST_STALL_STEP + member.number as usize),
+                fault: Fault::SlowSync { on: (*member).into(), ms: MAX_SYNC_HOLD_MS },
+                is_end: !stalled.contains(member),
+                result: InjectionResult::injected(format!("held the syncs of {member} in joint consensus"), [*member]),
+            }));
+        }
+        self.stalled_members = stalled;
+    }
 }
 
 impl FaultBackend for FaultInjector<'_> {
@@ -67,7 +92,9 @@ impl FaultBackend for FaultInjector<'_> {
     }
 
     fn is_triggered(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
-        self.backend.is_triggered(trigger)
+        let result = self.backend.is_triggered(trigger);
+        self.record_stalls();
+        result
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
@@ -79,6 +106,7 @@ impl FaultBackend for FaultInjector<'_> {
         });
         let finished_us = self.history_writer.now_us();
         self.injection_times.push_back(InjectionTime { fault: fault.clone(), started_us: from_us, finished_us });
+        self.record_stalls();
         result
     }
 }
@@ -92,7 +120,13 @@ impl<'a> PhaseRunner<'a> {
         gateway_tracker: &'a GatewayTracker,
         clients: &'a [WorkloadRunner<'a>],
     ) -> PhaseRunner<'a> {
-        let injector = FaultInjector { backend, history_writer, gateway_tracker, injection_times: VecDeque::new() };
+        let injector = FaultInjector {
+            backend,
+            history_writer,
+            gateway_tracker,
+            injection_times: VecDeque::new(),
+            stalled_members: BTreeSet::new(),
+        };
         PhaseRunner {
             injector,
             scenario,

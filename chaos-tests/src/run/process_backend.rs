@@ -7,6 +7,7 @@ use crate::logs;
 use crate::test_cluster::{self, backend::LocalBackend};
 use docent_checker::history::Observation;
 use docent_checker::{FaultBackend, MemberName};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// A cluster of real processes on which a chaos run can be executed.
@@ -28,11 +29,20 @@ pub trait ProcessBackend: FaultBackend {
         1_500
     }
 
+    /// Returns the members whose disks are stalled so that a trigger does not miss the phase of a move.
+    fn stalled_members(&self) -> BTreeSet<MemberName> {
+        BTreeSet::new()
+    }
+
     /// Returns the paths of the logs that are readable on this machine.
     fn log_paths(&self) -> Vec<(MemberName, PathBuf)>;
 }
 
 impl ProcessBackend for LocalBackend {
+    fn stalled_members(&self) -> BTreeSet<MemberName> {
+        self.nodes_with_held_syncs()
+    }
+
     fn gateways(&self) -> Vec<(MemberName, String)> {
         let numbered_nodes = self.cluster().nodes.iter().zip(1..);
         numbered_nodes.map(|(node, number)| (MemberName::node(number), node.query_addr.clone())).collect()

@@ -14,6 +14,10 @@ const EIO: i64 = 5;
 const CONTROLS_BYTES: u64 = 56;
 const FAILED_SYNCS_OFFSET: u64 = 40;
 const SYNC_HOLD_OFFSET: u64 = 48;
+/// The value that the library writes there when a hold begins.
+const SYNC_HOLD_BEGUN: i64 = 2;
+/// The longest time for which the library holds one sync.
+pub const MAX_SYNC_HOLD_MS: u32 = 5_000;
 
 /// The faults that the library injects into one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +87,13 @@ impl PreloadShim {
         let mut bytes = [0; 8];
         File::open(&self.controls)?.read_exact_at(&mut bytes, FAILED_SYNCS_OFFSET)?;
         Ok(u64::from_ne_bytes(bytes))
+    }
+
+    /// Returns true while the process's syncs wait because a group has entered joint consensus.
+    pub fn is_holding_syncs(&self) -> Result<bool> {
+        let mut bytes = [0; 8];
+        File::open(&self.controls)?.read_exact_at(&mut bytes, SYNC_HOLD_OFFSET)?;
+        Ok(i64::from_ne_bytes(bytes) == SYNC_HOLD_BEGUN)
     }
 
     /// If `is_armed`, the process's syncs wait from the moment that it logs that a group has entered joint consensus.

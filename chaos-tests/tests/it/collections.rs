@@ -5,9 +5,11 @@ mod commands;
 mod isolation;
 mod lifecycle;
 mod limits;
+mod lineage;
 mod placement;
+mod privacy;
 
-use crate::support::must;
+use crate::support::{eventually, must};
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use serde_json::json;
@@ -43,4 +45,11 @@ fn create_key_in(cluster: &TestCluster, collection: &str, roles: &[&str]) -> Str
     let client = cluster.client(0).with_collection(collection);
     let created = must(client.post("/v1/keys", &json!({ "roles": roles })));
     created["secret"].as_str().unwrap().to_owned()
+}
+
+/// Drops a collection without keeping it, and waits until it is gone.
+fn delete_collection(cluster: &TestCluster, name: &str) {
+    let path = format!("/v1/collections/{name}");
+    must(cluster.client(0).delete(&format!("{path}?confirm={name}&keep=0s")));
+    eventually("the collection is deleted", || cluster.client(0).get(&path).unwrap().0 == 404);
 }

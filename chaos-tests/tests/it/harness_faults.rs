@@ -1,11 +1,13 @@
 //! Tests the disk, clock and CPU faults of the test cluster. Each must affect a real node as described, and end on
 //! healing.
 
+use crate::support::{eventually, must};
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::test_cluster::disk::{self, DiskImages};
 use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions};
 use docent_checker::history::{Observation, ObservationKind};
-use docent_checker::{FaultBackend, FaultKind, InjectionResult};
+use docent_checker::{FaultBackend, FaultKind, GroupName, InjectionResult};
+use serde_json::json;
 use std::fs;
 use std::time::Duration;
 
@@ -107,4 +109,45 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
     inject(&mut backend, "heal all everything");
     backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
     backend.cluster().run_cli(&["verify"]).unwrap();
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_yields_and_lists_stay_complete_when_all_disks_do() {
+    let options =
+        TestClusterOptions { coordinators: 1, user_shards: 1, item_shards: 1, ..TestClusterOptions::default() };
+    let mut backend = LocalBackend::start(&options).unwrap();
+    if is_skipped(&backend, &[FaultKind::SlowSync]) {
+        return;
+    }
+    let events = json!({ "events": [{ "user_id": "ann", "item_id": "cup" }] });
+    must(backend.cluster().client(0).post("/v1/events", &events));
+    let members = backend.cluster_roles().members;
+    let leader = members.iter().find(|role| role.leads.contains(&GroupName::Users(0))).unwrap().member;
+    let client = backend.cluster().client(leader.number as usize % 3);
+    let is_accepted =
+        || client.post("/v1/events", &events).is_ok_and(|(_, body)| body["results"][0]["outcome"] == "accepted");
+
+    inject(&mut backend, &format!("slow-sync {leader} 60000ms"));
+    eventually("another leader accepts events", is_accepted);
+
+    inject(&mut backend, "slow-sync node-1+node-2+node-3 60000ms");
+    // The write times out after more than an election timeout, so only leases that need no disk are left.
+    assert!(!is_accepted());
+    let list = must(client.post("/v1/recommend", &json!({ "user_id": "ann", "deadline_ms": 10_000 })));
+    assert!(!list["coverage"].to_string().contains("user_state"), "{list}");
+}
+
+#[test]
+fn a_sole_replica_that_applies_nothing_is_reported() {
+    let options = TestClusterOptions { nodes: 1, coordinators: 1, replication: 1, ..TestClusterOptions::default() };
+    let mut backend = LocalBackend::start(&options).unwrap();
+    if is_skipped(&backend, &[FaultKind::SlowSync]) {
+        return;
+    }
+    let client = backend.cluster().client(0);
+    inject(&mut backend, "slow-sync node-1 600000ms");
+    assert_ne!(client.put("/v1/users/ann", &json!({})).unwrap().0, 200);
+    eventually("the status reports the shard", || {
+        must(client.get("/v1/cluster"))["problems"].to_string().contains("no_writes")
+    });
 }

@@ -113,7 +113,10 @@ fn uploaded_files_are_imported_as_by_the_command_and_can_be_inspected() {
     let printed = docent("docent data-quality");
     assert!(printed.contains("1 of 9,901 checked events have the type \"wish\""), "{printed}");
 
+    // The events stay until both imports that had them are undone.
     docent("docent imports undo 2");
+    assert_ne!(must(client.get("/v1/users/person-0/events"))["events"], json!([]));
+    docent("docent imports undo 3");
     assert_eq!(must(client.get("/v1/users/person-0/events"))["events"], json!([]));
 }
 
@@ -160,6 +163,7 @@ fn orders_find_the_catalog_and_are_stored_alike_by_the_command_and_by_an_upload(
     let finished = &upload(&ingest_client, "orders.csv", orders)[1];
     assert_eq!(finished["counts"]["duplicate"], 4);
     assert!(finished["warnings"].to_string().contains("needs the role catalog"), "{finished}");
+    docent("docent imports undo 4");
 
     // An operator, who may not see the ids of users, undoes the first upload and nothing else.
     client.ingest(&[json!({ "user_id": "kim", "item_id": "cap", "type": "view" })]).unwrap();
@@ -201,7 +205,7 @@ fn an_undo_respects_roles_and_dry_runs_names_overlaps_and_reaches_unlisted_impor
     assert_eq!(client.get("/v1/items/coat").unwrap().0, 404);
 
     let counted = docent("docent imports undo 1 --dry-run");
-    assert!(counted.contains("events ┆ 1 ┆") && counted.contains("import 2 skipped 1 duplicate"), "{counted}");
+    assert!(!counted.contains("events ┆ 1 ┆") && counted.contains("import 2 skipped 1 duplicate"), "{counted}");
     assert!(must(client.get("/v1/imports"))["imports"][0]["undone_ms"].is_null());
     let counting = must(client.post("/v1/imports:undo", &dry_run));
     let real_step = json!({ "number": 1, "cursor": counting["next_cursor"] });
@@ -210,6 +214,8 @@ fn an_undo_respects_roles_and_dry_runs_names_overlaps_and_reaches_unlisted_impor
     for _ in 0..docent_types::import::MAX_IMPORTS {
         must(client.post("/v1/imports:start", &upload_request("later.csv", events)));
     }
+    let counted = docent("docent imports undo 1 --dry-run");
+    assert!(counted.contains("events ┆ 1 ┆"), "{counted}");
     let undone = docent("docent imports undo 1");
     assert!(undone.contains("events ┆ 1 ┆"), "{undone}");
     assert_eq!(must(client.get("/v1/users/kim/events"))["events"], json!([]));

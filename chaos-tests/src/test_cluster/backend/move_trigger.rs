@@ -5,7 +5,9 @@
 
 use super::LocalBackend;
 use anyhow::Result;
+use docent_checker::MemberName;
 use docent_checker::schedule::MovePhase;
+use std::collections::BTreeSet;
 
 /// The progress of a step that waits for a phase of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,17 @@ impl LocalBackend {
     pub(super) fn release_moves(&mut self) -> Result<()> {
         self.move_trigger = MoveTriggerState::Idle;
         self.hold_joint_consensus(false)
+    }
+
+    /// Returns the nodes whose syncs are being held.
+    pub(crate) fn nodes_with_held_syncs(&self) -> BTreeSet<MemberName> {
+        let mut members = BTreeSet::new();
+        for (node, number) in self.cluster.nodes.iter().zip(1..) {
+            if node.sandbox.shim.as_ref().is_some_and(|shim| shim.is_holding_syncs().unwrap_or(false)) {
+                members.insert(MemberName::node(number));
+            }
+        }
+        members
     }
 
     fn hold_joint_consensus(&self, is_armed: bool) -> Result<()> {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Prepares a command of the CLI that runs in the cluster's directory.
-fn command(cluster: &TestCluster, line: &str) -> Command {
+pub(super) fn command(cluster: &TestCluster, line: &str) -> Command {
     let mut command = cluster.cli_command(&line.split(' ').collect::<Vec<_>>()).unwrap();
     command.current_dir(cluster.dir());
     command
@@ -27,12 +27,12 @@ fn output_of(command: &mut Command, should_succeed: bool) -> String {
 }
 
 #[track_caller]
-fn run(cluster: &TestCluster, line: &str) -> String {
+pub(super) fn run(cluster: &TestCluster, line: &str) -> String {
     output_of(&mut command(cluster, line), true)
 }
 
 #[track_caller]
-fn assert_refused(cluster: &TestCluster, line: &str, reason: &str) {
+pub(super) fn assert_refused(cluster: &TestCluster, line: &str, reason: &str) {
     let printed = output_of(&mut command(cluster, line), false);
     assert!(printed.contains(reason), "{printed}");
 }
@@ -78,7 +78,7 @@ fn a_staging_copy_gives_the_lists_of_its_original_and_trains_on_from_its_model()
 }
 
 #[test]
-fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_its_own_erasures_stay_with_it() {
+fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_a_later_restore_has_those_of_both() {
     let options = TestClusterOptions { require_keys: true, ..small_cluster_options(1) };
     let cluster = TestCluster::start(&options).unwrap();
     let admin = cluster.client(0);
@@ -123,7 +123,7 @@ fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_its_own_erasures
     run(&cluster, "backup create backups --collection shop");
     let restored = cluster.start_another(&options).unwrap();
     run(&restored, &format!("backup restore {}/backups --all-collections --with-api-keys", cluster.dir().display()));
-    assert_eq!(users_in(&restored, "default"), ["ben", "cleo"]);
+    assert_eq!(users_in(&restored, "default"), ["cleo"]);
     assert_eq!(users_in(&restored, "shop"), USERS);
     assert_eq!(restored.client(0).get("/v1/collections/unused").unwrap().0, 404);
     let shop = must(restored.client(0).with_key(Some(&shop_key)).get("/v1/collections/shop"));
@@ -181,4 +181,58 @@ fn a_write_key_selects_its_collection_and_an_export_takes_its_erasures_only_wher
     run(&cluster, "import all exported --collection copy");
     add_users(&shop.with_collection("copy"));
     assert_eq!(users_in(&cluster, "copy"), ["ben", "cleo"], "an event from before the erasure was stored");
+}
+
+#[test]
+fn a_new_cluster_with_the_exported_configuration_restores_every_collection_whose_backup_is_intact() {
+    let options = small_cluster_options(1);
+    let cluster = TestCluster::start(&options).unwrap();
+    for name in ["a", "b", "c"] {
+        add_users(&create_collection(&cluster, name));
+    }
+    run(&cluster, "backup create first --collection c");
+    run(&cluster, "backup restore first --collection copy");
+    run(&cluster, "backup create backups --name monday");
+    let folders = cluster.dir().join("backups/collections");
+    std::fs::write(folders.join("a/monday/manifest.json"), "{").unwrap();
+    let mut files = std::fs::read_dir(folders.join("b/monday")).unwrap().map(Result::unwrap);
+    let users_file = files.find(|file| file.file_name().to_string_lossy().starts_with("users")).unwrap();
+    std::fs::write(users_file.path(), "damaged").unwrap();
+
+    let restored = cluster.start_another(&options).unwrap();
+    std::fs::write(restored.dir().join("docent.toml"), cluster.run_cli(&["config", "export"]).unwrap()).unwrap();
+    run(&restored, "apply docent.toml");
+    let restore = format!("backup restore {}/backups --all-collections", cluster.dir().display());
+    assert_refused(&restored, &restore, "2 of 5 collections failed");
+    assert_eq!(users_in(&restored, "c"), USERS);
+    assert_eq!(users_in(&restored, "copy"), USERS);
+}
+
+#[test]
+fn the_schedule_covers_a_collection_whose_restore_has_failed_at_its_model() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions {
+        coordinator_settings: "backup_interval_s = 1\n".to_owned(),
+        node_settings: format!("backup_dir = {:?}\n", dir.path()),
+        ..small_cluster_options(1)
+    })
+    .unwrap();
+    add_users(&cluster.client(0));
+    run(&cluster, "train --algorithm graph --holdout 0 --wait");
+    run(&cluster, "backup create manual");
+    run(&cluster, "collections create copy --pseudonym-scope default --model-bytes 100");
+    assert_refused(&cluster, "backup restore manual --collection copy", "model_bytes");
+    eventually("the copy is backed up", || count_entries(&dir.path().join("collections/copy"), "scheduled-") > 0);
+}
+
+#[test]
+fn a_restore_is_refused_if_the_last_erasures_of_its_deleted_collection_were_stored_nowhere() {
+    let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
+    let shop = create_collection(&cluster, "shop");
+    add_users(&shop);
+    run(&cluster, "backup create backups --collection shop");
+    must(shop.delete("/v1/users/ada"));
+    super::delete_collection(&cluster, "shop");
+    assert_refused(&cluster, "backup restore backups/collections/shop", "deleted collection shop");
+    run(&cluster, "backup restore backups/collections/shop --allow-missing-erasure-list");
 }

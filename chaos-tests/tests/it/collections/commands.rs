@@ -145,7 +145,7 @@ fn apply_removes_and_deletes_only_what_its_flags_allow() {
     let arms = json!([{"name": "a"}, {"name": "b", "scenario": "home"}]);
     must(shop.post("/v1/experiments", &json!({"name": "test", "arms": arms})));
     cluster.client(0).ingest(&[json!({"user_id": "u", "item_id": "i"})]).unwrap();
-    assert!(apply(&cluster, "schema.types = {}", &[], 0).contains("unmanaged: event type view"));
+    assert!(apply(&cluster, "schema.types = {}", &[], 0).contains("no changes"));
     let before = export(&cluster);
 
     let smaller = "[collections.shop.schema]\ntypes = {}\nrecommendations.keep_days = 30\n";
@@ -166,7 +166,7 @@ fn apply_removes_and_deletes_only_what_its_flags_allow() {
 
     apply(&cluster, "[collections.default]", &["--prune", "--accept-loss"], 0);
     assert_eq!(shop.get("/v1/users/u").unwrap().0, 404);
-    apply(&cluster, smaller, &["--prune"], 0);
+    apply(&cluster, smaller, &["--prune", "--accept-loss"], 0);
     must(shop.get("/v1/users/u"));
     assert_eq!(apply(&cluster, smaller, &["--collection", "shop"], 0), "no changes\n");
 
@@ -175,4 +175,36 @@ fn apply_removes_and_deletes_only_what_its_flags_allow() {
     assert!(expect_exit(with_own_key.env("DOCENT_KEY", key), 0).contains("needs a key of the cluster"));
     assert!(run_cli_in(&cluster, "shop", &["config", "export"]).contains("[scenarios.home]"));
     assert!(!export(&cluster).contains("other"));
+}
+
+#[test]
+fn a_file_extends_the_built_in_schema_and_changes_no_retention_without_its_flags() {
+    let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
+    let types = || must(cluster.client(0).get("/v1/schema"))["types"].clone();
+    let purchase = types()["purchase"].clone();
+    apply(&cluster, "schema.types.view = { meaning = 'positive', keep_days = 30 }", &[], 0);
+
+    let file = "schema.goal = 'purchase'\nschema.types.view = { meaning = 'positive', weight = 0.5 }";
+    assert!(apply(&cluster, file, &[], 0).contains("unmanaged: setting types.view.keep_days"));
+    assert!(apply(&cluster, file, &["--prune"], 2).contains("CHANGES PRIVACY"));
+    assert!(apply(&cluster, "schema.anonymity_threshold = 5", &[], 2).contains("CHANGES PRIVACY"));
+    assert_eq!(types()["view"]["keep_days"], 30);
+    apply(&cluster, file, &["--prune", "--accept-loss"], 0);
+    assert!(types()["view"]["keep_days"].is_null());
+    assert_eq!(types()["purchase"], purchase);
+}
+
+#[test]
+fn an_undo_keeps_an_event_until_every_import_that_had_it_is_undone() {
+    let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
+    for likes in ["ada cup mug", "ada cup pot", "ada cup"] {
+        std::fs::write(cluster.dir().join("likes.txt"), likes).unwrap();
+        super::backups::run(&cluster, "import adjacency likes.txt");
+    }
+    for (import, remaining_count) in [("3", 3), ("1", 2), ("2", 0)] {
+        cluster.run_cli(&["imports", "undo", import]).unwrap();
+        let events = cluster.run_cli(&["export", "events"]).unwrap();
+        assert_eq!(events.lines().count(), remaining_count, "after undoing import {import}: {events}");
+        assert!(!events.contains("later_imports"));
+    }
 }

@@ -280,8 +280,18 @@ fn no_call_in_the_default_collection_reads_or_changes_another() {
     check_isolation("copy", "default");
 }
 
+/// Returns true for a restriction, and for a call that reports on erasures.
+fn is_allowed_after_drop(call: &str) -> bool {
+    let by_route = Route::ALL.iter().filter(|route| is_call_of(call, **route)).map(|route| route.operation());
+    let by_method = Operation::ALL.iter().copied().filter(|operation| operation.rpcs().contains(&call));
+    by_route.chain(by_method).any(|operation| {
+        operation.permission().is_restriction
+            || matches!(operation, Operation::ExportErasureList | Operation::GetErasureReceipt)
+    })
+}
+
 #[test]
-fn a_dropped_collection_refuses_every_call_and_ends_its_streams() {
+fn a_dropped_collection_refuses_all_but_restrictions_and_ends_its_streams() {
     let cluster = start_cluster(1);
     let raw = RawClient::new(&cluster.nodes[0].query_addr);
     create_collection(&cluster, "shop");
@@ -298,7 +308,9 @@ fn a_dropped_collection_refuses_every_call_and_ends_its_streams() {
         assert_eq!(raw.read_to_end(Ok(stream)).outcome, "not_found collection");
     }
     for row in parse_calls(&[]).iter().filter(|row| !matches!(row.outcome.as_str(), "public" | "cluster")) {
-        assert_eq!(raw.call(callers[0], &row.call, "").outcome, "not_found collection", "{}", row.call);
+        if !is_allowed_after_drop(&row.call) {
+            assert_eq!(raw.call(callers[0], &row.call, "").outcome, "not_found collection", "{}", row.call);
+        }
     }
     must(cluster.client(0).post_raw("/v1/collections/shop:undrop", b""));
     assert_eq!(raw.call(callers[0], "ListItems", "").outcome, "ok");

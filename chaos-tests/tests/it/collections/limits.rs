@@ -34,6 +34,10 @@ fn a_full_collection_takes_only_restrictions_until_it_has_room_again() {
     must(shop.put("/v1/users/ben/blocks", &json!({ "item_ids": ["cup"] })));
     must(shop.patch("/v1/items/cup", &json!({ "attributes": { "stock": "0" } })));
     must(shop.post("/v1/items/cup:take-down", &json!({})));
+    let row = |store| json!({ "item_id": "cup", "store_code": format!("s{store}"), "attributes": { "shelf": "x".repeat(150) } });
+    assert_eq!(shop.patch("/v1/items", &json!({ "items": Vec::from_iter((0..900).map(row)) })).unwrap().0, 429);
+    let blocks = Vec::from_iter((0..9_000).map(|number| format!("item-{number}")));
+    assert_eq!(shop.put("/v1/users/ben/blocks", &json!({ "item_ids": blocks })).unwrap().0, 429);
 
     set_limits(&cluster, &json!({ "stored_bytes": 1_000_000 }));
     eventually("the higher limit applies", || send_likes(&shop, "ann", 1).0 == 200);
@@ -58,6 +62,8 @@ fn requests_and_models_beyond_a_collections_limits_are_refused() {
         let (status, body) = shop.get("/v1/items").unwrap();
         status == 429 && body.to_string().contains("set-limits shop --requests-per-second")
     });
+    must(shop.delete("/v1/users/ann"));
+    must(shop.post("/v1/items/cup:take-down", &json!({})));
     for _ in 0..3 {
         must(cluster.client(0).get("/v1/items"));
         must(shop.get("/v1/collections/shop"));
@@ -80,4 +86,17 @@ fn large_scenarios_of_one_collection_do_not_stop_a_revocation() {
 
     must(tenant.delete(&format!("/v1/keys/{}", leaked["key"]["id"].as_str().unwrap())));
     assert_eq!(tenant.with_key(leaked["secret"].as_str()).get("/v1/users").unwrap().0, 401);
+}
+
+#[test]
+fn pages_cannot_use_up_the_stored_bytes_of_the_backend() {
+    let cluster = TestCluster::start(&small_cluster_options(1)).unwrap();
+    let shop = create_collection(&cluster, "shop");
+    set_limits(&cluster, &json!({ "stored_bytes": 10_000 }));
+    must(shop.put("/v1/items/cup", &json!({})));
+    let key = must(shop.post("/v1/keys", &json!({ "kind": "publishable" })));
+    let page = shop.with_key(key["secret"].as_str());
+    let views = json!({ "events": vec![json!({ "user_id": "visitor", "item_id": "cup" }); 100] });
+    eventually("the page is refused", || page.post("/v1/events", &views).unwrap().0 == 429);
+    assert_eq!(send_likes(&shop, "ann", 1).0, 200);
 }

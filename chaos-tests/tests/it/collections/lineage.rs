@@ -268,6 +268,6 @@ fn run_sequence(seed: u64) {
 
 #[test]
 fn erasures_and_opt_outs_hold_through_any_sequence_of_drops_restores_and_purges() {
-    let seed_count = std::env::var("DOCENT_LINEAGE_SEEDS").map_or(1, |count| count.parse().unwrap());
+    let seed_count = std::env::var("DOCENT_LINEAGE_SEEDS").map_or(2, |count| count.parse().unwrap());
     (1..=seed_count).for_each(run_sequence);
 }

@@ -15,7 +15,8 @@ use docent_types::collection::CollectionName;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-/// The folders of one backup location, each with the origins of its lists. It is filled on first use.
+/// The folders of one backup location, each with the lineages that its erasure lists belong to. A lineage is named by
+/// the id of its first collection. The index is filled on first use.
 #[derive(Debug, Default)]
 pub struct ListFolderIndex(OnceLock<Vec<(Location, BTreeSet<ClusterId>)>>);
 

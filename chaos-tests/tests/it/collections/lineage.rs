@@ -59,9 +59,9 @@ struct UserRestrictions {
 }
 
 #[derive(Clone, Debug, Default)]
-struct CollectionModel {
+struct ExpectedCollection {
     name: String,
-    /// An index into [`ClusterModel::lineages`].
+    /// An index into [`ExpectedCluster::lineages`].
     lineage: usize,
     restrictions: UserRestrictions,
     is_dropped: bool,
@@ -69,33 +69,33 @@ struct CollectionModel {
 }
 
 #[derive(Clone)]
-struct BackupModel {
+struct ExpectedBackup {
     path: String,
     lineage: usize,
 }
 
-struct ClusterModel<'a> {
+struct ExpectedCluster<'a> {
     cluster: &'a TestCluster,
     backup_dir: &'a Path,
     random_bytes: blake3::OutputReader,
-    collections: Vec<CollectionModel>,
+    collections: Vec<ExpectedCollection>,
     /// The restrictions that any collection of each lineage has acknowledged.
     lineages: Vec<UserRestrictions>,
-    backups: Vec<BackupModel>,
+    backups: Vec<ExpectedBackup>,
 }
 
-impl ClusterModel<'_> {
+impl ExpectedCluster<'_> {
     fn random_below(&mut self, bound: usize) -> usize {
         let mut bytes = [0; 2];
         self.random_bytes.fill(&mut bytes);
         usize::from(u16::from_le_bytes(bytes)) % bound
     }
 
-    fn client(&self, collection: &CollectionModel) -> NodeClient {
+    fn client(&self, collection: &ExpectedCollection) -> NodeClient {
         self.cluster.client(0).with_collection(&collection.name)
     }
 
-    fn is_possible(&self, action: LifecycleAction, collection: &CollectionModel) -> bool {
+    fn is_possible(&self, action: LifecycleAction, collection: &ExpectedCollection) -> bool {
         let has_room = self.collections.len() < MAX_COLLECTIONS;
         match action {
             LifecycleAction::Create => has_room,
@@ -132,7 +132,7 @@ impl ClusterModel<'_> {
                 let dir = self.backup_dir.display();
                 run(self.cluster, &format!("backup create {dir} --name b{step} --collection {name}"));
                 let path = format!("{dir}/collections/{name}/b{step}");
-                self.backups.push(BackupModel { path, lineage: collection.lineage });
+                self.backups.push(ExpectedBackup { path, lineage: collection.lineage });
             }
             LifecycleAction::Drop => {
                 run(self.cluster, &format!("collections drop {name} --confirm {name}"));
@@ -158,7 +158,11 @@ impl ClusterModel<'_> {
     fn create(&mut self, name: String) {
         let events = (0..USER_COUNT).map(|user| json!({ "user_id": format!("u{user}"), "item_id": "lamp" }));
         create_collection(self.cluster, &name).ingest(&Vec::from_iter(events)).unwrap();
-        self.collections.push(CollectionModel { name, lineage: self.lineages.len(), ..CollectionModel::default() });
+        self.collections.push(ExpectedCollection {
+            name,
+            lineage: self.lineages.len(),
+            ..ExpectedCollection::default()
+        });
         self.lineages.push(UserRestrictions::default());
     }
 
@@ -175,7 +179,7 @@ impl ClusterModel<'_> {
 
     fn restore(&mut self, name: String, should_interrupt: bool) {
         let backup_index = self.random_below(self.backups.len());
-        let BackupModel { path, lineage } = self.backups[backup_index].clone();
+        let ExpectedBackup { path, lineage } = self.backups[backup_index].clone();
         let line = format!("backup restore {path} --collection {name}");
         let mut is_restoring = false;
         if should_interrupt {
@@ -192,7 +196,7 @@ impl ClusterModel<'_> {
             run(self.cluster, &line);
         }
         let restrictions = self.lineages[lineage].clone();
-        let collection = CollectionModel { name, lineage, restrictions, is_dropped: false, is_restoring };
+        let collection = ExpectedCollection { name, lineage, restrictions, is_dropped: false, is_restoring };
         self.check_users(&collection);
         self.collections.push(collection);
     }
@@ -201,7 +205,7 @@ impl ClusterModel<'_> {
         run(self.cluster, "purge --wait --wait-timeout 60");
     }
 
-    fn check_users(&self, collection: &CollectionModel) {
+    fn check_users(&self, collection: &ExpectedCollection) {
         if collection.is_restoring {
             return;
         }
@@ -224,8 +228,8 @@ impl ClusterModel<'_> {
         let listed = must(self.cluster.client(0).get("/v1/collections"));
         for collection in &self.collections {
             let expected = match collection {
-                CollectionModel { is_dropped: true, .. } => "dropped",
-                CollectionModel { is_restoring: true, .. } => "restoring",
+                ExpectedCollection { is_dropped: true, .. } => "dropped",
+                ExpectedCollection { is_restoring: true, .. } => "restoring",
                 _ => "active",
             };
             let mut entries = listed["collections"].as_array().unwrap().iter();
@@ -244,7 +248,7 @@ fn run_sequence(seed: u64) {
     let backup_dir = tempfile::tempdir().unwrap();
     let node_settings = format!("backup_dir = {:?}\n", backup_dir.path());
     let mut cluster = TestCluster::start(&TestClusterOptions { node_settings, ..small_cluster_options(1) }).unwrap();
-    let mut model = ClusterModel {
+    let mut model = ExpectedCluster {
         cluster: &cluster,
         backup_dir: backup_dir.path(),
         random_bytes: blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof(),

@@ -13,14 +13,15 @@ use std::sync::{Arc, OnceLock};
 const MIN_JOB_BYTES: u64 = 256 << 10;
 /// Smaller data for queries stays in memory, because each read of a file costs a system call.
 const MIN_RANDOM_CATALOG_BYTES: u64 = 128 << 20;
-/// Scratch files leave this much space beyond the disk's reserve, for data that cannot stay in memory instead.
-const MIN_SPARE_DISK_BYTES: u64 = 2 << 30;
+/// Scratch files leave this much space beyond the disk's reserve, for data that cannot stay in memory instead. On a
+/// small disk, they leave a quarter of it.
+const SPARE_DISK_BYTES: u64 = 2 << 30;
 
 /// A directory of scratch files.
 pub struct DiskScratchSpace {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    min_free_bytes: u64,
+    disk_reserve_bytes: u64,
     next_file_number: AtomicU64,
     /// Keeps a series of failed writes from being logged more than once.
     has_last_write_failed: AtomicBool,
@@ -49,7 +50,7 @@ impl DiskScratchSpace {
         Ok(DiskScratchSpace {
             disk,
             dir: dir.to_owned(),
-            min_free_bytes: disk_reserve_bytes.saturating_add(MIN_SPARE_DISK_BYTES),
+            disk_reserve_bytes,
             next_file_number: AtomicU64::new(0),
             has_last_write_failed: AtomicBool::new(false),
             read_failure: Arc::default(),
@@ -70,7 +71,9 @@ impl DiskScratchSpace {
         size_bytes: u64,
         chunks: &mut dyn Iterator<Item = Bytes>,
     ) -> io::Result<DiskScratchFile> {
-        if self.disk.space(&self.dir)?.free_bytes.saturating_sub(size_bytes) < self.min_free_bytes {
+        let space = self.disk.space(&self.dir)?;
+        let spare_bytes = SPARE_DISK_BYTES.min(space.total_bytes / 4);
+        if space.free_bytes.saturating_sub(size_bytes) < self.disk_reserve_bytes.saturating_add(spare_bytes) {
             return Err(io::Error::other("the disk is nearly full"));
         }
         let number = self.next_file_number.fetch_add(1, Ordering::Relaxed);

@@ -35,5 +35,7 @@ fn scratch_files_hold_large_data_until_they_are_dropped_and_never_fill_the_disk(
     assert!(disk.list(dir).unwrap().is_empty());
 
     disk.set_capacity(Some(1 << 30));
+    assert!(store(&space, ScratchAccess::Job, 200_000).is_some(), "a small disk that is empty has room");
+    disk.set_capacity(Some(500_000));
     assert!(store(&space, ScratchAccess::Job, 200_000).is_none());
 }

@@ -3,15 +3,12 @@
 //! The rules that decide whether a command is accepted are in [`crate::metadata`].
 
 use crate::certificates::CertificateIssuer;
-use crate::coordinator_join;
 use crate::leader_view::LeaderView;
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorState, JobAttempt, JoinCommand};
-use crate::moves;
 use crate::planner_policy::PlannerPolicy;
-use crate::problems;
 use crate::proposer::CommandProposer;
-use crate::replacement;
 use crate::secret_rotation::SecretRotation;
+use crate::{coordinator_join, moves, problems, replacement};
 use bytes::Bytes;
 use docent_proto::internal::coordinator::{
     CollectionReport, CoordinatorRequest, CoordinatorResponse, HandshakeRequest, HandshakeResponse, Heartbeat,
@@ -437,6 +434,9 @@ impl CoordinatorHandler {
             liveness.record_undeclared_types(heartbeat.node, undeclared_types);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
             liveness.record_stored_bytes(heartbeat.stored_bytes);
+            if let Some(report) = &heartbeat.serving {
+                liveness.record_serving_report(heartbeat.node, report, self.clock.monotonic());
+            }
         });
         // The first proposal may have to begin a timeline. The others go together, to share their disk writes.
         let mut proposals = commands.into_iter().map(|command| self.propose_reported_change(command, deadline));
@@ -637,6 +637,7 @@ fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, 
     if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.splits.len() + heartbeat.shard_sizes.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.stored_bytes.len() > MAX_HEARTBEAT_REPLICAS
+        || heartbeat.serving.as_ref().is_some_and(|report| report.queried_collections.len() > MAX_HEARTBEAT_REPLICAS)
     {
         return Err(Error::invalid(
             "replicas",

@@ -13,6 +13,7 @@
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
 //! | `replacement` | deciding whether a new node may replace the member that has its name (pure) |
 //! | `backups` | deciding when and on which node a backup is taken (pure) |
+//! | `serving_groups` | planning the item replicas that do not vote (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | `cluster_gauges` | the gauges that describe the cluster's members, training and purges (pure) |
 //! | `monitoring` | a coordinator's counters and its metrics page |
@@ -58,6 +59,7 @@ mod reconciler;
 mod recovery;
 mod replacement;
 mod secret_rotation;
+mod serving_groups;
 pub mod settings;
 mod settings_check;
 mod splits;

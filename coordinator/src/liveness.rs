@@ -4,7 +4,7 @@
 //! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 
 use crate::moves::MovePlanCache;
-use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
+use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport, ServingReport};
 use docent_types::admission::CertificateStatus;
 use docent_types::collection::{CollectionState, StoredBytes};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
@@ -47,6 +47,10 @@ pub struct LivenessTracker {
     catalog_empty_since: BTreeMap<CollectionId, Duration>,
     /// When this leader first saw each collection other than the default one.
     known_since: BTreeMap<CollectionId, Duration>,
+    /// The memory that each node has for item replicas.
+    catalog_budgets: BTreeMap<NodeId, u64>,
+    /// When a node last reported queries for each collection.
+    last_queried: BTreeMap<CollectionId, Duration>,
     pub(crate) move_plan_cache: MovePlanCache,
 }
 
@@ -216,6 +220,22 @@ impl LivenessTracker {
         self.stored_bytes.get(&shard).copied()
     }
 
+    /// Records a node's memory for item replicas, and the collections for which it has had queries lately.
+    pub(crate) fn record_serving_report(&mut self, node: NodeId, report: &ServingReport, now: Duration) {
+        self.catalog_budgets.insert(node, report.catalog_bytes_max);
+        self.last_queried.extend(report.queried_collections.iter().map(|collection| (*collection, now)));
+    }
+
+    /// Returns the bytes that a node has for item replicas, if it has reported them.
+    pub(crate) fn catalog_budget(&self, node: NodeId) -> Option<u64> {
+        self.catalog_budgets.get(&node).copied()
+    }
+
+    /// Returns the time since a node last reported queries for a collection, or `None` if none has to this leader.
+    pub(crate) fn time_since_queried(&self, collection: CollectionId, now: Duration) -> Option<Duration> {
+        self.last_queried.get(&collection).map(|time| now.saturating_sub(*time))
+    }
+
     /// Records a user shard's event count, as reported by its leader.
     pub fn record_event_count(&mut self, shard: ShardId, events: u64) {
         self.event_counts.insert(shard, events);
@@ -233,6 +253,7 @@ impl LivenessTracker {
 
     fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
         self.last_seen.retain(|member, _| metadata.member(*member).is_some());
+        self.catalog_budgets.retain(|node, _| metadata.is_node_alive(*node));
         self.replica_reports.retain(|node, _| metadata.is_node_alive(*node));
         self.limits_reached.retain(|node, _| metadata.is_node_alive(*node));
         self.undeclared_types.retain(|node, _| metadata.is_node_alive(*node));
@@ -245,6 +266,7 @@ impl LivenessTracker {
     }
 
     fn observe_collections(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.last_queried.retain(|id, _| metadata.collections.get(*id).is_some());
         self.known_since.retain(|id, _| metadata.collections.get(*id).is_some());
         for collection in metadata.collections.iter().filter(|collection| !collection.id.is_default()) {
             self.known_since.entry(collection.id).or_insert(now);
@@ -353,7 +375,8 @@ impl LivenessTracker {
         let mut stale = Vec::new();
         let mut may_have_more = false;
         for shard in metadata.hosted_shards() {
-            let Some(replica) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
+            let mut members = shard.replicas.iter().chain(&shard.serving_replicas);
+            let Some(replica) = members.find(|replica| replica.node == node) else { continue };
             let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
             let last_index = last_indexes.get(&shard.id).copied();
             let is_healthy_peer = |other: &&ReplicaPlacement| {

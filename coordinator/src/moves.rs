@@ -170,8 +170,8 @@ fn redirect_to_alive_node(metadata: &ClusterMetadata, desired: DesiredMove) -> D
         return desired;
     }
     let Some(shard) = metadata.shard(planned.shard) else { return desired };
-    let candidates =
-        metadata.nodes.values().filter(|node| can_host(node) && !shard.is_on_node(node.id)).map(|node| node.id);
+    let has_voter = |node: NodeId| shard.voters_and_move_target().any(|replica| replica.node == node);
+    let candidates = metadata.nodes.values().filter(|node| can_host(node) && !has_voter(node.id)).map(|node| node.id);
     let to = candidates.min_by_key(|node| (shards_on_node(metadata, *node).count(), *node)).unwrap_or(planned.to);
     DesiredMove { planned: PlannedMove { to, ..planned }, ..desired }
 }
@@ -191,7 +191,7 @@ fn counts_toward_move_limit(
 }
 
 /// Returns true if a node must not hold replicas: it is draining or removed, or has been down for `repair_after`.
-fn is_excluded_from_placement(
+pub(crate) fn is_excluded_from_placement(
     policy: &PlannerPolicy,
     metadata: &ClusterMetadata,
     liveness: &LivenessTracker,

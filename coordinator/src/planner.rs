@@ -9,7 +9,7 @@ use crate::metadata::{
     expired_uploads, expired_versions, history_limit, is_job_finished, next_deletion_command,
 };
 use crate::planner_policy::PlannerPolicy;
-use crate::{moves, splits};
+use crate::{moves, serving_groups, splits};
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::model_import::ModelUploadChange;
@@ -47,6 +47,7 @@ pub fn next_commands(
     due.extend(plan_liveness_changes(policy, metadata, liveness, now));
     due.extend(plan_initial_placement(metadata));
     due.extend(moves::due_commands(policy, metadata, liveness, now));
+    due.extend(serving_groups::due_command(policy, metadata, liveness, now));
     due.extend(crate::purges::due_command(policy, metadata, time.wall_ms));
     due.extend(crate::backups::due_command(policy, metadata, time.wall_ms));
     due.extend(plan_job_assignment(policy, state, liveness, now));
@@ -262,7 +263,7 @@ fn plan_model_rollout(
 
 /// Decides whether a validated version becomes staged or fails.
 ///
-/// It is staged once every alive replica has loaded it or, after `stage_timeout`, two replicas of each shard (one if
+/// It is staged once every alive replica has loaded it or, after `stage_timeout`, two voters of each shard (one if
 /// the shard has only one). It fails if rejections make that impossible, or if staging takes too long.
 fn plan_staging(
     policy: &PlannerPolicy,
@@ -290,6 +291,11 @@ fn plan_staging(
             ));
         }
         let (alive, staged) = count_alive_and_staged(metadata, model, shard);
+        // Without the version, the nodes of serving replicas would send all their queries to the voters.
+        is_everywhere &= shard
+            .serving_replicas
+            .iter()
+            .all(|replica| !metadata.is_node_alive(replica.node) || model.staged.contains(&(shard.id, replica.node)));
         is_everywhere &= staged >= min_staged && staged == alive;
         is_enough &= staged >= min_staged;
     }
@@ -304,7 +310,7 @@ fn plan_staging(
     None
 }
 
-/// Returns the number of a shard's replicas on alive nodes, and how many of those have staged the version.
+/// Returns the number of a shard's voters on alive nodes, and how many of those have staged the version.
 fn count_alive_and_staged(
     metadata: &ClusterMetadata,
     model: &RegisteredModel,

@@ -240,6 +240,11 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
             let old_replica = old.map(|replica| replica.0);
             tracing::info!(%shard, old_replica, to_node = %to, cause = cause.name(), "starting a replica move");
         }
+        CoordinatorCommand::SetServingPlan { collection, plan } => {
+            let collection = metadata.collections.get(*collection).map(|state| state.name.as_str());
+            let replicas = plan.replicas.len();
+            tracing::info!(collection, groups = plan.groups.len(), replicas, "changing the serving groups");
+        }
         CoordinatorCommand::CancelMove(shard) => tracing::info!(%shard, "cancelling a replica move"),
         CoordinatorCommand::ObserveMembership { shard, index, replicas } => {
             let nodes: Vec<u64> = replicas.iter().map(|replica| replica.node.0).collect();

@@ -71,6 +71,7 @@ pub struct CoordinatorSettings {
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after_ms: u64,
     /// Whether replicas are moved to balance the load, for example after a join, and not just for drains and repairs.
+    /// Without it, no serving replicas are added either.
     pub auto_balance: bool,
     /// `docent status` advises splitting a user shard that has accepted more events than this.
     pub split_advice_events: u64,

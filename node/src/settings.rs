@@ -101,6 +101,9 @@ pub struct ServingSettings {
     pub user_cache_bytes: u64,
     /// Memory for cached item records, shared by all item shards.
     pub item_cache_bytes: u64,
+    /// Memory for the items and model versions of all item replicas. The node gets serving replicas, which do not vote,
+    /// while they fit. 0 means half of the machine's or the container's memory.
+    pub catalog_bytes_max: u64,
     /// A replica whose last contact with its leader is older than this stops serving.
     pub refuse_after_ms: u64,
     /// The vector search engine: `auto`, `exact` or `hnsw`.
@@ -117,6 +120,7 @@ impl Default for ServingSettings {
             history_max: UserFeedback::DEFAULT_HISTORY_MAX,
             user_cache_bytes: 256 << 20,
             item_cache_bytes: 64 << 20,
+            catalog_bytes_max: 0,
             refuse_after_ms: 6_000,
             engine: docent_index::SearchEngineKind::Auto,
             disabled_scoring: Vec::new(),

@@ -22,13 +22,11 @@ use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::popularity_refresher::{CONCURRENT_RETRIES, PopularityRefresher};
 use crate::membership::certificates::NodeCertificates;
 use crate::membership::coordinators::{self, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver};
-use crate::membership::data_key;
 use crate::membership::identity::NodeIdentity;
 use crate::membership::peer_metadata::{PeerMetadataPoller, PeerMetadataService};
-use crate::membership::query_tls;
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
-use crate::membership::stale_data_dir;
 use crate::membership::stored_metadata::read_stored_metadata;
+use crate::membership::{data_key, query_tls, stale_data_dir};
 use crate::models::part_cleanup;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
@@ -50,6 +48,7 @@ use crate::training::job_runner::JobRunner;
 use crate::training::live_recommender::ServingRecommender;
 use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory};
 use crate::training::snapshot::TrainingSnapshots;
+use crate::training::system_memory::read_headroom;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
@@ -624,6 +623,7 @@ impl NodeDependencies {
 
     fn build_user_query_service(&self, shared: &SharedComponents) -> Arc<UserQueryServiceFactory> {
         Arc::new(UserQueryServiceFactory {
+            node: shared.node_id,
             collections: shared.collections.clone(),
             replicas: shared.replicas.clone(),
             peer_client: shared.peer_client.clone(),
@@ -755,6 +755,16 @@ impl NodeDependencies {
         staged_receiver
     }
 
+    /// Resolves the setting `serving.catalog_bytes_max`.
+    fn catalog_bytes_max(&self) -> u64 {
+        match (self.settings.serving.catalog_bytes_max, self.platform.threads) {
+            // A simulated node must not depend on the real machine.
+            (0, BlockingExecutor::Inline) => u64::MAX,
+            (0, BlockingExecutor::Os) => read_headroom("/".as_ref()).map_or(0, |memory| memory.limit_bytes / 2),
+            (configured_bytes, _) => configured_bytes,
+        }
+    }
+
     fn spawn_heartbeat_sender(
         &self,
         shared: &SharedComponents,
@@ -764,6 +774,7 @@ impl NodeDependencies {
     ) {
         let sender = HeartbeatSender {
             node: shared.node_id,
+            catalog_bytes_max: self.catalog_bytes_max(),
             nonce: self.nonce,
             build: self.platform.build.clone(),
             coordinators: self.coordinators.clone(),

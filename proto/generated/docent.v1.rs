@@ -1554,6 +1554,9 @@ pub struct Shard {
     /// In a `Cluster`, the shard's collection. Empty while `default` is the only one.
     #[prost(string, tag = "9")]
     pub collection: ::prost::alloc::string::String,
+    /// The nodes with a replica that only serves queries. Those in `nodes` and `replicas` vote.
+    #[prost(uint64, repeated, tag = "10")]
+    pub serving_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// A split that is planned or unfinished. It replaces a shard with two new ones.
 #[derive(Clone, PartialEq, ::prost::Message)]

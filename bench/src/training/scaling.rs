@@ -98,6 +98,7 @@ fn start_cluster(first_cluster: Option<&TestCluster>, nodes: usize, split: &Data
         replication: 1,
         facilities,
         node_settings,
+        coordinator_settings: "auto_balance = false".to_owned(),
         ..TestClusterOptions::default()
     };
     let cluster = match first_cluster {

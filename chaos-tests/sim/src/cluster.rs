@@ -434,7 +434,7 @@ impl SimCluster {
     pub fn roles_in(&self, collection: CollectionId) -> ClusterRoles {
         let members = self.hosts.iter().map(|(member, host)| {
             let mut groups = host.handle.groups();
-            groups.retain(|status| collection_of(status.group) == collection);
+            groups.retain(|status| collection_of(status.group) == collection && !self.is_serving_replica(status));
             let leads: BTreeSet<GroupName> =
                 groups.iter().filter(|status| status.is_leader()).map(|status| group_name(status.group)).collect();
             let holds = groups.iter().map(|status| group_name(status.group)).collect();

@@ -105,8 +105,14 @@ impl SimCluster {
         statuses.filter(|status| status.group == shard.group() && status.is_leader()).max_by_key(|status| status.term)
     }
 
+    /// Returns true if the metadata lists a replica as one that only serves queries.
+    pub(crate) fn is_serving_replica(&self, status: &GroupStatus) -> bool {
+        let shard = ShardId::from_group(status.group).and_then(|id| self.moves.cluster_metadata.hosted_shard(id));
+        shard.is_some_and(|shard| shard.serving_replicas.iter().any(|replica| replica.id.0 == status.replica))
+    }
+
     /// Chooses the source and target of a move. The source is the candidate with the newest replica, so that repeating
-    /// a request moves the replica back. The target is the first running candidate without a replica of the shard.
+    /// a request moves the replica back. The target is the first running candidate without a voter of the shard.
     pub fn choose_move_endpoints(
         &self,
         shard: ShardId,
@@ -115,7 +121,8 @@ impl SimCluster {
     ) -> Option<(MemberName, MemberName)> {
         let replica = |member: &MemberName| {
             let groups = self.hosts.get(member)?.handle.groups();
-            groups.into_iter().find(|status| status.group == shard.group()).map(|status| status.replica)
+            let status = groups.into_iter().find(|status| status.group == shard.group())?;
+            (!self.is_serving_replica(&status)).then_some(status.replica)
         };
         let is_up =
             |member: &&MemberName| self.hosts.get(*member).is_some_and(|host| host.process_state == ProcessState::Up);

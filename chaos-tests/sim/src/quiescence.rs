@@ -32,7 +32,16 @@ impl SimCluster {
         }
         let replicas = self.running_replicas();
         let groups: BTreeSet<u64> = replicas.keys().map(|(group, _)| *group).collect();
-        groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err())
+        for group in groups {
+            let shard = ShardId::from_group(group).and_then(|id| metadata.shard(id));
+            let serving = shard.into_iter().flat_map(|shard| &shard.serving_replicas);
+            let serving: Vec<u64> =
+                serving.filter(|replica| self.node_exists(replica.node)).map(|replica| replica.id.0).collect();
+            if let Err(problem) = check_caught_up(group, &serving, &replicas) {
+                return Some(problem);
+            }
+        }
+        None
     }
 
     /// Describes a replica that still runs although its collection has been deleted.
@@ -66,17 +75,17 @@ impl SimCluster {
     }
 }
 
-/// Checks that every voter of a group has applied the leader's whole log, and has purged no entries beyond its Raft
-/// snapshot.
-fn check_caught_up(group_id: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
+/// Checks that every voter and serving replica of a group has applied the leader's whole log, and has purged no entries
+/// beyond its Raft snapshot.
+fn check_caught_up(group_id: u64, serving_replicas: &[u64], replicas: &ReplicaStatuses) -> Result<(), String> {
     let name = ShardId::from_group(group_id).map_or_else(|| "the metadata".to_owned(), |shard| shard.to_string());
     let mut group_replicas = replicas.range((group_id, 0)..=(group_id, u64::MAX)).map(|(_, replica)| replica);
     let Some((_, leader)) = group_replicas.find(|(_, status)| status.is_leader()) else {
         return Err(format!("{name} has no leader"));
     };
-    for voter in leader.voters.iter() {
-        let Some((member, status)) = replicas.get(&(group_id, *voter)) else {
-            return Err(format!("replica {voter} of {name} is not on any running member"));
+    for replica in leader.voters.iter().chain(serving_replicas) {
+        let Some((member, status)) = replicas.get(&(group_id, *replica)) else {
+            return Err(format!("replica {replica} of {name} is not on any running member"));
         };
         if status.applied_index < leader.last_index {
             return Err(format!(

@@ -57,6 +57,8 @@ pub struct SimTopology {
     pub has_collections: bool,
     /// Whether a client takes an item down during each pause of a node.
     pub has_pause_client: bool,
+    /// Whether the nodes have the memory for item replicas that do not vote.
+    pub has_serving_replicas: bool,
 }
 
 impl Default for SimTopology {
@@ -78,6 +80,7 @@ impl Default for SimTopology {
             has_disaster: false,
             has_collections: false,
             has_pause_client: false,
+            has_serving_replicas: true,
         }
     }
 }
@@ -91,7 +94,8 @@ impl SimTopology {
         let sizes = if theme == FaultTheme::Moves { [4, 4, 4, 5, 5] } else { [3, 3, 3, 4, 5] };
         let nodes = *rng.pick(&sizes);
         let coordinators = *rng.pick(&[3, 3, 3, 1]);
-        let mut base = SimTopology { nodes, coordinators, ..SimTopology::default() };
+        let has_serving_replicas = SimRng::for_purpose(seed, "serving replicas").below(3) > 0;
+        let mut base = SimTopology { nodes, coordinators, has_serving_replicas, ..SimTopology::default() };
         if has_collections(seed) {
             base.has_collections = true;
             // The cluster's load stays the same, so that the slow link still carries it.
@@ -99,7 +103,13 @@ impl SimTopology {
         }
         match theme {
             FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..base },
-            FaultTheme::Pauses => SimTopology { nodes: 3, clients: 2, has_pause_client: true, ..base },
+            // Two of five nodes may have serving replicas.
+            FaultTheme::Pauses => SimTopology {
+                nodes: if seed.is_multiple_of(2) { 5 } else { 3 },
+                clients: 2,
+                has_pause_client: true,
+                ..base
+            },
             FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..base },
             FaultTheme::StaleDataDirs => SimTopology { nodes: 3, coordinators: 3, ..base },
             FaultTheme::DeadTargets => SimTopology {
@@ -347,6 +357,9 @@ pub fn node_settings(
         "train": { "threads": 1 },
         "raft": raft_settings(topology),
     });
+    if !topology.has_serving_replicas {
+        settings["serving"]["catalog_bytes_max"] = json!(1);
+    }
     if topology.has_pause_client {
         settings["serving"]["refuse_after_ms"] = SHORT_REFUSE_AFTER_MS.into();
         settings["gateway"]["staleness_ms_max"] = SHORT_REFUSE_AFTER_MS.into();

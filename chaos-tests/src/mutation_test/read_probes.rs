@@ -166,7 +166,12 @@ pub(super) fn blocks(input: &ProbeInput) -> ProbeResult {
 
 /// Checks that a response reports incomplete coverage when the only replica of an item shard is down.
 pub(super) fn lost_shard(input: &ProbeInput) -> ProbeResult {
-    let options = TestClusterOptions { replication: 1, item_shards: 4, ..cluster_options(&input.binary) };
+    let options = TestClusterOptions {
+        replication: 1,
+        item_shards: 4,
+        coordinator_settings: "auto_balance = false".to_owned(),
+        ..cluster_options(&input.binary)
+    };
     let mut cluster = TestCluster::start(&options)?;
     seed_events(&cluster.client(0), &like_events(60, 100))?;
     let total_items = cluster.client(0).get(ALL_ITEMS_PATH)?.1["coverage"]["items"].as_u64().context("no coverage")?;
@@ -284,8 +289,12 @@ fn model_items_for_all(cluster: &TestCluster, users: &[String]) -> Result<Vec<Ve
 /// can hide an early activation.
 pub(super) fn activation(input: &ProbeInput) -> ProbeResult {
     let node_settings = "serving.engine = \"hnsw\"".to_owned();
-    let cluster =
-        TestCluster::start(&TestClusterOptions { node_settings, replication: 1, ..cluster_options(&input.binary) })?;
+    let cluster = TestCluster::start(&TestClusterOptions {
+        node_settings,
+        replication: 1,
+        coordinator_settings: "auto_balance = false".to_owned(),
+        ..cluster_options(&input.binary)
+    })?;
     import_generated(&cluster, 600, 8_000, 40_000)?;
     let stop = AtomicBool::new(false);
     let addresses = cluster.addresses();

@@ -139,9 +139,8 @@ impl<'a> ClusterMonitor<'a> {
                 .iter()
                 .filter_map(|replica| cluster.member_for_node_id(replica.node, &gateways))
                 .collect();
-            // The API does not expose the log index of a membership change. The newest replica's id stands in for it,
-            // because that id is the index of the command that created the replica.
-            let index = shard.replicas.iter().map(|replica| replica.id).max().unwrap_or(0);
+            // The API does not expose the log index of a membership change. The time of its observation stands in.
+            let index = history_writer.now_us();
             if recorded.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
                 let group = shard.id;
                 let learners = BTreeSet::new();

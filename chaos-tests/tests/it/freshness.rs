@@ -9,8 +9,13 @@ use std::time::{Duration, Instant};
 /// Uses five nodes, so that the node that takes a write and the node that is queried rarely host the same replicas.
 #[test]
 fn a_write_acknowledged_by_one_node_applies_to_the_next_response_of_every_other() {
-    let cluster =
-        TestCluster::start(&TestClusterOptions { nodes: 5, coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions {
+        nodes: 5,
+        coordinators: 1,
+        coordinator_settings: "auto_balance = false".to_owned(),
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     cluster
         .run_cli(&["import", "generated", "--users", "400", "--items", "300", "--events", "12000", "--seed", "11"])
         .unwrap();

@@ -96,6 +96,7 @@ mod round_trip;
 mod schedule;
 mod search;
 mod served_lists;
+mod serving_groups;
 mod sharding;
 mod shop_feeds;
 mod shop_lists;

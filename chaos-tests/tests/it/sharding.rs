@@ -148,6 +148,7 @@ fn train_and_check_on(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
         nodes,
         coordinators: 1,
         replication,
+        coordinator_settings: "auto_balance = false".to_owned(),
         ..TestClusterOptions::default()
     })?;
     load_data(&cluster)?;
@@ -185,9 +186,13 @@ fn one_and_five_nodes_give_the_same_model_and_match_brute_force() {
 /// after a shard is lost.
 #[test]
 fn coverage_reports_lost_shards_and_the_number_of_reachable_items() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() })
-            .unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions {
+        coordinators: 1,
+        replication: 1,
+        coordinator_settings: "auto_balance = false".to_owned(),
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     load_data(&cluster).unwrap();
     let healthy = cluster.client(0).get("/v1/popular?n=1000").unwrap().1;
     let total = healthy["coverage"]["items"].as_u64().unwrap();

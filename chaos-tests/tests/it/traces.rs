@@ -246,7 +246,8 @@ fn a_trace_follows_a_request_across_members_and_holds_no_user_id() {
         item_shards: 4,
         require_keys: true,
         node_settings: settings.clone(),
-        coordinator_settings: settings,
+        // Without serving replicas, each list is searched on both nodes.
+        coordinator_settings: format!("auto_balance = false\n{settings}"),
         // The nodes' spans then arrive only if they are flushed at shutdown.
         node_environment: environment(&[("OTEL_BSP_SCHEDULE_DELAY", "3600000")]),
         ..TestClusterOptions::default()

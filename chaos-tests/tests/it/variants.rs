@@ -156,7 +156,12 @@ fn train_on_products(cluster: &TestCluster) -> Vec<(u64, String)> {
 /// Each shard has one replica, so that every node depends on its copies of other nodes' products.
 #[test]
 fn variants_are_one_product_for_display_hiding_and_learning() {
-    let options = TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() };
+    let options = TestClusterOptions {
+        coordinators: 1,
+        replication: 1,
+        coordinator_settings: "auto_balance = false".to_owned(),
+        ..TestClusterOptions::default()
+    };
     let mut cluster = TestCluster::start(&options).unwrap();
     let single_node = cluster.start_another(&TestClusterOptions { nodes: 1, ..options }).unwrap();
     let client = cluster.client(0);

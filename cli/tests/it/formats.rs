@@ -18,7 +18,6 @@ use docent_shard::split::{SplitPhase, SplitRecord};
 use docent_types::codec::{FORMAT_VERSION, FieldSince34};
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
-use docent_types::experiment;
 use docent_types::health::HealthProblemKind;
 use docent_types::item::ItemState;
 use docent_types::merge::{MergeActivity, MergeState, MergeStep, VisitorState};
@@ -35,7 +34,7 @@ use docent_types::split::{
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
-use docent_types::{ErrorKind, Keyspace, ShardId, UserId};
+use docent_types::{ErrorKind, Keyspace, ShardId, UserId, experiment};
 use serde::Deserialize;
 use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 use std::collections::BTreeSet;

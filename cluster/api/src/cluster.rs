@@ -4,11 +4,10 @@ use crate::backups::BackupStatus;
 use crate::external_schemas;
 use crate::purges::PurgeStatus;
 use docent_types::health::{self, HealthProblemKind};
-use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
 use docent_types::split::{SplitProgressStep, SplitStatus};
 use docent_types::upgrade::BuildInfo;
-use docent_types::{NodeId, Result};
+use docent_types::{NodeId, Result, metadata};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -155,8 +154,11 @@ pub struct Shard {
     pub slot_first: u16,
     /// End of the shard's slot range, exclusive.
     pub slot_end: u16,
-    /// Ids of the nodes with a replica.
+    /// Ids of the nodes with a replica that votes.
     pub nodes: Vec<u64>,
+    /// Ids of the further nodes with a replica that only serves queries. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub serving_nodes: Vec<u64>,
     /// Id of the leader's node, or `null` if it is unknown.
     pub leader: Option<u64>,
     /// The replica move that is in progress, if any.
@@ -178,6 +180,7 @@ impl Shard {
             slot_first: shard.slots.first,
             slot_end: shard.slots.end,
             nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),
+            serving_nodes: shard.serving_replicas.iter().map(|replica| replica.node.0).collect(),
             leader: leader.map(|node| node.0),
             active_move: active_move(shard),
             replicas: shard.replicas.iter().map(replica).collect(),

@@ -84,6 +84,7 @@ pub fn place_shards(
                 replicas,
                 membership_index: 0,
                 active_move: None,
+                serving_replicas: Vec::new(),
             });
         }
     }

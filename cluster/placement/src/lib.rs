@@ -9,6 +9,7 @@
 //! | [`initial`] | the shards and replicas of a new cluster |
 //! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
 //! | [`leaders`] | the preferred leader of each shard |
+//! | [`serving_groups`] | the sets of nodes that each hold a whole catalog |
 //! | [`split`] | the halves of a slot range, and the splits that lead to a given set of shards |
 //! | `balance` | the flow network of shards and nodes that `moves` and `leaders` solve |
 //! | `flow` | minimum-cost flow |
@@ -21,6 +22,7 @@ pub mod initial;
 pub mod leaders;
 mod list_signature;
 pub mod moves;
+pub mod serving_groups;
 pub mod split;
 
 pub use experiment_hash::ExperimentHasher;

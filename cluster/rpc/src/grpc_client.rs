@@ -2,12 +2,11 @@
 //! and exports never delay a query, and none of them delays a vote.
 
 use crate::bulk::BulkClient;
-use crate::call_spans;
 use crate::connector::{CONNECT_TIMEOUT, MemberConnector};
 use crate::handler::RpcHandler;
 use crate::identity::ProcessIdentity;
 use crate::peer_client::{BulkResponse, ChunkStream, PeerClient, decode_shard_response};
-use crate::wire;
+use crate::{call_spans, wire};
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::ShardResponse;

@@ -1,7 +1,9 @@
 //! Collections: independent catalogs in one cluster, each with its own shards, models and rules (decision 0127).
 
+use crate::NodeId;
 use crate::api_key::MAX_RATE_LIMIT;
 use crate::backup::{ClusterLineage, RestoreState};
+use crate::codec::FieldSince34;
 use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
@@ -111,6 +113,9 @@ pub struct CollectionState {
     pub restore: RestoreState,
     /// The uploads of vectors and rankers that are not imported yet, by id.
     pub model_uploads: BTreeMap<u64, ModelUpload>,
+    /// Disjoint sets of nodes, each of which has a replica of every item shard. Empty while there are only voters.
+    #[serde(with = "FieldSince34::<26>")]
+    pub serving_groups: Vec<Vec<NodeId>>,
 }
 
 impl CollectionState {

@@ -107,11 +107,15 @@ pub struct ClusterMember {
 pub struct ShardPlacement {
     pub id: ShardId,
     pub slots: SlotRange,
+    /// The voters of the shard's Raft group.
     pub replicas: Vec<ReplicaPlacement>,
     /// The index, in the shard's own log, of the membership that `replicas` shows; 0 for the first placement.
     pub membership_index: u64,
     /// The replica move in progress, if any.
     pub active_move: Option<ReplicaMove>,
+    /// Further replicas of an item shard, which serve queries and do not vote.
+    #[serde(with = "FieldSince34::<6>")]
+    pub serving_replicas: Vec<ReplicaPlacement>,
 }
 
 /// A replica of a shard.
@@ -300,8 +304,13 @@ pub struct ProgressSample {
 }
 
 impl ShardPlacement {
-    /// Returns the shard's replicas, including the one that a move in progress is adding.
+    /// Returns the voters, the replica that a move in progress is adding, and the serving replicas.
     pub fn all_replicas(&self) -> impl Iterator<Item = ReplicaPlacement> + '_ {
+        self.voters_and_move_target().chain(self.serving_replicas.iter().copied())
+    }
+
+    /// Returns the voters, and the replica that a move in progress is adding.
+    pub fn voters_and_move_target(&self) -> impl Iterator<Item = ReplicaPlacement> + '_ {
         let incoming = self.active_move.map(|active_move| active_move.new).filter(|new| !self.has_replica(new.id));
         self.replicas.iter().copied().chain(incoming)
     }
@@ -311,7 +320,21 @@ impl ShardPlacement {
         self.all_replicas().any(|replica| replica.node == node)
     }
 
-    /// Returns true if the replica is in the last reported membership of the shard's Raft group.
+    /// Returns the serving replica on a node, if it has one.
+    pub fn serving_replica_on(&self, node: NodeId) -> Option<ReplicaPlacement> {
+        self.serving_replicas.iter().copied().find(|replica| replica.node == node)
+    }
+
+    /// Returns the nodes that a read within a serving group may ask: those with a replica in `group`, and then the other
+    /// voters. Their number does not grow with the cluster.
+    pub fn nodes_to_read_from(&self, group: &[NodeId]) -> Vec<NodeId> {
+        let serving = self.serving_replicas.iter().filter(|replica| group.contains(&replica.node));
+        let mut nodes: Vec<NodeId> = serving.chain(&self.replicas).map(|replica| replica.node).collect();
+        nodes.sort_by_key(|node| !group.contains(node));
+        nodes
+    }
+
+    /// Returns true if the replica is a voter in the last reported membership of the shard's Raft group.
     pub fn has_replica(&self, replica: ReplicaId) -> bool {
         self.replicas.iter().any(|member| member.id == replica)
     }
@@ -342,6 +365,28 @@ impl CollectionState {
         let first = ShardId { collection: self.id, keyspace, index: 0 };
         let last = ShardId { collection: self.id, keyspace, index: u16::MAX };
         self.shards.range(first..=last).map(|(_, shard)| shard)
+    }
+
+    /// Returns the nodes among which `node` reads items: itself and its serving group.
+    ///
+    /// A node that belongs to no group uses one whose nodes are all alive, in its own zone if possible. `salt` chooses
+    /// among equally good ones.
+    pub fn serving_group_for(&self, cluster: &ClusterMetadata, node: NodeId, salt: u64) -> Vec<NodeId> {
+        if let Some(own_group) = self.serving_groups.iter().find(|group| group.contains(&node)) {
+            return own_group.clone();
+        }
+        let zone_of = |node: NodeId| cluster.nodes.get(&node).map(|member| &member.zone);
+        let rank = |group: &[NodeId]| {
+            let has_dead_node = group.iter().any(|member| !cluster.is_node_alive(*member));
+            let leaves_zone = group.iter().any(|member| zone_of(*member) != zone_of(node));
+            (has_dead_node, leaves_zone)
+        };
+        let mut nodes = vec![node];
+        if let Some(best_rank) = self.serving_groups.iter().map(|group| rank(group)).min() {
+            let best_groups: Vec<_> = self.serving_groups.iter().filter(|group| rank(group) == best_rank).collect();
+            nodes.extend(best_groups[salt as usize % best_groups.len()]);
+        }
+        nodes
     }
 
     /// Returns the schema with this revision, if it is the current one or a job still needs it.

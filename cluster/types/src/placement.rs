@@ -5,6 +5,7 @@ use crate::metadata::ReplicaPlacement;
 use crate::shard::ShardId;
 use crate::split::{SplitStatus, SplitTarget};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Whether a node takes part in the placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,15 @@ impl MoveCause {
             MoveCause::Balance => "balance",
         }
     }
+}
+
+/// The serving groups of a collection, and the replicas that they need besides the voters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServingPlan {
+    /// Disjoint sets of nodes, each of which has a replica of every item shard.
+    pub groups: Vec<Vec<NodeId>>,
+    /// The shard and the node of each serving replica.
+    pub replicas: BTreeSet<(ShardId, NodeId)>,
 }
 
 /// A replica that its node must delete.

@@ -316,7 +316,14 @@ mod tests {
 
     fn placement(index: u16, first: u16, end: u16) -> ShardPlacement {
         let slots = SlotRange { first, end };
-        ShardPlacement { id: users(index), slots, replicas: Vec::new(), membership_index: 0, active_move: None }
+        ShardPlacement {
+            id: users(index),
+            slots,
+            replicas: Vec::new(),
+            membership_index: 0,
+            active_move: None,
+            serving_replicas: Vec::new(),
+        }
     }
 
     /// Returns a cluster in which shard 0 was split into 2 and 3, and shard 3 into 4 and 5.

@@ -128,19 +128,19 @@ impl CoordinatorState {
         metadata.purges.deleted_collections.push(deleted);
         for shard in collection.hosted_shards() {
             order_replica_deletions(metadata, shard);
-            // This purge also waits for the replicas of item shards.
-            for replica in shard.all_replicas() {
-                let state = ReplicaPurgeState {
-                    shard: shard.id,
-                    node: replica.node,
-                    purged_through: metadata.purges.completed,
-                };
-                metadata.purges.replicas.entry(replica.id).or_insert(state);
-            }
         }
-        // No leader is left to confirm that the replica of a cancelled move is not a voter.
-        for deletion in metadata.pending_deletions.values_mut().filter(|deletion| deletion.shard.collection == id) {
+        for (replica, deletion) in
+            metadata.pending_deletions.iter_mut().filter(|(_, deletion)| deletion.shard.collection == id)
+        {
+            // No leader is left to confirm that the replica of a cancelled move is not a voter.
             deletion.may_vote = false;
+            // This purge also waits for the replicas of item shards.
+            let state = ReplicaPurgeState {
+                shard: deletion.shard,
+                node: deletion.node,
+                purged_through: metadata.purges.completed,
+            };
+            metadata.purges.replicas.entry(*replica).or_insert(state);
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }

@@ -13,7 +13,7 @@ use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
 use docent_types::model_import::ModelUploadChange;
-use docent_types::placement::{MoveCause, NodeState};
+use docent_types::placement::{MoveCause, NodeState, ServingPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
 use docent_types::rules::ScenarioChanges;
@@ -121,7 +121,8 @@ pub enum CoordinatorCommand {
     Unstage { node: NodeId, version: u64, shards: Vec<ShardId> },
     /// Sets a node's state, which determines whether it may hold replicas.
     SetNodeState { node: NodeId, state: NodeState },
-    /// Starts moving or adding a replica. The new replica's id is derived from this entry's log index.
+    /// Starts moving or adding a voter. A serving replica on the target node becomes that voter. Otherwise its id is
+    /// derived from this entry's log index.
     BeginMove {
         shard: ShardId,
         /// The replica to replace, or `None` to add one.
@@ -244,6 +245,8 @@ pub enum CoordinatorCommand {
     WithSizeLimit { max_bytes: u64, command: Box<CoordinatorCommand> },
     /// Trains with the live version's settings, if that is due at this time, by the proposer's clock.
     QueueDailyJob { now_ms: i64 },
+    /// Replaces a collection's serving groups. The ids of new replicas are derived from this entry's log index.
+    SetServingPlan { collection: CollectionId, plan: ServingPlan },
 }
 
 impl CoordinatorCommand {

@@ -144,6 +144,7 @@ impl CoordinatorState {
             CoordinatorCommand::ReplicasDeleted { node, replicas } => {
                 Ok(self.confirm_replicas_deleted(node, &replicas))
             }
+            CoordinatorCommand::SetServingPlan { collection, plan } => self.set_serving_plan(index, collection, plan),
             CoordinatorCommand::RemoveNode(node) => self.remove_node(node),
             CoordinatorCommand::StartPurgeSchedule { now_ms } => Ok(self.start_purge_schedule(now_ms)),
             CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),

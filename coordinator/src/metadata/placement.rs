@@ -1,4 +1,4 @@
-//! Draining and removing nodes, and moving replicas.
+//! Draining and removing nodes, moving voters, and placing serving replicas.
 //!
 //! Each shard's Raft membership is authoritative. The metadata records what it should become, and learns from the
 //! shard's leader what it is.
@@ -7,8 +7,8 @@ use super::collections::edit_affected_collections;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
-use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove};
-use docent_types::{Error, NodeId, ReplicaId, ShardId};
+use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove, ServingPlan};
+use docent_types::{CollectionId, Error, Keyspace, NodeId, ReplicaId, ShardId};
 
 pub(super) use docent_types::metadata::REPLICA_ID_SHIFT;
 
@@ -73,7 +73,8 @@ impl CoordinatorState {
             let state = if target.is_alive { target.state.name() } else { "dead" };
             return Err(conflict(format!("node {to} is {state} and takes no replicas")));
         }
-        let new = ReplicaPlacement { id: ReplicaId(index << REPLICA_ID_SHIFT), node: to };
+        let empty_replica = ReplicaPlacement { id: ReplicaId(index << REPLICA_ID_SHIFT), node: to };
+        let new = shard.serving_replica_on(to).unwrap_or(empty_replica);
         let replica_move = ReplicaMove { new, old, cause, is_cancelled: false };
         set_active_move(self.metadata_mut(), id, Some(replica_move));
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -106,8 +107,15 @@ impl CoordinatorState {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let is_voter = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
-        let removed: Vec<ReplicaPlacement> =
+        let mut removed: Vec<ReplicaPlacement> =
             shard.replicas.iter().copied().filter(|replica| !is_voter(replica.id)).collect();
+        let mut serving_replicas = shard.serving_replicas.clone();
+        serving_replicas.retain(|replica| !is_voter(replica.id));
+        // After a recovery from one replica, the others may have applied entries that the new log lacks.
+        let may_be_recovered = replicas.len() == 1 && !removed.is_empty();
+        if may_be_recovered {
+            removed.append(&mut serving_replicas);
+        }
         // A cancelled move also ends once its replica is a voter, even beside the one that it was meant to replace.
         // It would otherwise wait forever for a deletion that is revoked below.
         let has_ended = |replica_move: &ReplicaMove| {
@@ -125,6 +133,7 @@ impl CoordinatorState {
             active_move: replica_move,
             replicas: merge_replica_order(&shard.replicas, &replicas),
             membership_index: index,
+            serving_replicas,
             ..shard.clone()
         };
         let metadata = self.metadata_mut();
@@ -144,6 +153,37 @@ impl CoordinatorState {
         if let Some(replica_move) = superseded_move {
             abort_move(metadata, id, replica_move);
         }
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    /// Creates and deletes serving replicas as a plan says. What the state has ruled out since it was made is skipped.
+    pub(super) fn set_serving_plan(&mut self, index: u64, id: CollectionId, plan: ServingPlan) -> ApplyResult {
+        let ClusterMetadata { collections, nodes, pending_deletions, .. } = self.metadata_mut();
+        let collection = collections.get_mut(id).ok_or_else(|| not_found(format!("there is no collection {id}")))?;
+        let mut replica_ids = (index << REPLICA_ID_SHIFT..(index + 1) << REPLICA_ID_SHIFT).map(ReplicaId);
+        for shard in collection.shards.values_mut().filter(|shard| shard.id.keyspace == Keyspace::Items) {
+            let is_planned = |node: NodeId| plan.replicas.contains(&(shard.id, node));
+            for replica in shard.serving_replicas.extract_if(.., |replica| !is_planned(replica.node)) {
+                let deletion = PendingDeletion { shard: shard.id, node: replica.node, may_vote: false };
+                pending_deletions.insert(replica.id, deletion);
+                for model in collection.models.values_mut() {
+                    model.staged.remove(&(shard.id, replica.node));
+                }
+            }
+            // A take-down in a child waits for the parent's replicas only on the child's own nodes.
+            if collection.shard_splits.contains_key(&shard.id) {
+                continue;
+            }
+            for &node in nodes.keys() {
+                if is_planned(node)
+                    && !shard.is_on_node(node)
+                    && let Some(id) = replica_ids.next()
+                {
+                    shard.serving_replicas.push(ReplicaPlacement { id, node });
+                }
+            }
+        }
+        collection.serving_groups = plan.groups;
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -181,6 +221,7 @@ fn set_active_move(metadata: &mut ClusterMetadata, id: ShardId, active_move: Opt
         && let Some(shard) = collection.shards.get_mut(&id)
     {
         shard.active_move = active_move;
+        shard.serving_replicas.retain(|replica| active_move.is_none_or(|active_move| active_move.new != *replica));
     }
 }
 

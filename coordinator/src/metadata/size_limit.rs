@@ -78,6 +78,7 @@ impl CoordinatorCommand {
             | Self::SetNodeState { .. }
             | Self::BeginMove { .. }
             | Self::CancelMove(_)
+            | Self::SetServingPlan { .. }
             | Self::ObserveMembership { .. }
             | Self::ReplicasDeleted { .. }
             | Self::RemoveNode(_)

@@ -35,7 +35,14 @@ impl CollectionEditor<'_> {
             let children = halves.map(|slots| {
                 last_index += 1;
                 let id = ShardId { collection: parent.collection, keyspace, index: last_index };
-                ShardPlacement { id, slots, replicas: Vec::new(), membership_index: 0, active_move: None }
+                ShardPlacement {
+                    id,
+                    slots,
+                    replicas: Vec::new(),
+                    membership_index: 0,
+                    active_move: None,
+                    serving_replicas: Vec::new(),
+                }
             });
             let split = ShardSplit { children, state: SplitState::Queued };
             statuses.push(split.status(parent, None));
@@ -60,8 +67,8 @@ impl CollectionEditor<'_> {
         if let Some(split) = self.collection_mut().shard_splits.get_mut(&parent) {
             split.state = SplitState::Running;
             for child in &mut split.children {
-                let replicas = placement.replicas.iter().zip(&mut replica_ids);
-                child.replicas = replicas.map(|(replica, id)| ReplicaPlacement { id, node: replica.node }).collect();
+                child.replicas = replicas_on_same_nodes(&placement.replicas, &mut replica_ids);
+                child.serving_replicas = replicas_on_same_nodes(&placement.serving_replicas, &mut replica_ids);
             }
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -111,6 +118,13 @@ impl CoordinatorState {
         }
         CommandEffect::Changed(CommandOutput::Done)
     }
+}
+
+fn replicas_on_same_nodes(
+    replicas: &[ReplicaPlacement],
+    ids: impl Iterator<Item = ReplicaId>,
+) -> Vec<ReplicaPlacement> {
+    replicas.iter().zip(ids).map(|(replica, id)| ReplicaPlacement { id, node: replica.node }).collect()
 }
 
 /// Returns true if `id` is the unfinished split of `parent`.

@@ -4,8 +4,9 @@ use super::*;
 use crate::metadata::property_tests::{MetadataFixture, join_command};
 use crate::planner::tests::policy;
 use crate::planner::{self, PlanTime};
-use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
-use docent_types::ShardId;
+use crate::serving_groups::IDLE_TIMEOUT;
+use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport, ServingReport};
+use docent_types::{CollectionId, Keyspace, ShardId};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -110,6 +111,22 @@ impl MovesFixture {
     fn kill_node(&mut self, node: NodeId) {
         self.now += 2 * policy().node_timeout.as_millis() as u64;
         self.log.expect_ok(CoordinatorCommand::SetAlive(vec![(node, false)]));
+    }
+
+    /// Reports items in every item shard, memory on every node and queries for `queried`, and follows the plan.
+    fn serve(&mut self, catalog_bytes_max: u64, queried: &[CollectionId]) {
+        let metadata = self.metadata();
+        let sizes: Vec<_> = metadata.shards().map(|shard| (shard.id, 100)).collect();
+        let report = ServingReport { catalog_bytes_max, queried_collections: queried.to_vec() };
+        for node in metadata.nodes.keys() {
+            self.liveness.record_split_reports(*node, Vec::new(), &sizes);
+            self.liveness.record_serving_report(*node, &report, MS(self.now));
+        }
+        self.run_until_stable();
+    }
+
+    fn item_shard(&self) -> ShardPlacement {
+        self.log.collection().shards_in_keyspace(Keyspace::Items).next().unwrap().clone()
     }
 
     fn load(&self, node: NodeId) -> usize {
@@ -599,4 +616,60 @@ proptest::proptest! {
         let only_dead_nodes_remain = metadata.pending_deletions.values().all(|deletion| cluster.dead.contains(&deletion.node));
         proptest::prop_assert!(only_dead_nodes_remain, "replicas are still pending deletion: {:?}", metadata.pending_deletions);
     }
+}
+
+#[test]
+fn serving_replicas_follow_memory_joins_and_losses() {
+    let mut fixture = MovesFixture::placed(5);
+    fixture.serve(1_000, &[]);
+    assert_eq!(fixture.item_shard().serving_replicas, []);
+    fixture.join();
+    fixture.serve(1 << 30, &[]);
+    let shard = fixture.item_shard();
+    assert_eq!((shard.replicas.len(), shard.serving_replicas.len()), (3, 3));
+
+    fixture.kill_node(shard.serving_replicas[0].node);
+    fixture.kill_node(shard.replicas[0].node);
+    fixture.run_until_stable();
+    assert_eq!(fixture.item_shard(), shard, "a node that may return keeps its replica");
+    fixture.now += policy().repair_after.as_millis() as u64;
+    fixture.run_until_stable();
+    let repaired = fixture.item_shard();
+    assert_eq!((repaired.replicas.len(), repaired.serving_replicas.len()), (3, 1));
+    assert!(shard.serving_replicas.iter().any(|replica| repaired.has_replica(replica.id)), "a repair needs no copy");
+}
+
+#[test]
+fn among_several_collections_only_those_with_queries_have_serving_replicas() {
+    let log = MetadataFixture::with_collections(5, 2);
+    let mut fixture = MovesFixture { log, liveness: LivenessTracker::default(), now: 0 };
+    let copied = |fixture: &MovesFixture| -> BTreeSet<CollectionId> {
+        let metadata = fixture.metadata();
+        metadata.shards().filter(|shard| !shard.serving_replicas.is_empty()).map(|shard| shard.id.collection).collect()
+    };
+    fixture.serve(1 << 30, &[CollectionId(1)]);
+    assert_eq!(copied(&fixture), BTreeSet::from([CollectionId(1)]));
+
+    fixture.liveness = LivenessTracker::default();
+    fixture.run_until_stable();
+    assert_eq!(copied(&fixture), BTreeSet::from([CollectionId(1)]), "a new leader keeps them");
+
+    fixture.now += IDLE_TIMEOUT.as_millis() as u64;
+    fixture.serve(1 << 30, &[CollectionId(2)]);
+    assert_eq!(copied(&fixture), BTreeSet::from([CollectionId(2)]));
+}
+
+#[test]
+fn a_recovery_from_a_serving_replica_deletes_all_others() {
+    let mut fixture = MovesFixture::placed(5);
+    fixture.serve(1 << 30, &[]);
+    let shard = fixture.item_shard();
+    let replicas = vec![shard.serving_replicas[0]];
+    fixture.log.expect_ok(CoordinatorCommand::ObserveMembership {
+        shard: shard.id,
+        index: 99,
+        replicas: replicas.clone(),
+    });
+    assert_eq!(fixture.item_shard().all_replicas().collect::<Vec<_>>(), replicas);
+    assert_eq!(fixture.metadata().pending_deletions.len(), 4);
 }

@@ -1,6 +1,6 @@
 //! Decides whether this node is ready for requests.
 //!
-//! A node first becomes ready when every replica assigned to it is open, has caught up, and can serve the live model. A
+//! A node first becomes ready when every voter assigned to it is open, has caught up, and can serve the live model. A
 //! rolling restart stops the next node at that point, so reporting ready too early could leave a group of three without
 //! a quorum. From then on the node is not ready only while one of its shards has had no leader for
 //! `serving.refuse_after_ms`.
@@ -18,7 +18,7 @@ use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_rpc::HttpEndpoints;
 use docent_types::collection::CollectionState;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::placement::NodeState;
 use docent_types::{CollectionId, NodeId, Result, ShardId};
 use futures::FutureExt;
@@ -142,8 +142,11 @@ impl ReadinessMonitor {
         cluster_metadata: &ClusterMetadata,
         collection: &CollectionState,
     ) -> Option<String> {
+        // No quorum needs a serving replica, and until it has caught up the voters respond in its place.
+        let has_local_voter =
+            |shard: &&ShardPlacement| shard.voters_and_move_target().any(|replica| replica.node == self.node);
         let local_shards: Vec<ShardId> =
-            collection.shards.values().filter(|shard| shard.is_on_node(self.node)).map(|shard| shard.id).collect();
+            collection.shards.values().filter(has_local_voter).map(|shard| shard.id).collect();
         local_shards
             .iter()
             .find_map(|shard| self.replica_not_ready_reason(*shard))
@@ -158,7 +161,7 @@ impl ReadinessMonitor {
             2 * alive.count() <= shard.replicas.len()
         });
         let replicas = self.replicas.owning_slots_in(collection.id);
-        let lacks_leader = replicas.iter().any(|replica| replica.group.status().leader.is_none());
+        let lacks_leader = replicas.iter().any(|replica| replica.is_voter() && replica.group.status().leader.is_none());
         let local = self.collections.get(collection.id);
         let cannot_stage = local.is_ok_and(|local| local.is_staging_blocked.load(Ordering::Relaxed));
         collection.dropped.is_some()

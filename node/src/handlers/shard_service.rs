@@ -430,6 +430,9 @@ impl ShardService {
     fn readable_item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
         let (replica, items) = self.replicas.item_replica(shard)?;
         ensure_not_restoring(&replica)?;
+        if replica.is_being_filled() {
+            return Err(not_caught_up_error(shard));
+        }
         Ok((replica, items))
     }
 
@@ -589,7 +592,7 @@ impl ShardService {
 
     /// Returns each item's event count and, if `version` is not 0 and the model has one, its row.
     fn rerank_features(&self, version: u64, shard: ShardId, ids: &[ItemId]) -> Result<Vec<RerankFeatures>> {
-        let (_, items) = self.replicas.item_replica(shard)?;
+        let (_, items) = self.readable_item_replica(shard)?;
         let rows = if version == 0 {
             Vec::new()
         } else {
@@ -678,10 +681,14 @@ impl StalenessLimits {
             Some(lag_ms) => {
                 format!("shard {shard}: this replica is {lag_ms} ms behind its leader; try another replica")
             }
-            None => format!("shard {shard}: this replica has not caught up with its leader yet"),
+            None => return Err(not_caught_up_error(shard)),
         };
         Err(Error::new(ErrorKind::Unavailable, message))
     }
+}
+
+fn not_caught_up_error(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("shard {shard}: this replica has not caught up with its leader yet"))
 }
 
 /// Returns true if a read would noticeably delay other requests on the serving thread.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
-    CollectionReport, CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, UNKNOWN_MEMBER_FIELD,
-    WatchRequest,
+    CollectionReport, CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, ServingReport,
+    UNKNOWN_MEMBER_FIELD, WatchRequest,
 };
 use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes};
 use docent_rpc::GrpcPeerClient;
@@ -496,6 +496,8 @@ pub(crate) struct HeartbeatSender {
     pub(crate) build: BuildInfo,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
+    /// The memory for this node's item replicas.
+    pub(crate) catalog_bytes_max: u64,
     pub(crate) recent_alerts: RecentAlerts,
     pub(crate) gateway: docent_gateway::Gateway,
 }
@@ -562,6 +564,10 @@ impl HeartbeatSender {
             shard_sizes: self.replicas.shard_sizes(),
             stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
             collection_reports: reports,
+            serving: Some(ServingReport {
+                catalog_bytes_max: self.catalog_bytes_max,
+                queried_collections: self.gateway.queried_collections(),
+            }),
         }
     }
 

@@ -27,6 +27,7 @@ type LocalRead<'a> = dyn Fn(&ItemTable, &[ItemId]) -> Option<Result<Vec<Option<V
 /// Finds one collection's item rows anywhere in the cluster.
 #[derive(Clone)]
 pub struct ItemRowFetcher {
+    node: NodeId,
     replicas: Arc<LocalReplicas>,
     peer_client: Arc<dyn PeerClient>,
     collection: Arc<LocalCollection>,
@@ -36,12 +37,13 @@ pub struct ItemRowFetcher {
 impl ItemRowFetcher {
     /// Creates a fetcher that reads from `replicas` where it can, and calls other nodes otherwise.
     pub fn new(
+        node: NodeId,
         replicas: Arc<LocalReplicas>,
         peer_client: Arc<dyn PeerClient>,
         collection: Arc<LocalCollection>,
         hasher: SlotHasher,
     ) -> ItemRowFetcher {
-        ItemRowFetcher { replicas, peer_client, collection, hasher }
+        ItemRowFetcher { node, replicas, peer_client, collection, hasher }
     }
 
     /// Fetches the data that model `version` stores for `ids`. Items that the model does not know are omitted.
@@ -82,7 +84,8 @@ impl ItemRowFetcher {
         let mut rows = Vec::with_capacity(ids.len());
         let mut remote: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for (shard, ids) in self.group_by_shard(ids)? {
-            match self.replicas.item_replica(shard).ok().and_then(|(_, items)| read_locally(&items.serving, &ids)) {
+            let local = self.replicas.item_replica(shard).ok().filter(|(replica, _)| !replica.is_being_filled());
+            match local.and_then(|(_, items)| read_locally(&items.serving, &ids)) {
                 Some(payloads) => insert_rows(&mut rows, ids, payloads?),
                 None => {
                     remote.insert(shard, ids);
@@ -142,20 +145,20 @@ impl ItemRowFetcher {
     }
 
     /// Picks one replica of each shard and groups the shards by node. Each attempt picks the next replica, starting
-    /// with those on alive nodes.
+    /// with those on alive nodes of this node's serving group.
     fn group_by_node(
         &self,
         remote: &BTreeMap<ShardId, Vec<ItemId>>,
         attempt: usize,
     ) -> BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> {
         let view = self.collection.view();
+        let group = view.collection.serving_group_for(&view.cluster, self.node, self.node.0);
         let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
         for (shard, ids) in remote {
-            let Some(replicas) = view.collection.shards.get(shard).map(|shard| &shard.replicas) else {
-                continue;
-            };
-            let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-            nodes.sort_by_key(|node| !view.cluster.is_node_alive(*node));
+            let Some(placement) = view.collection.shards.get(shard) else { continue };
+            let mut nodes = placement.nodes_to_read_from(&group);
+            // A local replica has been tried already.
+            nodes.sort_by_key(|node| (!view.cluster.is_node_alive(*node), *node == self.node));
             if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {
                 by_node.entry(*node).or_default().push((*shard, ids.clone()));
             }

@@ -20,8 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 /// Pause before a failed staging is tried again.
@@ -179,8 +178,9 @@ impl ModelStager {
         }
         let loaded = self.collection.models.get(version)?;
         for replica in self.replicas.in_collection(self.collection.id) {
-            // An index leaves out the items that its shard lacks, so the child of a split must have been filled first.
+            // An index leaves out the items that its shard lacks, so a new replica must have been filled first.
             if let ReplicaState::Items(items) = &replica.state
+                && !replica.is_being_filled()
                 && !replica.split.record().is_partial
                 && items.serving.needs_index_build(version)
             {

@@ -23,7 +23,7 @@ use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
-use docent_types::{CollectionId, ItemId, LogPosition, Result, UserId};
+use docent_types::{CollectionId, ItemId, LogPosition, NodeId, Result, UserId};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +40,7 @@ impl ServiceState for QueryCache {
 
 /// Creates the [`UserQueryService`] of a collection from what all collections share.
 pub struct UserQueryServiceFactory {
+    pub node: NodeId,
     pub collections: Arc<LocalCollections>,
     pub replicas: Arc<LocalReplicas>,
     pub peer_client: Arc<dyn PeerClient>,
@@ -56,8 +57,13 @@ impl UserQueryServiceFactory {
     /// Returns a collection's service, or `WrongShard` if this node does not know the collection.
     pub fn in_collection(&self, id: CollectionId) -> Result<UserQueryService> {
         let collection = self.collections.get(id)?;
-        let item_rows =
-            ItemRowFetcher::new(self.replicas.clone(), self.peer_client.clone(), collection.clone(), self.hasher);
+        let item_rows = ItemRowFetcher::new(
+            self.node,
+            self.replicas.clone(),
+            self.peer_client.clone(),
+            collection.clone(),
+            self.hasher,
+        );
         let histories = HistoryReader::new(
             item_rows.clone(),
             collection.clone(),

@@ -68,6 +68,11 @@ impl RemovedReplicaNodes {
         removed.extend(previous.difference(current).map(|node| (*node, Instant::now())));
     }
 
+    /// Records a node whose replica is about to be removed, for the writes that commit together with that change.
+    pub(crate) fn record_removal(&self, node: NodeId) {
+        self.record_membership_change(&BTreeSet::from([node]), &BTreeSet::new());
+    }
+
     fn recent(&self) -> Vec<NodeId> {
         let removed = self.0.lock();
         removed
@@ -160,6 +165,19 @@ impl LocalReplica {
             leader: status.leader.as_ref().map(|leader| NodeId(leader.node)),
             voters: voters(&status),
         }
+    }
+
+    /// Returns true if this replica's own log makes it a voter.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.group.status().voters.contains(&self.replica_id.0)
+    }
+
+    /// Returns true for an item replica that does not vote, and has not yet received its log and its popularity counts
+    /// since it was opened. The voters respond in its place.
+    pub(crate) fn is_being_filled(&self) -> bool {
+        let ReplicaState::Items(items) = &self.state else { return false };
+        let has_caught_up = self.group.staleness_ms().is_some() && items.serving.has_popularity_counts();
+        !has_caught_up && !self.is_voter()
     }
 
     /// Returns the nodes that may be serving this shard's items: the group's members and those recently removed.

@@ -41,7 +41,7 @@ pub enum ReconcileStep {
     FinishJointConsensus(BTreeSet<u64>),
     /// Add a replica as a learner, so that it can catch up.
     AddLearner(ReplicaPlacement),
-    /// Remove a learner that is not part of an active move.
+    /// Remove a learner that is neither a serving replica nor part of an active move.
     RemoveLearner(u64),
     /// Change the voters through joint consensus.
     ChangeVoters(BTreeSet<u64>),
@@ -75,14 +75,21 @@ pub fn next_step(
     }
 
     let active_move = shard.active_move.filter(|replica_move| !replica_move.is_cancelled);
-    let new_replica_id = active_move.map(|replica_move| replica_move.new.id.0);
+    let mut learners: BTreeSet<u64> = shard.serving_replicas.iter().map(|replica| replica.id.0).collect();
+    learners.extend(active_move.map(|replica_move| replica_move.new.id.0));
     let stray_learner =
-        status.members.iter().find(|member| !member.is_voter && Some(member.member.replica) != new_replica_id);
+        status.members.iter().find(|member| !member.is_voter && !learners.contains(&member.member.replica));
     if let Some(learner) = stray_learner {
         return ReconcileStep::RemoveLearner(learner.member.replica);
     }
 
     let placed_replicas: BTreeSet<u64> = shard.replicas.iter().map(|replica| replica.id.0).collect();
+    // After a recovery, the voters differ until the metadata has dropped the serving replicas of the old log.
+    if voters == placed_replicas
+        && let Some(replica) = shard.serving_replicas.iter().find(|replica| !is_member(status, replica.id.0))
+    {
+        return ReconcileStep::AddLearner(*replica);
+    }
     if let Some(replica_move) = active_move
         && voters == placed_replicas
     {
@@ -109,7 +116,7 @@ fn next_move_step(
     is_alive: impl Fn(NodeId) -> bool,
 ) -> ReconcileStep {
     let new_replica_id = replica_move.new.id.0;
-    if !status.members.iter().any(|member| member.member.replica == new_replica_id) {
+    if !is_member(status, new_replica_id) {
         return ReconcileStep::AddLearner(replica_move.new);
     }
     // A replica that does not know that it is a learner is deleted as soon as its node sees the move cancelled.
@@ -140,6 +147,10 @@ fn choose_successor(status: &GroupStatus, may_lead: impl Fn(NodeId) -> bool) -> 
         .map(|member| member.member.replica)
         .filter(|&replica| replica != status.replica && is_caught_up(status, replica))
         .max_by_key(|replica| status.matched_indexes.get(replica).copied().flatten())
+}
+
+fn is_member(status: &GroupStatus, replica: u64) -> bool {
+    status.members.iter().any(|member| member.member.replica == replica)
 }
 
 fn is_caught_up(status: &GroupStatus, replica: u64) -> bool {
@@ -294,7 +305,7 @@ impl MembershipReconciler {
     async fn execute_next_step(&mut self, status: &GroupStatus, leader_since: Option<Instant>) -> Option<Duration> {
         let tenure = leader_since?.elapsed();
         let cluster_metadata = self.cluster_metadata.borrow_and_update().clone();
-        let shard = cluster_metadata.shard(self.local_replica.shard_id)?;
+        let shard = cluster_metadata.hosted_shard(self.local_replica.shard_id)?;
         let is_new_replica_ready = shard
             .active_move
             .is_none_or(|replica_move| has_staged_live_model(&cluster_metadata, shard.id, replica_move.new.node));
@@ -319,7 +330,12 @@ impl MembershipReconciler {
             ReconcileStep::AddLearner(replica) => {
                 group.add_learner(to_raft_member(&cluster_metadata, replica), STEP_TIMEOUT).await
             }
-            ReconcileStep::RemoveLearner(replica) => group.remove_learner(*replica, STEP_TIMEOUT).await,
+            ReconcileStep::RemoveLearner(replica) => {
+                if let Some(learner) = status.members.iter().find(|member| member.member.replica == *replica) {
+                    self.local_replica.removed_nodes.record_removal(NodeId(learner.member.node));
+                }
+                group.remove_learner(*replica, STEP_TIMEOUT).await
+            }
             ReconcileStep::TransferLeadership(successor) | ReconcileStep::BalanceLeadership(successor) => {
                 group.transfer_leadership(*successor, STEP_TIMEOUT).await
             }

@@ -134,10 +134,10 @@ pub fn ensure_majority_is_lost(
     Ok(())
 }
 
-/// Checks that no responding replica has a newer log than `log`.
+/// Checks that no surviving replica has a newer log than `log`.
 ///
 /// # Errors
-/// `Conflict`, with the node to recover from instead.
+/// `Conflict`, with the node to recover from instead, or the replica that did not respond.
 pub fn ensure_log_is_newest(
     shard: ShardId,
     log: &ReplicaLog,
@@ -149,6 +149,13 @@ pub fn ensure_log_is_newest(
         {
             return Err(conflict(format!("node {node} has newer writes to shard {shard}; recover from that node")));
         }
+    }
+    if let Some((replica, _)) = evidence.iter().find(|(_, evidence)| **evidence == ReplicaEvidence::Unconfirmed) {
+        let error = conflict(format!(
+            "replica {replica} of shard {shard} may have newer writes. It does not respond, but the coordinators \
+             have not confirmed that failure; run `docent recover` again"
+        ));
+        return Err(Error { field: Some(UNCONFIRMED_LOSS_FIELD.to_owned()), ..error });
     }
     Ok(())
 }

@@ -302,9 +302,11 @@ impl ReplicaManager {
         }
         let lost_id = self.replicas.lost_replica(shard.id);
         if self.tombstone(shard.id)?.is_some_and(|last_deleted_id| replica.id <= last_deleted_id) {
-            // The group may have made the replica a voter just after this node deleted it.
-            if shard.has_replica(replica.id) && lost_id != Some(replica.id) {
-                self.mark_lost(shard.id, replica.id, "it was deleted before its group made it a voter").await;
+            // The group may have made the replica a voter just after this node deleted it, or recovered coordinators may
+            // not know of its deletion.
+            let is_member = shard.has_replica(replica.id) || shard.serving_replicas.contains(&replica);
+            if is_member && lost_id != Some(replica.id) {
+                self.mark_lost(shard.id, replica.id, "it was deleted, but is still a member of its group").await;
             }
             return Ok(());
         }

@@ -20,6 +20,7 @@ fn shard(replicas: &[u64], active_move: Option<(u64, Option<u64>)>) -> ShardPlac
         slots: SlotRange { first: 0, end: 4_096 },
         replicas: replicas.iter().map(|&id| replica(id)).collect(),
         membership_index: 0,
+        serving_replicas: Vec::new(),
         active_move: active_move.map(|(new, old)| ReplicaMove {
             new: replica(new),
             old: old.map(ReplicaId),
@@ -173,4 +174,13 @@ fn leadership_goes_to_the_preferred_node_once_it_has_caught_up() {
     assert_eq!(next_step(&status, &stable, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
     let follower = GroupStatus { role: RaftRole::Follower, ..status };
     assert_eq!(next_step(&follower, &stable, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
+}
+
+#[test]
+fn a_serving_replica_stays_a_learner_and_does_not_join_a_recovered_group() {
+    let placement = ShardPlacement { serving_replicas: vec![replica(4)], ..shard(&[1, 2, 3], None) };
+    assert_eq!(step(&leader_status(&[1, 2, 3], &[]), &placement), ReconcileStep::AddLearner(replica(4)));
+    assert_eq!(step(&leader_status(&[1, 2, 3], &[4]), &placement), ReconcileStep::Wait);
+    assert_eq!(step(&leader_status(&[1, 2, 3], &[4, 5]), &placement), ReconcileStep::RemoveLearner(5));
+    assert_eq!(step(&leader_status(&[1], &[]), &placement), ReconcileStep::Wait);
 }

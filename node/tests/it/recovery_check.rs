@@ -43,4 +43,5 @@ fn only_a_responding_majority_is_said_to_recover_by_itself() {
 fn a_survivor_with_newer_writes_is_never_discarded() {
     assert!(refusal(&[responding(2, 11), Lost, Lost, Lost]).unwrap().contains("node 102 has newer writes"));
     assert_eq!(refusal(&[responding(1, 50), Lost, Lost, Lost]), None);
+    assert!(refusal(&[Unconfirmed, Lost, Lost, Lost]).unwrap().contains("may have newer writes"));
 }

@@ -19,6 +19,7 @@ fn splitting(state: SplitState) -> CollectionState {
         replicas: Vec::new(),
         membership_index: 0,
         active_move: None,
+        serving_replicas: Vec::new(),
     };
     let split = ShardSplit { children: [placement(1, 0, 2_048), placement(2, 2_048, 4_096)], state };
     let mut metadata = CollectionState::default();

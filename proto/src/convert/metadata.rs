@@ -106,6 +106,7 @@ pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>, split: Opt
         slot_first: shard.slots.first.into(),
         slot_end: shard.slots.end.into(),
         nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),
+        serving_nodes: shard.serving_replicas.iter().map(|replica| replica.node.0).collect(),
         leader: leader.unwrap_or_default().0,
         r#move: active_move(shard),
         split: split.map(Into::into),

@@ -242,6 +242,18 @@ pub struct Heartbeat {
     /// The size of each shard that this node leads, if its collection has a limit on stored bytes.
     #[serde(with = "FieldSince34::<14>")]
     pub stored_bytes: Vec<(ShardId, StoredBytes)>,
+    /// It is `None` from a coordinator.
+    #[serde(with = "FieldSince34::<15>")]
+    pub serving: Option<ServingReport>,
+}
+
+/// What the coordinators need from a node to plan the serving groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServingReport {
+    /// The memory for the item replicas of all collections.
+    pub catalog_bytes_max: u64,
+    /// The collections for which clients have asked this node for lists within the last minute.
+    pub queried_collections: Vec<CollectionId>,
 }
 
 /// What has gone wrong in one collection on one node.

@@ -296,5 +296,5 @@ fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
 }
 
 fn count_replicas_on(state: &v1::Cluster, node: u64) -> usize {
-    state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count()
+    state.shards.iter().filter(|shard| shard.nodes.contains(&node) || shard.serving_nodes.contains(&node)).count()
 }

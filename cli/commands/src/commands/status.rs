@@ -191,10 +191,14 @@ fn label_with_collection(shard: &v1::Shard) -> String {
 
 fn shard_row(shard: &v1::Shard) -> Vec<String> {
     let nodes: Vec<String> = shard.nodes.iter().map(u64::to_string).collect();
+    let mut nodes = nodes.join(", ");
+    if !shard.serving_nodes.is_empty() {
+        nodes += &format!(" (+{} serving)", shard.serving_nodes.len());
+    }
     vec![
         label_with_collection(shard),
         format!("{}..{}", shard.slot_first, shard.slot_end),
-        nodes.join(", "),
+        nodes,
         if shard.leader == 0 { "unknown".to_owned() } else { format!("node {}", shard.leader) },
         shard.r#move.as_ref().map(format_move).unwrap_or_default(),
     ]

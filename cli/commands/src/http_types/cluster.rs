@@ -91,6 +91,7 @@ fn shard(shard: &v1::Shard) -> Result<Shard> {
         slot_end: narrow(shard.slot_end)?,
         collection: non_empty(&shard.collection),
         nodes: shard.nodes.clone(),
+        serving_nodes: shard.serving_nodes.clone(),
         leader: non_zero(shard.leader),
         split: shard.split.as_ref().map(shard_split).transpose()?,
         active_move: shard.r#move.as_ref().map(replica_move).transpose()?,

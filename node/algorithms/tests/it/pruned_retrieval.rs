@@ -1,6 +1,7 @@
 //! Retrieval in a catalog that has more items than a query may read.
-use crate::fixture::train_on_one_node;
-use crate::fixture::{TestDataset, TrainingFixture, blend_plan, hybrid_plan, random_assignment, with_settings};
+use crate::fixture::{
+    TestDataset, TrainingFixture, blend_plan, hybrid_plan, random_assignment, train_on_one_node, with_settings,
+};
 use crate::hashes;
 use docent_algorithms::presets::HYBRID;
 use docent_index::{Bitmap, IndexSettings, ItemNumbering, ItemSubset, SearchEngineKind};

@@ -150,7 +150,10 @@ impl<'a> ItemAccess<'a> {
             // Even after a slow commit, there must be enough time for an unreachable replica to stop serving.
             let deadline = deadline.max(stale_at);
             // During a replica move, other gateways may route by an older or newer placement than `view`.
-            let nodes: BTreeSet<NodeId> = view.replica_nodes(position.shard).into_iter().chain(holders).collect();
+            let mut nodes = BTreeSet::from_iter(holders);
+            if let Some(placement) = view.collection.hosted_shard(position.shard) {
+                nodes.extend(placement.replicas.iter().chain(&placement.serving_replicas).map(|replica| replica.node));
+            }
 
             // A replica of the shard's parent serves its copy of the item until it learns that it has retired. No index
             // is high enough for it, so the wait ends only when it has stopped serving.
@@ -224,7 +227,7 @@ impl<'a> ItemAccess<'a> {
     fn is_replica_gone(self, node: NodeId, shard: ShardId, error: &Error) -> bool {
         let metadata = self.gateway.newest_metadata();
         let placement = metadata.hosted_shard(shard);
-        let is_assigned = placement.is_some_and(|shard| shard.replicas.iter().any(|replica| replica.node == node));
+        let is_assigned = placement.is_some_and(|shard| shard.is_on_node(node));
         error.is_shard_retired() || (error.kind == ErrorKind::WrongShard && !is_assigned)
     }
 

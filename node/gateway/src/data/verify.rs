@@ -137,18 +137,21 @@ impl<'a> ShardVerifier<'a> {
                 }
                 _ => return Err(unexpected_shard_response(shard)),
             };
-        let replicas = self
-            .gateway
-            .metadata_view()?
-            .collection
-            .hosted_shard(shard)
-            .map(|shard| shard.replicas.clone())
-            .ok_or_else(|| Error::shard_retired(shard))?;
+        let view = self.gateway.metadata_view()?;
+        let placement = view.collection.hosted_shard(shard).ok_or_else(|| Error::shard_retired(shard))?;
+        let mut replicas = placement.replicas.clone();
+        replicas.extend(placement.serving_replicas.iter().filter(|replica| view.is_alive(replica.node)));
         let fetches = replicas.into_iter().map(|replica| async move {
+            // A serving replica that hangs must leave time for another attempt.
+            let deadline =
+                if placement.has_replica(replica.id) { deadline } else { deadline.at_most(deadline.remaining() / 2) };
             let digest = self.fetch_digest(shard, replica, index, deadline).await;
             (replica, digest)
         });
-        Ok(ShardVerification { shard, log_index: index, replicas: join_all(fetches).await })
+        let mut digests = join_all(fetches).await;
+        // A serving replica may be new or just deleted, and no data depends on it.
+        digests.retain(|(replica, digest)| digest.is_ok() || placement.has_replica(replica.id));
+        Ok(ShardVerification { shard, log_index: index, replicas: digests })
     }
 
     async fn fetch_digest(

@@ -219,6 +219,12 @@ impl Gateway {
         types.filter(|(_, types)| !types.is_empty()).collect()
     }
 
+    /// Returns the collections for which clients have asked this node for lists lately.
+    pub fn queried_collections(&self) -> Vec<CollectionId> {
+        let contexts = self.inner.contexts.lock();
+        contexts.iter().filter(|(_, context)| context.traffic.has_recent_queries()).map(|(id, _)| *id).collect()
+    }
+
     pub(crate) fn record_undeclared_type(&self, event_type: &str) {
         self.context.recent_alerts.record_undeclared_type(event_type);
     }

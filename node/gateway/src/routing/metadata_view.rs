@@ -90,7 +90,7 @@ impl MetadataView {
         self.collection.retired_shards.contains_key(&shard)
     }
 
-    /// Returns the nodes that host a replica of the shard.
+    /// Returns the nodes that host a voter of the shard.
     pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
         let nodes = |shard: &ShardPlacement| shard.replicas.iter().map(|replica| replica.node).collect();
         self.collection.hosted_shard(shard).map(nodes).unwrap_or_default()

@@ -56,6 +56,12 @@ impl TrafficRecorder {
         self.history.lock().clone()
     }
 
+    /// Returns true if there was a query within about the last minute.
+    pub(crate) fn has_recent_queries(&self) -> bool {
+        let since_ms = interval_start_ms(self.clock.now_ms() - 60_000);
+        self.history.lock().range(since_ms..).any(|(_, counts)| counts.queries > 0)
+    }
+
     fn update_current_interval(&self, update: impl FnOnce(&mut TrafficCounts)) {
         let mut history = self.history.lock();
         let now_ms = self.clock.now_ms();

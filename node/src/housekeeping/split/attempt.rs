@@ -16,7 +16,7 @@ use docent_types::split::{
     CopiedRecords, ShardSplit, SplitChunk, SplitCommand, SplitCopyMilestone, SplitProgress, SplitProgressStep,
     SplitState,
 };
-use docent_types::{Error, ErrorKind, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,6 +134,7 @@ impl SplitAttempt<'_> {
             self.ensure_still_wanted()?;
             self.copy_changes(children, None).await?;
             match readiness {
+                _ if self.has_holder_outside_children(&view) => {}
                 ChildReadiness::AllAlive => return Ok(()),
                 ChildReadiness::Majority => {
                     if majority_since.get_or_insert_with(Instant::now).elapsed() >= MAX_STRAGGLER_WAIT {
@@ -146,16 +147,25 @@ impl SplitAttempt<'_> {
         }
     }
 
+    /// Returns true while a replica that has left an item shard may still serve, on a node that the children lack. A
+    /// take-down in a child would not wait for it.
+    fn has_holder_outside_children(&self, view: &CollectionView) -> bool {
+        let Some(parent) = view.collection.shards.get(&self.replica.shard_id) else { return false };
+        let has_left = |node: NodeId| !parent.is_on_node(node) && !self.split.children[0].is_on_node(node);
+        parent.id.keyspace == Keyspace::Items && self.replica.item_holders().into_iter().any(has_left)
+    }
+
     async fn child_readiness(&self, view: &CollectionView, child: &ShardPlacement) -> ChildReadiness {
         let versions = versions_to_load(view, self.replica.shard_id);
         let deadline = Deadline::after(READINESS_TIMEOUT);
-        let polls = child.replicas.iter().map(|replica| {
+        // The voters come first.
+        let polls = child.all_replicas().map(|replica| {
             self.driver.gateway.is_child_replica_ready(child.id, replica.node, versions.clone(), deadline)
         });
         let responses = join_all(polls).await;
 
-        let ready_count = responses.iter().filter(|is_ready| **is_ready).count();
-        let mut unready = child.replicas.iter().zip(responses).filter(|(_, is_ready)| !is_ready);
+        let ready_count = responses[..child.replicas.len()].iter().filter(|is_ready| **is_ready).count();
+        let mut unready = child.all_replicas().zip(responses).filter(|(_, is_ready)| !is_ready);
         if 2 * ready_count <= child.replicas.len() {
             ChildReadiness::TooFew
         } else if unready.any(|(replica, _)| view.cluster.is_node_alive(replica.node)) {

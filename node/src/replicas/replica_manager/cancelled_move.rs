@@ -59,6 +59,6 @@ pub fn may_be_needed(status: &GroupStatus, observed_index: u64, waited: Duration
     if own_entry.is_voter {
         return status.membership_index > Some(observed_index);
     }
-    // No leader tells a learner of its removal. But the change that follows its addition either promotes or removes it.
+    // No leader tells a learner of its removal. But one that lacks the observed membership cannot have been promoted.
     status.membership_index >= Some(observed_index) && waited < LEARNER_REMOVAL_TIMEOUT
 }

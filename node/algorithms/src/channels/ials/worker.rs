@@ -17,7 +17,6 @@ use docent_model::{
     settings::popularity_weight,
 };
 use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
-use docent_train::blob;
 use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
 use docent_train::shuffle::ItemSide;
@@ -25,7 +24,7 @@ use docent_train::user_side::ItemKey;
 use docent_train::worker::{
     ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates, WorkerUsers, concat_states,
 };
-use docent_train::{TrainError, TrainResponse, wire};
+use docent_train::{TrainError, TrainResponse, blob, wire};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

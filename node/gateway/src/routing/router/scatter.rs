@@ -136,6 +136,8 @@ struct ScatterState<'a> {
     read: &'a mut dyn ScatterRead,
     deadline: Deadline,
     salt: u64,
+    /// The nodes within which the read stays unless one of them fails.
+    serving_group: Vec<NodeId>,
     calls: Vec<ScatterCall>,
     in_flight: Vec<Option<InFlightGuard<'a>>>,
     running: FuturesUnordered<BoxFuture<'static, ScatterEvent>>,
@@ -180,6 +182,7 @@ impl ShardRouter {
                 read,
                 deadline,
                 salt,
+                serving_group: view.collection.serving_group_for(&view.cluster_metadata, self.local_node_id, salt),
                 calls: Vec::new(),
                 in_flight: Vec::new(),
                 running: FuturesUnordered::new(),
@@ -216,8 +219,8 @@ impl ScatterState<'_> {
         self.running.push(tokio::time::sleep(wait).map(|()| event).boxed());
     }
 
-    /// Returns the best replicas of a shard among those not tried yet. Healthy ones rank first, and then preferred
-    /// ones.
+    /// Returns the best replicas of a shard among those not tried yet. Healthy ones rank first, then preferred ones,
+    /// and then those in the serving group.
     fn candidate_replicas(&self, shard: ShardId) -> Vec<NodeId> {
         if self.stale.contains(&shard)
             && let Some(leader) = self.untried_leader(shard)
@@ -227,9 +230,11 @@ impl ScatterState<'_> {
         let now = self.router.clock.monotonic();
         let rank = |node: NodeId| {
             let is_unhealthy = !self.view.is_alive(node) || self.router.peer_health.is_suspect(node, now);
-            (is_unhealthy && node != self.router.local_node_id, !self.read.is_preferred(shard, node))
+            let is_outside_group = !self.serving_group.contains(&node);
+            (is_unhealthy && node != self.router.local_node_id, !self.read.is_preferred(shard, node), is_outside_group)
         };
-        let mut replicas = self.view.replica_nodes(shard);
+        let Some(placement) = self.view.collection.hosted_shard(shard) else { return Vec::new() };
+        let mut replicas = placement.nodes_to_read_from(&self.serving_group);
         replicas.retain(|node| !self.attempted.contains(&(shard, *node)));
         let best_rank = replicas.iter().map(|node| rank(*node)).min();
         replicas.retain(|node| Some(rank(*node)) == best_rank);

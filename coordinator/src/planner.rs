@@ -53,6 +53,7 @@ pub fn next_commands(
     due.extend(plan_job_assignment(policy, state, liveness, now));
     for collection in metadata.collections.iter() {
         if collection.dropped.is_none() {
+            due.extend(splits::automatic_split(policy, metadata, collection, liveness));
             due.extend(splits::splits_to_start(policy, collection, liveness));
             due.extend(crate::storage_limits::due_command(collection, liveness));
             let commands = plan_training(policy, state, collection, liveness, time);

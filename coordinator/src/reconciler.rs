@@ -250,6 +250,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
             let nodes: Vec<u64> = replicas.iter().map(|replica| replica.node.0).collect();
             tracing::info!(%shard, index, ?nodes, "a shard's replicas changed");
         }
+        CoordinatorCommand::QueueSplits(_) => tracing::info!("splitting the user shards, which are too large or few"),
         CoordinatorCommand::StartSplit(shard) => tracing::info!(%shard, "starting a shard split"),
         CoordinatorCommand::StartPurge { .. } => tracing::info!("starting a scheduled purge"),
         CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "removing a node from the cluster"),

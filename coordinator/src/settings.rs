@@ -43,7 +43,7 @@ pub struct CoordinatorSettings {
     pub expect_nodes: u16,
     /// The number of replicas per shard, limited by the number of nodes.
     pub replication: u8,
-    /// The initial number of user shards, 1 to 64. `docent shards split` adds more.
+    /// The initial number of user shards, 1 to 64. They are split as the data and the cluster grow.
     pub user_shards: u16,
     /// The initial number of item shards, 1 to 64. `docent shards split` adds more.
     pub item_shards: u16,
@@ -71,9 +71,9 @@ pub struct CoordinatorSettings {
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after_ms: u64,
     /// Whether replicas are moved to balance the load, for example after a join, and not just for drains and repairs.
-    /// Without it, no serving replicas are added either.
+    /// Without it, no serving replicas are added, and user shards are not split by themselves.
     pub auto_balance: bool,
-    /// `docent status` advises splitting a user shard that has accepted more events than this.
+    /// User shards are split once they have accepted more events than this on average. `docent status` names a larger one.
     pub split_advice_events: u64,
     /// `docent status` advises splitting an item shard that has more items than this.
     pub split_advice_items: u64,

@@ -1,16 +1,54 @@
-//! Decides when queued shard splits start, and advises operators to split shards that have grown large. Like
-//! [`crate::planner`], it is pure.
+//! Splits user shards as the data and the cluster grow, decides when queued splits start, and advises operators to split
+//! other shards that have grown large. Like [`crate::planner`], it is pure.
 
 use crate::liveness::LivenessTracker;
-use crate::metadata::{CoordinatorCommand, has_split};
+use crate::metadata::{CoordinatorCommand, check_room_for_shards, has_split};
 use crate::moves::has_stable_leader;
 use crate::planner_policy::PlannerPolicy;
 use docent_placement::split::halves;
-use docent_types::collection::CollectionState;
+use docent_types::collection::{CollectionPhase, CollectionState};
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
-use docent_types::split::SplitReport;
+use docent_types::placement::NodeState;
+use docent_types::split::{SplitReport, SplitTarget};
 use docent_types::{Keyspace, ShardId};
+
+/// With this many user shards for each node, no node leads more than one and a half times as many as another.
+const USER_SHARDS_PER_NODE: usize = 2;
+/// Shards with fewer events on average are not split for the sake of more nodes, so small collections stay cheap.
+const MIN_EVENTS_TO_SPREAD: u64 = 10_000;
+
+/// Returns the command that splits all user shards of a collection, if they are too large or too few for the nodes.
+///
+/// Ids are hashed evenly, so the shards grow together. A split cannot be undone and needs disk space, so it waits until
+/// all nodes are healthy.
+pub(crate) fn automatic_split(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    collection: &CollectionState,
+    liveness: &LivenessTracker,
+) -> Option<CoordinatorCommand> {
+    if !policy.auto_balance || collection.phase() != CollectionPhase::Active || !collection.shard_splits.is_empty() {
+        return None;
+    }
+    let shards: Vec<&ShardPlacement> = collection.shards_in_keyspace(Keyspace::Users).collect();
+    let mut mean_events = 0;
+    for shard in &shards {
+        mean_events += liveness.shard_size(shard.id)? / shards.len() as u64;
+    }
+    let nodes: Vec<_> = metadata.nodes.values().filter(|node| node.state == NodeState::Active).collect();
+    let has_spare_nodes = nodes.len() > usize::from(metadata.cluster.as_ref()?.replication);
+    let are_too_few = has_spare_nodes && shards.len() < USER_SHARDS_PER_NODE * nodes.len();
+    let is_due = mean_events > policy.split_advice_events || (are_too_few && mean_events >= MIN_EVENTS_TO_SPREAD);
+    if !is_due || nodes.iter().any(|node| !node.is_alive || liveness.has_full_disk(node.id)) {
+        return None;
+    }
+    let splittable_count = shards.iter().filter(|shard| halves(shard.slots).is_some()).count();
+    if splittable_count == 0 || check_room_for_shards(metadata, splittable_count).is_err() {
+        return None;
+    }
+    Some(CoordinatorCommand::QueueSplits(SplitTarget::Keyspace(Keyspace::Users)).in_collection(collection.id))
+}
 
 /// Returns commands for a collection's queued splits that can start now, oldest first.
 ///

@@ -103,7 +103,7 @@ fn splits_change_neither_the_data_nor_the_trained_model_and_their_backup_can_be_
         replication: 1,
         user_shards: 2,
         item_shards: 1,
-        ..options("split_advice_events = 1000")
+        ..options("split_advice_events = 1000\nauto_balance = false")
     };
     let cluster = TestCluster::start(&small).unwrap();
     cluster.run_cli(&["import", "generated", "--users", "300", "--items", "150", "--events", "6000"]).unwrap();
@@ -138,4 +138,23 @@ fn splits_change_neither_the_data_nor_the_trained_model_and_their_backup_can_be_
     assert_eq!(exports(&restored), exported);
     assert_eq!(train(&restored), hashes);
     assert_eq!(cluster.logged_problems(), Vec::<String>::new());
+}
+
+#[test]
+fn user_shards_split_by_themselves_as_events_arrive() {
+    let small = TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 1,
+        item_shards: 1,
+        ..options("split_advice_events = 80")
+    };
+    let cluster = TestCluster::start(&small).unwrap();
+    cluster.client(0).ingest(&quiet_events()).unwrap();
+    wait_for(&cluster, "four user shards", |state| {
+        shard_count(state, "users") == 4 && shards(state).all(|shard| shard["split"].is_null())
+    });
+    let outcomes = cluster.client(0).ingest(&quiet_events()).unwrap();
+    assert!(outcomes.iter().all(|outcome| outcome == "duplicate"), "{outcomes:?}");
 }

@@ -245,7 +245,7 @@ fn place_collection(
 }
 
 /// Checks that the cluster may have `added` more shards than it will have after the requested splits.
-pub(super) fn check_room_for_shards(metadata: &ClusterMetadata, added: usize) -> Result<()> {
+pub(crate) fn check_room_for_shards(metadata: &ClusterMetadata, added: usize) -> Result<()> {
     let counts = metadata.collections.iter().map(|collection| collection.shards.len() + collection.shard_splits.len());
     if counts.sum::<usize>() + added > MAX_CLUSTER_SHARDS {
         return Err(conflict(format!("a cluster has at most {MAX_CLUSTER_SHARDS} shards in all its collections")));

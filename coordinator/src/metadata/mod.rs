@@ -55,7 +55,7 @@ mod splits;
 mod studies;
 mod upgrades;
 
-pub(crate) use collections::{history_limit, next_deletion_command};
+pub(crate) use collections::{check_room_for_shards, history_limit, next_deletion_command};
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
 pub(crate) use continuation::expired_live_version;
 pub(crate) use jobs::can_queue_job;

@@ -4,7 +4,6 @@ use super::*;
 use crate::metadata::property_tests::MetadataFixture;
 use crate::planner::tests::policy;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
-use docent_types::split::SplitTarget;
 use docent_types::training::TrainSettings;
 use docent_types::{ErrorKind, NodeId, SLOTS};
 
@@ -111,4 +110,25 @@ fn the_advice_names_one_large_shard_or_the_whole_keyspace() {
     assert!(advice(&[(PARENT, 1_001)]).unwrap().contains("`docent shards split users/0`"));
     let all: Vec<_> = log.collection().shards_in_keyspace(Keyspace::Users).map(|shard| (shard.id, 2_000)).collect();
     assert!(advice(&all).unwrap().contains("`docent shards split users`"));
+}
+
+#[test]
+fn user_shards_split_by_themselves_when_they_are_large_or_too_few_for_the_nodes() {
+    let automatic = PlannerPolicy { split_advice_events: 1_000_000, ..policy() };
+    let manual = PlannerPolicy { auto_balance: false, ..automatic.clone() };
+    for (node_count, events, is_due) in [(3, 900_000, false), (3, 1_100_000, true), (6, 500, false), (6, 50_000, true)]
+    {
+        let mut log = MetadataFixture::with_nodes(node_count);
+        let sizes: Vec<_> = log.collection().shards.keys().map(|shard| (*shard, events)).collect();
+        let mut liveness = LivenessTracker::default();
+        liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
+        assert_eq!(automatic_split(&manual, log.state.metadata(), log.collection(), &liveness), None);
+
+        let command = automatic_split(&automatic, log.state.metadata(), log.collection(), &liveness);
+        assert_eq!(command.is_some(), is_due, "{node_count} nodes, {events} events");
+        if let Some(command) = command {
+            log.expect_ok(command);
+            assert_eq!(automatic_split(&automatic, log.state.metadata(), log.collection(), &liveness), None);
+        }
+    }
 }

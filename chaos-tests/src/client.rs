@@ -135,7 +135,7 @@ impl NodeClient {
         read_response(self.authorize(self.agent.put(self.url(path))).header("if-match", etag).send_json(body)?)
     }
 
-    /// Returns true if the node reports on `/readyz` that every shard has a leader.
+    /// Returns true if the node reports on `/readyz` that it is ready.
     pub fn is_ready(&self) -> bool {
         self.get("/readyz").is_ok_and(|(status, _)| status == 200)
     }

@@ -2,8 +2,8 @@
 //!
 //! A node first becomes ready when every voter assigned to it is open, has caught up, and can serve the live model. A
 //! rolling restart stops the next node at that point, so reporting ready too early could leave a group of three without
-//! a quorum. From then on the node is not ready only while one of its shards has had no leader for
-//! `serving.refuse_after_ms`.
+//! a quorum. From then on the node is not ready only while it is cut off: none of its replicas has heard from a
+//! leader for `serving.refuse_after_ms`.
 //!
 //! A node that has replaced itself has no replicas at first. For the same reason, it also waits until those of its
 //! predecessor have been rebuilt.
@@ -20,7 +20,7 @@ use docent_rpc::HttpEndpoints;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::placement::NodeState;
-use docent_types::{CollectionId, NodeId, Result, ShardId};
+use docent_types::{NodeId, Result, ShardId};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +40,7 @@ pub(crate) fn probe_endpoints(gateway: Gateway) -> HttpEndpoints {
     let not_ready_reason = move || {
         let gateway = gateway.clone();
         // The reason describes the cluster, so it is not shown to a caller without a key.
-        async move { gateway.not_ready_reason().await.map(|_| "the query port's /readyz gives the reason") }.boxed()
+        async move { gateway.not_ready_reason().map(|_| "the query port's /readyz gives the reason") }.boxed()
     };
     HttpEndpoints { not_ready_reason: Arc::new(not_ready_reason), metrics: None }
 }
@@ -72,7 +72,7 @@ impl ReadinessMonitor {
         loop {
             let cluster_metadata = self.cluster_metadata.borrow().clone();
             let reason = if has_been_ready {
-                self.all_leaderless_reason(&cluster_metadata)
+                self.cut_off_reason()
             } else {
                 self.not_ready_reason(&cluster_metadata, &mut last_progress_at)
             };
@@ -88,30 +88,18 @@ impl ReadinessMonitor {
         }
     }
 
-    /// Names a shard without a leader, if every collection on this node has one.
-    fn all_leaderless_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
-        let mut first_reason = None;
-        for collection in cluster_metadata.collections.active() {
-            if !self.replicas.owning_slots_in(collection.id).is_empty() {
-                let reason = self.leaderless_reason(collection.id)?;
-                first_reason.get_or_insert(reason);
-            }
+    /// Names a shard without a leader, if no replica on this node is in contact with one.
+    fn cut_off_reason(&self) -> Option<String> {
+        let replicas = self.replicas.owning_slots();
+        let contacts = replicas
+            .iter()
+            .filter_map(|replica| Some((replica.group.millis_since_leader_contact()?, replica.shard_id)));
+        let (elapsed_ms, shard) = contacts.min()?;
+        if elapsed_ms <= self.refuse_after_ms {
+            return None;
         }
-        first_reason
-    }
-
-    /// Names a shard that has no leader, or whose local replica is partitioned from the leader.
-    fn leaderless_reason(&self, collection: CollectionId) -> Option<String> {
-        for replica in self.replicas.owning_slots_in(collection) {
-            if let Some(elapsed_ms) = replica.group.millis_since_leader_contact()
-                && elapsed_ms > self.refuse_after_ms
-            {
-                let shard = replica.shard_id;
-                let seconds = elapsed_ms / 1_000;
-                return Some(format!("shard {shard} has had no leader for {seconds} s, as seen from this node"));
-            }
-        }
-        None
+        let seconds = elapsed_ms / 1_000;
+        Some(format!("shard {shard} has had no leader for {seconds} s, nor has any other, as seen from this node"))
     }
 
     /// Returns the first reason why the node has not finished starting. `last_progress_at` is the last time at
@@ -120,6 +108,9 @@ impl ReadinessMonitor {
         // In metadata from before this node's join, it has neither replicas nor a predecessor.
         if !cluster_metadata.nodes.contains_key(&self.node) {
             return Some("the cluster metadata does not list this node yet".to_owned());
+        }
+        if cluster_metadata.shards().next().is_none() {
+            return Some("the shards have not been placed yet".to_owned());
         }
         let mut is_any_ready = false;
         let mut blocked_reason = None;

@@ -122,7 +122,7 @@ impl<'a> ClusterHandlers<'a> {
         }
         problems.retain(|problem| self.shows_problem(problem));
         let is_ready = has_leaders
-            && self.gateway.not_ready_reason().await.is_none()
+            && self.gateway.not_ready_reason().is_none()
             && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
         let mut shards = Vec::new();
         let mut splits = BTreeMap::new();

@@ -27,22 +27,14 @@ pub enum GatewayServingState {
 }
 
 impl Gateway {
-    /// Returns why this node should get no requests, or `None` if it is ready. A ready node is not draining, its
-    /// replicas take part in their groups, and it knows a leader for every shard. The last does not apply among several
-    /// collections, where one that is new or broken would take all nodes from the others.
-    pub fn not_ready_reason(&self) -> BoxFuture<'_, Option<String>> {
-        Box::pin(async move {
-            if self.is_draining() {
-                return Some("draining".to_owned());
-            }
-            if let Some(reason) = self.local_not_ready_reason() {
-                return Some(format!("not ready: {reason}"));
-            }
-            if self.newest_metadata().collections.has_only_default() && !self.discover_all_leaders().await {
-                return Some("not ready: some shard has no leader yet".to_owned());
-            }
-            None
-        })
+    /// Returns why this node should get no requests, or `None` if it is ready. Shards on other nodes do not
+    /// count, because one broken shard would then take all nodes out of the load balancer.
+    pub fn not_ready_reason(&self) -> Option<String> {
+        if self.is_draining() {
+            return Some("draining".to_owned());
+        }
+        let reason = self.local_not_ready_reason().or_else(|| self.metadata_view().err().map(|error| error.message));
+        reason.map(|reason| format!("not ready: {reason}"))
     }
 
     /// Searches for all unknown leaders of the collection, and returns whether every shard has one.

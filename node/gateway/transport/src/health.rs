@@ -1,6 +1,6 @@
 //! The `grpc.health.v1` service, which tells load-balancing clients whether to use this node.
 //!
-//! Unlike `/readyz`, it does not require every shard to have a leader. During an election all nodes would report
+//! Like `/readyz`, it does not require every shard to have a leader. During an election all nodes would report
 //! unhealthy at once, and a gRPC channel without a healthy node fails every call.
 
 use crate::connection_handler::SubscriptionMarker;

@@ -127,7 +127,7 @@ pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String)
     let roles = app.gateway.principal().roles;
     let may_see_reason = (roles.grants(Role::Operate) || roles.grants(Role::Metrics))
         && app.gateway.principal().own_collection().is_none();
-    match app.gateway.not_ready_reason().await {
+    match app.gateway.not_ready_reason() {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(reason) if may_see_reason => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),

@@ -294,11 +294,7 @@ async fn health_readiness_and_metrics_are_served() {
     let leader = fake.state().leaders.remove(&shard).unwrap();
     let gateway = fake.gateway();
     assert_eq!(send(&gateway, "GET", "/healthz", "").await.0, 200);
-    assert_eq!(
-        send(&gateway, "GET", "/readyz", "").await.0,
-        503,
-        "the node should not be ready while a shard has no leader"
-    );
+    assert_eq!(send(&gateway, "GET", "/readyz", "").await.0, 200, "one shard without a leader makes no node unready");
     fake.state().leaders.insert(shard, leader);
     assert_eq!(send(&gateway, "GET", "/readyz", "").await.0, 200);
     let (_, cluster) = send(&gateway, "GET", "/v1/cluster", "").await;

@@ -216,6 +216,10 @@ ablation: programs ## What quality loses without each scoring term and optional 
 bench: ## List the benchmarks, which `bench/run NAME` runs
 	@bench/run $(ARGS)
 
+.PHONY: bench-scale
+bench-scale: ## What more nodes and shards do to capacity and to the cost of a page view; needs wrk. ARGS=--help
+	@bench/run scale-out $(ARGS)
+
 soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, charted and checked for growth. ARGS="--minutes 5"
 	target/release/docent-bench soak $(ARGS)
 

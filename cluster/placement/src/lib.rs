@@ -10,6 +10,7 @@
 //! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
 //! | [`leaders`] | the preferred leader of each shard |
 //! | [`serving_groups`] | the sets of nodes that each hold a whole catalog |
+//! | [`item_owners`] | the nodes that train the items of a large job |
 //! | [`split`] | the halves of a slot range, and the splits that lead to a given set of shards |
 //! | `balance` | the flow network of shards and nodes that `moves` and `leaders` solve |
 //! | `flow` | minimum-cost flow |
@@ -19,6 +20,7 @@ mod experiment_hash;
 mod flow;
 pub mod hash;
 pub mod initial;
+pub mod item_owners;
 pub mod leaders;
 mod list_signature;
 pub mod moves;

@@ -411,3 +411,26 @@ pub fn scan_item_records(
         _ => Ok(ControlFlow::Continue(())),
     })
 }
+
+/// Returns the stored keys and values of the items and tombstones of `slots` whose keys follow `after`, which is empty
+/// for the first page. A page ends once it has `page_bytes`, and is empty only if no record is left.
+pub fn read_raw_item_page(
+    view: &dyn StateView,
+    slots: SlotRange,
+    after: &[u8],
+    page_bytes: usize,
+) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let first = key::parse(after).map_or(slots.first, |parsed| parsed.slot.0);
+    let mut page = Vec::new();
+    let mut size_bytes = 0;
+    scan_without_store_rows(view, SlotRange { first, end: slots.end }, &mut |key, value| {
+        let kind = key::parse(key).map(|parsed| parsed.kind);
+        if key <= after || !matches!(kind, Some(RecordKind::Item | RecordKind::Deleted)) {
+            return Ok(ControlFlow::Continue(()));
+        }
+        page.push((key.to_vec(), value.to_vec()));
+        size_bytes += key.len() + value.len();
+        Ok(if size_bytes < page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(page)
+}

@@ -264,7 +264,7 @@ impl StateView for OverlayView<'_> {
     }
 }
 
-/// An in-memory [`StateView`] for tests. It is also the reference that real stores are compared with.
+/// An in-memory [`StateView`] for tests and temporary copies. Real stores are compared with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct InMemoryView {
     records: BTreeMap<Vec<u8>, Bytes>,

@@ -24,6 +24,7 @@ use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplic
 use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::stored_bytes::charge_growth;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
+use crate::training::item_copies::{ItemSource, download_items, read_item_page};
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
@@ -357,6 +358,18 @@ impl ShardService {
                 let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema };
                 let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(pinned))
+            }
+            ShardRequest::CopyTrainingItems { job, epoch, virtual_worker, source } => {
+                let source = ItemSource { virtual_worker, node: source };
+                let copy =
+                    Box::pin(download_items(&*self.user_queries.peer_client, job, epoch, source, deadline)).await?;
+                self.training_snapshots.add_copied_items(job, epoch, virtual_worker, copy)?;
+                Ok(ShardResponse::CopiedTrainingItems)
+            }
+            ShardRequest::ReadTrainingItems { job, epoch, virtual_worker, after } => {
+                let snapshots = self.training_snapshots.clone();
+                let read = move || read_item_page(&snapshots, job, epoch, virtual_worker, &after);
+                Ok(ShardResponse::TrainingItems(self.threads.run_blocking(read).await.map_err(internal_error)??))
             }
             ShardRequest::ReadTrainingVariants { job, epoch, from } => {
                 let snapshots = self.training_snapshots.clone();

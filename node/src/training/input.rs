@@ -3,7 +3,7 @@
 
 use super::item_cache::TrainingItemCache;
 use super::products::TrainingProducts;
-use super::snapshot::{PinnedShard, TrainingSnapshots};
+use super::snapshot::{CopiedItems, PinnedShard, TrainingSnapshots, pinned_shard_for, virtual_worker_slots};
 use crate::models::part_store::PartStore;
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
@@ -13,7 +13,7 @@ use docent_shard::item::{ItemShard, scan_item_records};
 use docent_shard::record::ItemRecord;
 use docent_shard::restore::read_lineage;
 use docent_shard::training::{ItemNaming, PositivePair, TrainingUser, scan_training_users};
-use docent_shard::{EventInterpretation, Interaction, UserShard};
+use docent_shard::{EventInterpretation, Interaction, StateView, UserShard};
 use docent_train::input::TrainingInputs;
 use docent_train::{
     DislikedItem, ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart,
@@ -45,6 +45,7 @@ pub struct NodeInputs {
 struct SnapshotInput {
     collection: CollectionId,
     pinned_shards: BTreeMap<ShardId, PinnedShard>,
+    copied_items: CopiedItems,
     hasher: SlotHasher,
     schema: Arc<Schema>,
     products: Arc<TrainingProducts>,
@@ -59,9 +60,18 @@ impl NodeInputs {
     fn open(&self, job: u64, job_epoch: u64) -> Result<Arc<SnapshotInput>, TrainError> {
         let (pinned_shards, schema) = self.training_snapshots.get(job, job_epoch).map_err(input_error)?;
         let products = self.training_snapshots.products(job, job_epoch).map_err(input_error)?;
+        let copied_items = self.training_snapshots.copied_items(job, job_epoch).map_err(input_error)?;
         let item_cache = self.item_cache.clone();
         let collection = self.training_snapshots.collection(job).map_err(input_error)?;
-        Ok(Arc::new(SnapshotInput { collection, pinned_shards, hasher: self.hasher, schema, products, item_cache }))
+        Ok(Arc::new(SnapshotInput {
+            collection,
+            pinned_shards,
+            copied_items,
+            hasher: self.hasher,
+            schema,
+            products,
+            item_cache,
+        }))
     }
 }
 
@@ -82,20 +92,23 @@ impl SnapshotInput {
         keyspace: Keyspace,
         virtual_worker: u16,
     ) -> Result<(&PinnedShard, SlotRange), TrainError> {
-        let first = virtual_worker * SLOTS_PER_VIRTUAL_WORKER;
-        let slots = SlotRange { first, end: first + SLOTS_PER_VIRTUAL_WORKER };
-        for (shard_id, shard) in &self.pinned_shards {
-            if shard_id.keyspace == keyspace && shard.slots.overlaps(slots) {
-                return Ok((shard, slots));
-            }
+        let slots = virtual_worker_slots(virtual_worker);
+        Ok((pinned_shard_for(&self.pinned_shards, keyspace, slots).map_err(input_error)?, slots))
+    }
+
+    /// Returns the copy or the pinned shard that has a virtual worker's items.
+    fn item_view(&self, virtual_worker: u16) -> Result<&dyn StateView, TrainError> {
+        if let Some(copy) = self.copied_items.get(&virtual_worker) {
+            return Ok(&**copy);
         }
-        Err(input_error(format!("this node has no training snapshot of the {keyspace:?} slots from {first} on")))
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        Ok(&*shard.view)
     }
 
     /// Visits the records of a virtual worker's items, with products in place of their variants.
     fn visit_records(&self, virtual_worker: u16, visit: &mut dyn FnMut(Slot, ItemRecord)) -> Result<(), TrainError> {
-        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let read = scan_item_records(&*shard.view, slots, &mut |slot, record| {
+        let slots = virtual_worker_slots(virtual_worker);
+        let read = scan_item_records(self.item_view(virtual_worker)?, slots, &mut |slot, record| {
             if self.products.product_id(record.item.item_id.as_str()).is_none() {
                 visit(slot, record);
             }
@@ -237,11 +250,10 @@ impl UserInput for SnapshotInput {
 
 impl ItemInput for SnapshotInput {
     fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
-        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let snapshot_index = shard.sequence();
-        // Products also depend on the items of other shards, whose changes the cache cannot see.
-        let is_cacheable = self.products.is_empty();
-        if is_cacheable
+        let pinned = pinned_shard_for(&self.pinned_shards, Keyspace::Items, virtual_worker_slots(virtual_worker)).ok();
+        // The cache cannot see the changes of copied items, nor those of the other shards on which products depend.
+        let cacheable_shard = pinned.filter(|_| self.products.is_empty());
+        if let Some(shard) = cacheable_shard
             && let Some(cached) =
                 self.item_cache.get(self.collection, virtual_worker, |log_index| shard.is_unchanged_since(log_index))
         {
@@ -258,8 +270,8 @@ impl ItemInput for SnapshotInput {
             });
         })?;
         metrics::counter!("docent_train_items_read_total").increment(items.len() as u64);
-        if is_cacheable {
-            self.item_cache.put(self.collection, virtual_worker, snapshot_index, &items);
+        if let Some(shard) = cacheable_shard {
+            self.item_cache.put(self.collection, virtual_worker, shard.sequence(), &items);
         }
         Ok(items)
     }
@@ -278,15 +290,14 @@ impl ItemInput for SnapshotInput {
         if let Some(product) = self.products.item(slot, &item_id) {
             return Ok(Some(product));
         }
-        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let state = ItemShard::new(self.hasher).item(&*shard.view, &item_id).map_err(input_error)?;
+        let state = ItemShard::new(self.hasher).item(self.item_view(virtual_worker)?, &item_id).map_err(input_error)?;
         // The model must not depend on whether an item's stub had reached its shard when the snapshot was taken.
         Ok(Some(state.map_or_else(|| Item::stub(item_id), |state| state.item)))
     }
 
     fn visit_deleted_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
-        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        scan_deleted_labels(&*shard.view, slots, visit).map_err(input_error)
+        let slots = virtual_worker_slots(virtual_worker);
+        scan_deleted_labels(self.item_view(virtual_worker)?, slots, visit).map_err(input_error)
     }
 
     fn product_id(&self, item_id: &str) -> Option<Arc<str>> {

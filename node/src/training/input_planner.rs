@@ -1,9 +1,11 @@
 //! Plans the input of a training attempt: reuses or creates a training snapshot, and assigns the virtual workers to
-//! nodes that hold it.
+//! nodes. Users are trained where their events are. So are the items of a small job; a larger one spreads them.
 
+use super::item_copies::ItemSource;
 use bytes::Bytes;
 use docent_gateway::data::snapshot::SnapshotAccess;
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
+use docent_placement::item_owners::{ItemWorkload, MIN_SPREAD_BYTES};
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
@@ -11,6 +13,7 @@ use docent_runtime::Deadline;
 use docent_train::WorkerAssignment;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::TrainingJob;
+use docent_types::placement::NodeState;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, ShardId, Slot, codec};
 use futures::future::join_all;
@@ -22,15 +25,21 @@ use std::time::Duration;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A replica that takes longer than this to reach the snapshot's position does not take part.
 const MAX_REPLICA_LAG: Duration = Duration::from_secs(1);
+/// Timeout for the leaders to report the sizes of their shards.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before another round, when a shard had no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The input of an attempt and its placement.
 pub(super) struct PlannedInput {
-    /// The node of each virtual worker. Work runs where its events are, so that they do not cross the network.
+    /// The node of each virtual worker.
     pub(super) assignment: WorkerAssignment,
-    /// For each virtual worker, another node with the same input that stores a copy of its checkpoints; the worker's
-    /// own node if there is no other.
+    /// For each item virtual worker, a node that has pinned its items.
+    pub(super) item_sources: Vec<u64>,
+    /// The items that each owner has to copy.
+    pub(super) missing_items: BTreeMap<NodeId, Vec<ItemSource>>,
+    /// For each virtual worker, another node that stores a copy of its checkpoints; the worker's own node if there is
+    /// no other. For users, it is one that also stores their events.
     pub(super) checkpoint_replicas: WorkerAssignment,
     /// All nodes that may have checkpoints.
     pub(super) nodes: Vec<u64>,
@@ -38,6 +47,22 @@ pub(super) struct PlannedInput {
     pub(super) snapshot_positions: Vec<LogPosition>,
     /// A hash of `snapshot_positions`, which identifies the input that a checkpoint belongs to.
     pub(super) snapshot_hash: [u8; 32],
+}
+
+impl PlannedInput {
+    /// Gives the item virtual workers to `owners`. `holders` lists the nodes that have pinned the items of each.
+    fn reassign_items(&mut self, owners: &[NodeId], holders: &[Vec<NodeId>]) {
+        self.assignment.items = owners.iter().map(|owner| owner.0).collect();
+        let workers = self.assignment.nodes();
+        for (index, owner) in owners.iter().enumerate() {
+            let next_worker = workers.partition_point(|worker| *worker <= owner.0) % workers.len();
+            self.checkpoint_replicas.items[index] = workers[next_worker];
+            if !holders[index].contains(owner) {
+                let source = ItemSource { virtual_worker: index as u16, node: NodeId(self.item_sources[index]) };
+                self.missing_items.entry(*owner).or_default().push(source);
+            }
+        }
+    }
 }
 
 /// A shard's position in a training snapshot, and the nodes that have pinned its state there.
@@ -49,13 +74,21 @@ struct ShardHolders {
 
 type SnapshotHolders = BTreeMap<ShardId, ShardHolders>;
 
+/// The result of asking all nodes to pin a snapshot.
+struct PinnedSnapshot {
+    holders: SnapshotHolders,
+    /// The nodes that responded. They know the attempt and its schema, even if they have none of its shards.
+    responders: Vec<NodeId>,
+}
+
 /// Plans the input of one attempt, on the job's driver.
 pub(super) struct InputPlanner<'a> {
     pub(super) peer_client: &'a dyn PeerClient,
     /// The gateway of the job's collection.
     pub(super) gateway: &'a docent_gateway::Gateway,
     pub(super) job: &'a TrainingJob,
-
+    /// True if the job's algorithm combines several models under a ranker.
+    pub(super) has_ranker: bool,
     /// The job's event schema.
     pub(super) schema: Arc<Schema>,
 }
@@ -65,13 +98,13 @@ impl InputPlanner<'_> {
     /// still pinned somewhere, so that its checkpoints stay valid.
     pub(super) async fn plan_input(&self) -> Result<PlannedInput> {
         let earlier_snapshot = if self.job.epoch > 1 { self.reuse_earlier_snapshot().await } else { None };
-        let (leaders, holders) = match earlier_snapshot {
-            Some(holders) => (SnapshotHolders::new(), holders),
+        let (leaders, PinnedSnapshot { holders, responders }) = match earlier_snapshot {
+            Some(pinned) => (SnapshotHolders::new(), pinned),
             None => {
                 // A visitor who is merged while the snapshot is taken would count twice or not at all.
                 let leaders = SnapshotAccess::new(self.gateway).between_merges(|| self.create_snapshot()).await?;
-                let holders = self.pin_on_replicas(&leaders).await;
-                (leaders, holders)
+                let pinned = self.pin_on_replicas(&leaders).await;
+                (leaders, pinned)
             }
         };
 
@@ -88,7 +121,9 @@ impl InputPlanner<'_> {
 
         let snapshot_positions: Vec<LogPosition> = holders.values().map(|shard| shard.position).collect();
         let snapshot_hash = *blake3::hash(&codec::encode(&snapshot_positions)).as_bytes();
-        Ok(PlannedInput {
+        let mut input = PlannedInput {
+            item_sources: items.workers.clone(),
+            missing_items: BTreeMap::new(),
             assignment: WorkerAssignment { users: users.workers, items: items.workers },
             checkpoint_replicas: WorkerAssignment {
                 users: users.checkpoint_replicas,
@@ -97,7 +132,35 @@ impl InputPlanner<'_> {
             nodes: self.alive_nodes().into_iter().map(|node| node.0).collect(),
             snapshot_positions,
             snapshot_hash,
-        })
+        };
+        let ranker_worker = self.has_ranker.then_some(NodeId(input.assignment.ranker_worker()));
+        if let Some(owners) = self.spread_items(responders, &items.holders, ranker_worker).await {
+            input.reassign_items(&owners, &items.holders);
+        }
+        Ok(input)
+    }
+
+    /// Chooses the owner of each item virtual worker among `nodes`. Returns `None` if the items stay with their shards.
+    async fn spread_items(
+        &self,
+        mut nodes: Vec<NodeId>,
+        holders: &[Vec<NodeId>],
+        ranker_worker: Option<NodeId>,
+    ) -> Option<Vec<NodeId>> {
+        // An owner has the only copy of its parts until they are staged, so it must not be about to leave.
+        let metadata = self.gateway.newest_metadata();
+        nodes.retain(|node| metadata.nodes.get(node).is_some_and(|member| member.state == NodeState::Active));
+        if nodes.len() < 2 {
+            return None;
+        }
+        // A job of unknown size counts as large, because too few owners could run out of memory.
+        let stored_bytes = self.gateway.stored_bytes(Deadline::after(SIZE_TIMEOUT)).await.unwrap_or(u64::MAX);
+        if stored_bytes < MIN_SPREAD_BYTES {
+            return None;
+        }
+        let owners = ItemWorkload { stored_bytes, nodes: &nodes, holders, ranker_worker }.assign_owners()?;
+        tracing::info!(job = self.job.id, stored_bytes, ?ranker_worker, ?owners, "assigned a job's items to nodes");
+        Some(owners)
     }
 
     fn alive_nodes(&self) -> Vec<NodeId> {
@@ -106,7 +169,7 @@ impl InputPlanner<'_> {
 
     /// Takes over an earlier attempt's snapshot, using for each shard the position that most nodes have pinned. Returns
     /// `None` if some shard is no longer pinned anywhere.
-    async fn reuse_earlier_snapshot(&self) -> Option<SnapshotHolders> {
+    async fn reuse_earlier_snapshot(&self) -> Option<PinnedSnapshot> {
         // The number of nodes that have pinned each log index of each shard.
         let mut pin_counts: BTreeMap<ShardId, BTreeMap<u64, usize>> = BTreeMap::new();
         let request = ShardRequest::ListPinnedShards { job: self.job.id };
@@ -125,14 +188,14 @@ impl InputPlanner<'_> {
                 snapshot.insert(shard, ShardHolders { position: LogPosition { shard, index }, nodes: Vec::new() });
             }
         }
-        let holders = self.pin_on_replicas(&snapshot).await;
+        let pinned = self.pin_on_replicas(&snapshot).await;
         let is_complete = self
             .gateway
             .collection()
             .shards
             .keys()
-            .all(|id| holders.get(id).is_some_and(|shard| !shard.nodes.is_empty()));
-        is_complete.then_some(holders)
+            .all(|id| pinned.holders.get(id).is_some_and(|shard| !shard.nodes.is_empty()));
+        is_complete.then_some(pinned)
     }
 
     /// Asks every alive node to snapshot the shards that it leads, and repeats until one round covers all shards.
@@ -171,7 +234,7 @@ impl InputPlanner<'_> {
 
     /// Asks every alive node to pin its replicas at the snapshot's positions. Returns `snapshot` with the nodes that
     /// did so added as holders.
-    async fn pin_on_replicas(&self, snapshot: &SnapshotHolders) -> SnapshotHolders {
+    async fn pin_on_replicas(&self, snapshot: &SnapshotHolders) -> PinnedSnapshot {
         let request = ShardRequest::PinTrainingSnapshot {
             job: self.job.id,
             epoch: self.job.epoch,
@@ -179,7 +242,9 @@ impl InputPlanner<'_> {
             schema: self.schema.clone(),
         };
         let mut holders = snapshot.clone();
+        let mut responders = Vec::new();
         for (node, positions) in self.broadcast(&request, 2 * MAX_REPLICA_LAG).await {
+            responders.push(node);
             for position in positions {
                 if let Some(shard) = holders.get_mut(&position.shard)
                     && shard.position == position
@@ -189,27 +254,27 @@ impl InputPlanner<'_> {
                 }
             }
         }
-        holders
+        PinnedSnapshot { holders, responders }
     }
 
-    /// Sends `request` to every alive node and returns the positions that each has pinned. A node that fails has none.
+    /// Sends `request` to every alive node and returns those that responded, with the positions that each has pinned.
     async fn broadcast(&self, request: &ShardRequest, timeout: Duration) -> Vec<(NodeId, Vec<LogPosition>)> {
         let body = request.encode();
         let calls = self.alive_nodes().into_iter().map(|node| {
             let call = self.peer_client.call(node, ServiceId::Shard, body.clone(), Deadline::after(timeout));
-            async move { (node, decode_pinned_positions(node, call.await)) }
+            async move { decode_pinned_positions(node, call.await).map(|positions| (node, positions)) }
         });
-        join_all(calls).await
+        join_all(calls).await.into_iter().flatten().collect()
     }
 }
 
-fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Vec<LogPosition> {
+fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Option<Vec<LogPosition>> {
     match response.and_then(|bytes| ShardResponse::decode(&bytes)) {
-        Ok(ShardResponse::SnapshotPositions(positions)) => positions,
-        Ok(_) => Vec::new(),
+        Ok(ShardResponse::SnapshotPositions(positions)) => Some(positions),
+        Ok(_) => None,
         Err(error) => {
             tracing::debug!(%node, %error, "a node could not pin the training snapshot");
-            Vec::new()
+            None
         }
     }
 }
@@ -229,6 +294,7 @@ struct WorkerAssigner<'a> {
 struct KeyspaceAssignment {
     workers: Vec<u64>,
     checkpoint_replicas: Vec<u64>,
+    holders: Vec<Vec<NodeId>>,
 }
 
 /// The nodes chosen for one shard.
@@ -254,6 +320,7 @@ impl WorkerAssigner<'_> {
             chosen.insert(shard.id, nodes);
             self.worker_counts.add(nodes.worker.0);
             self.checkpoint_counts.add(nodes.checkpoint_replica.0);
+            assignment.holders.push(self.holders[&shard.id].nodes.clone());
             assignment.workers.push(nodes.worker.0);
             assignment.checkpoint_replicas.push(nodes.checkpoint_replica.0);
         }

@@ -2,6 +2,7 @@
 //! results to the coordinator.
 
 use super::input_planner::InputPlanner;
+use super::item_copies::copy_items_to_owners;
 use super::snapshot::TrainingSnapshots;
 use super::transport::RpcWorkerTransport;
 use super::variants::VariantDistributor;
@@ -254,8 +255,11 @@ impl JobRunner {
 
         let gateway = self.gateway.in_collection(attempt.collection)?;
         let schema = job_schema(&gateway.collection(), job)?;
-        let planner = InputPlanner { peer_client: &*self.peer_client, gateway: &gateway, job, schema };
+        let algorithm_name = job.settings.algorithm.name.as_str();
+        let has_ranker = self.algorithms.iter().any(|known| known.name() == algorithm_name && known.model_count() > 1);
+        let planner = InputPlanner { peer_client: &*self.peer_client, gateway: &gateway, job, has_ranker, schema };
         let input = planner.plan_input().await?;
+        copy_items_to_owners(&*self.peer_client, job, &input.missing_items).await?;
         let product_attribute = planner.schema.product_attribute.as_deref();
         if let Some(attribute) = product_attribute {
             let distributor = VariantDistributor {
@@ -263,6 +267,7 @@ impl JobRunner {
                 hasher: self.hasher,
                 job,
                 assignment: &input.assignment,
+                item_sources: &input.item_sources,
                 attribute,
             };
             distributor.run().await?;

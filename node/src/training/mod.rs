@@ -7,6 +7,7 @@
 //! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
+//! | [`item_copies`] | copies items to the owners that have no replica of them |
 //! | [`products`] | turns the variants in that input into products |
 //! | `variants` | tells every worker the products of the variants |
 //! | [`live_recommender`] | lets the worker query the live version |
@@ -22,6 +23,7 @@ pub mod cpu_monitor;
 pub mod input;
 mod input_planner;
 pub mod item_cache;
+pub mod item_copies;
 pub mod job_runner;
 pub mod live_recommender;
 pub mod memory_monitor;

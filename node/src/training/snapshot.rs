@@ -7,10 +7,11 @@
 
 use super::products::TrainingProducts;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::products::TrainingVariants;
 use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_shard::view::StateView;
+use docent_shard::view::{InMemoryView, StateView};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
@@ -53,6 +54,25 @@ impl PinnedShard {
 /// The pinned shards that one attempt reads on this node.
 pub type PinnedShards = BTreeMap<ShardId, PinnedShard>;
 
+/// The items that one attempt has copied to this node, by virtual worker.
+pub(super) type CopiedItems = BTreeMap<u16, Arc<dyn StateView>>;
+
+pub(super) fn virtual_worker_slots(virtual_worker: u16) -> SlotRange {
+    let first = virtual_worker * SLOTS_PER_VIRTUAL_WORKER;
+    SlotRange { first, end: first + SLOTS_PER_VIRTUAL_WORKER }
+}
+
+/// Returns the pinned shard that contains a virtual worker's slots, or `NotFound`.
+pub(super) fn pinned_shard_for(shards: &PinnedShards, keyspace: Keyspace, slots: SlotRange) -> Result<&PinnedShard> {
+    for (shard_id, shard) in shards {
+        if shard_id.keyspace == keyspace && shard.slots.overlaps(slots) {
+            return Ok(shard);
+        }
+    }
+    let message = format!("this node has no training snapshot of the {keyspace:?} slots from {} on", slots.first);
+    Err(Error::new(ErrorKind::NotFound, message))
+}
+
 /// The attempt on whose behalf shards are pinned.
 pub struct AttemptSpec {
     pub collection: CollectionId,
@@ -72,6 +92,8 @@ struct JobSnapshot {
     pinned_shards: PinnedShards,
     /// What the newest attempt's driver has sent about products.
     products: Arc<TrainingProducts>,
+    /// A later attempt may have another snapshot, so it starts without these.
+    copied_items: CopiedItems,
 }
 
 /// The pins of running jobs, by job id. They belong to a job's newest attempt, which may have taken them over from an
@@ -159,6 +181,7 @@ impl TrainingSnapshots {
             schema: schema.clone(),
             pinned_shards: PinnedShards::new(),
             products: Arc::default(),
+            copied_items: CopiedItems::new(),
         });
         if snapshot.job_epoch > job_epoch {
             return Err(Error::new(
@@ -168,6 +191,7 @@ impl TrainingSnapshots {
         }
         if snapshot.job_epoch < job_epoch {
             snapshot.products = Arc::default();
+            snapshot.copied_items.clear();
         }
         snapshot.job_epoch = job_epoch;
         snapshot.schema = schema;
@@ -203,6 +227,18 @@ impl TrainingSnapshots {
             if let Some(attribute) = &snapshot.schema.product_attribute {
                 Arc::make_mut(&mut snapshot.products).add(variants, attribute);
             }
+        })
+    }
+
+    /// Returns the items that an attempt has copied to this node. Fails like [`Self::get`].
+    pub(super) fn copied_items(&self, job_id: u64, job_epoch: u64) -> Result<CopiedItems> {
+        self.with_attempt(job_id, job_epoch, |snapshot| snapshot.copied_items.clone())
+    }
+
+    /// Adds a complete copy of a virtual worker's items to an attempt's snapshot. Fails like [`Self::get`].
+    pub fn add_copied_items(&self, job_id: u64, job_epoch: u64, virtual_worker: u16, copy: InMemoryView) -> Result<()> {
+        self.with_attempt(job_id, job_epoch, |snapshot| {
+            snapshot.copied_items.insert(virtual_worker, Arc::new(copy));
         })
     }
 

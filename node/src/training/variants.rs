@@ -75,6 +75,8 @@ pub(super) struct VariantDistributor<'a> {
     pub(super) hasher: SlotHasher,
     pub(super) job: &'a TrainingJob,
     pub(super) assignment: &'a WorkerAssignment,
+    /// For each item virtual worker, a node that has pinned its items.
+    pub(super) item_sources: &'a [u64],
     pub(super) attribute: &'a str,
 }
 
@@ -85,8 +87,8 @@ impl VariantDistributor<'_> {
         let mut from = TrainingItemPosition { slot: Slot(0), offset: 0 };
         while from.slot.0 < SLOTS {
             let request = ShardRequest::ReadTrainingVariants { job: self.job.id, epoch: self.job.epoch, from };
-            let ShardResponse::TrainingVariants(page, next_page) = self.call(self.owner(from.slot), request).await?
-            else {
+            let source = self.item_sources[usize::from(from.slot.0 / SLOTS_PER_VIRTUAL_WORKER)];
+            let ShardResponse::TrainingVariants(page, next_page) = self.call(source, request).await? else {
                 return Err(Error::new(ErrorKind::Internal, "a worker did not return the variants of its items"));
             };
             if !page.is_empty() {

@@ -11,6 +11,7 @@ mod data_dir_search;
 mod digest;
 mod disk_monitor;
 mod huge_pages;
+mod item_copies;
 mod job_runner;
 mod local_collection;
 mod membership_reconciler;

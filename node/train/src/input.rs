@@ -144,7 +144,7 @@ pub trait UserInput: Send + Sync {
     fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError>;
 }
 
-/// Item metadata from this node's replicas of item shards. Called on the worker's compute threads; may block.
+/// The metadata of the items that this node owns. Called on the worker's compute threads; may block.
 pub trait ItemInput: Send + Sync {
     /// Returns all items of a virtual worker, in any order. An item that is missing here is trained without categories.
     ///

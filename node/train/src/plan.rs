@@ -15,8 +15,8 @@ pub const EVALUATION_RUN: u8 = 0;
 /// In a job with one model, the run that trains on all data.
 pub const FINAL_RUN: u8 = 1;
 
-/// Maps each virtual worker to the node that runs it. To minimize traffic, a node is assigned data of which it has a
-/// replica. The assignment never affects the trained model.
+/// Maps each virtual worker to the node that runs it. A node is assigned only users of which it has a replica, but any
+/// items. The assignment never affects the trained model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerAssignment {
     /// Node id of each of the 64 user virtual workers.
@@ -74,6 +74,12 @@ impl WorkerAssignment {
     #[must_use]
     pub fn item_nodes(&self) -> Vec<u64> {
         self.items.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns the worker that fits the ranker, if the algorithm has one. It need not own any items.
+    #[must_use]
+    pub fn ranker_worker(&self) -> u64 {
+        self.users[0]
     }
 
     /// Returns the virtual workers that `table` assigns to `node`, in ascending order.

@@ -214,6 +214,16 @@ pub enum ShardRequest {
     ListShardRevisions,
     /// Reads the size of a shard's records; leader only.
     GetStoredBytes { shard: ShardId },
+    /// Tells a worker of one attempt to copy the items of a virtual worker from `source`, which has pinned them.
+    CopyTrainingItems { job: u64, epoch: u64, virtual_worker: u16, source: NodeId },
+    /// Reads a page of a virtual worker's items in the training snapshot of one attempt; a node that has pinned them.
+    ReadTrainingItems {
+        job: u64,
+        epoch: u64,
+        virtual_worker: u16,
+        /// The last key of the previous page, or empty for the first page.
+        after: Vec<u8>,
+    },
 }
 
 impl ShardRequest {
@@ -535,6 +545,10 @@ pub enum ShardResponse {
     ShardRevisions(Vec<(ShardId, u64)>),
     /// Reply to `GetStoredBytes`.
     StoredBytes(u64),
+    /// Reply to `CopyTrainingItems`.
+    CopiedTrainingItems,
+    /// Reply to `ReadTrainingItems`, with stored keys and values. It is empty after the last page.
+    TrainingItems(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -1,8 +1,8 @@
 //! Attempts that fail midway, and later attempts that resume from their checkpoints.
 use crate::{
     fixture::{
-        PLANS, TestDataset, TrainingFixture, blend_plan, hybrid_plan, phase, random_assignment, train_on_one_node,
-        with_checkpoints,
+        PLANS, TestDataset, TrainingFixture, blend_plan, hybrid_plan, phase, random_assignment, rounded_plan,
+        softmax_plan, train_on_one_node, with_checkpoints,
     },
     hashes, with_evaluation,
 };
@@ -129,6 +129,19 @@ async fn a_new_attempt_resumes_at_the_step_where_a_worker_died() {
                 assert_eq!(checkpoints.len(), 0, "a finished job's checkpoints are deleted");
             }
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_that_have_only_users_or_only_items_resume_from_a_checkpoint() {
+    let data = TestDataset::planted(150, 60);
+    let plans: [fn(WorkerAssignment) -> JobPlan; 2] = [rounded_plan, softmax_plan];
+    for plan in plans {
+        let expected = train_on_one_node(&data, plan).await;
+        let job = InterruptedJob::run(&data, plan, |_, step| step == 4).await;
+        let outcome = job.resume(|_| plan(WorkerAssignment { users: vec![1; 64], items: vec![2; 64] })).await;
+        assert_same_result(&expected, &outcome);
+        assert_eq!(job.resumed_at(FINAL_RUN), Some(4));
     }
 }
 

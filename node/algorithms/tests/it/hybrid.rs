@@ -48,11 +48,10 @@ async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     assert!(one.metrics["replay.ndcg@20"] > 2.0 * one.metrics["replay.baseline.ndcg@20"], "{:?}", one.metrics);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "cold-start users are in the published model");
-    let many = TrainingFixture::healthy(3, &data)
-        .with_duplicate_requests()
-        .run(time_split_plan(random_assignment(3, 1)))
-        .await
-        .unwrap();
+    // Node 3 fits the ranker and owns no items, and node 2 has no users.
+    let assignment = WorkerAssignment { users: [3, 1].repeat(32), ..random_assignment(2, 1) };
+    let many =
+        TrainingFixture::healthy(3, &data).with_duplicate_requests().run(time_split_plan(assignment)).await.unwrap();
     assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 }
 
@@ -142,7 +141,7 @@ fn time_split_plan(assignment: WorkerAssignment) -> JobPlan {
     plan
 }
 
-/// Trains and publishes the evaluated model, and captures the examples just before the chief worker pulls them.
+/// Trains and publishes the evaluated model, and captures the examples just before the ranker worker pulls them.
 async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture, JobResult, Vec<ReplayedUser>) {
     let cluster = TrainingFixture::healthy(1, data);
     let captured = Arc::new(Mutex::new(Vec::new()));

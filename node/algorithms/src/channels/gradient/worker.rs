@@ -283,6 +283,10 @@ impl WorkerTrainer for GradientWorker {
         states: VirtualWorkerStates,
         _: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
+        // A worker that has only users has no state.
+        if states.is_empty() {
+            return Ok(PartialSums::new());
+        }
         let dim = self.dim();
         let items = self.session.items()?;
         let values = concat_states(&states, &items.virtual_workers, dim + 1)?;

@@ -254,13 +254,18 @@ impl WorkerTrainer for IalsWorker {
         _: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
         let dim = self.dim();
-        let user_side = self.session.users()?;
-        let item_side = self.session.items()?;
+        // A worker may have only users or only items.
+        let user_side = if users.is_empty() { None } else { Some(self.session.users()?) };
+        let item_side = if items.is_empty() { None } else { Some(self.session.items()?) };
         let kernel = self.session.kernel();
         let threads = self.session.threads();
         let popularity_exponent = self.run.popularity_exponent;
         let work = move || {
-            let users = concat_states(&users, user_side.virtual_workers(), dim)?;
+            let users = match user_side {
+                Some(user_side) => concat_states(&users, user_side.virtual_workers(), dim)?,
+                None => Vec::new(),
+            };
+            let Some(item_side) = item_side else { return Ok((users, Vec::new(), PartialSums::new())) };
             let items = concat_states(&items, item_side.virtual_workers(), dim)?;
             let sums = partial_sums(kernel, threads, dim, &*item_side, &items, popularity_exponent, &[]);
             Ok::<_, TrainError>((users, items, sums))

@@ -258,9 +258,17 @@ async fn call_chief<M: AlgorithmMessage>(
     key: SessionKey,
     request: CompositeRequest,
 ) -> Result<M, TrainError> {
-    let chief = chief_worker(&job.plan.assignment);
-    let response = job.broadcast_and_decode(&[chief], &request.to_request(key)).await?.pop();
-    response.map(|(_, message)| message).ok_or_else(|| unexpected_response(chief))
+    call_worker(job, chief_worker(&job.plan.assignment), key, request).await
+}
+
+async fn call_worker<M: AlgorithmMessage>(
+    job: &JobContext<'_>,
+    node: u64,
+    key: SessionKey,
+    request: CompositeRequest,
+) -> Result<M, TrainError> {
+    let response = job.broadcast_and_decode(&[node], &request.to_request(key)).await?.pop();
+    response.map(|(_, message)| message).ok_or_else(|| unexpected_response(node))
 }
 
 /// Fits the ranker and evaluates the version. The ranker and the metrics are stored in the job's evaluation results.
@@ -283,7 +291,8 @@ async fn fit_and_evaluate(
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
     let span = PhaseProgressRange { phase: TrainingPhase::FitRanker, shares: 0.25..0.8 };
     job.exchange_with_progress(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key), span).await?;
-    let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
+    let ranker_worker = job.plan.assignment.ranker_worker();
+    let fitted: FittedRanker = call_worker(job, ranker_worker, key, CompositeRequest::FitRanker).await?;
     job.report_step_share(TrainingPhase::FitRanker, 1.0, None);
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);

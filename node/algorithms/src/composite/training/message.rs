@@ -37,7 +37,7 @@ pub enum CompositeRequest {
         /// The number of items in each virtual worker.
         item_counts: Vec<u32>,
     },
-    /// Asks the chief worker to fit the ranker. The response is the fitted ranker.
+    /// Asks the ranker worker to fit the ranker. The response is the fitted ranker.
     FitRanker,
     /// Gives a user worker the rankers with which to evaluate each half of its users.
     SetRankers([ModelRanker; 2]),
@@ -114,7 +114,7 @@ pub enum CompositeBlob {
     /// Built on request in an incremental job: the global section of the parent's sequence model. It is empty if the
     /// parent has none.
     ParentSequenceGlobal,
-    /// Served by the chief worker once it has fitted the ranker: where exported examples are split.
+    /// Served by the ranker worker once it has fitted the ranker: where exported examples are split.
     SplitBoundaries,
     /// Served by the chief worker: the ids of the ancillary items, whether found or declared.
     AncillaryItems,
@@ -132,7 +132,8 @@ impl AlgorithmMessage for StatisticsReport {
     const KIND: &'static str = "statistics report";
 }
 
-/// Returns the worker that runs the steps that are not distributed. Any worker would produce the same bytes.
+/// Returns the worker that runs the steps that are not distributed, except for fitting the ranker. Any worker
+/// would produce the same bytes.
 pub(super) fn chief_worker(assignment: &WorkerAssignment) -> u64 {
     assignment.items[0]
 }

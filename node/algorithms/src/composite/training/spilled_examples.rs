@@ -1,7 +1,7 @@
 //! Keeps the features of the ranker's examples in scratch files while the ranker is fitted (decision 0120).
 //!
-//! The chief worker holds the examples of all workers, and they would be the largest allocation of a small job. The fit
-//! reads one example at a time.
+//! The ranker worker holds the examples of all workers, and they would be the largest allocation of a small job. The
+//! fit reads one example at a time.
 
 use crate::ranker::ReplayedUser;
 use crc32c::crc32c;

@@ -539,8 +539,8 @@ impl CompositeWorker {
 
     /// Hands the pages of examples to the node's worker, which outlives this session.
     async fn keep_examples(&self, has_sequence_model: bool) -> Result<(), TrainError> {
-        let chief = chief_worker(&self.session.request.assignment);
-        let boundaries = self.pull(chief, CompositeBlob::SplitBoundaries).await?;
+        let ranker_worker = self.session.request.assignment.ranker_worker();
+        let boundaries = self.pull(ranker_worker, CompositeBlob::SplitBoundaries).await?;
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let pages = self.results.lock().example_pages.clone();
         let uses_imported_vectors = self.do_vectors_predate_holdout();

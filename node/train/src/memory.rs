@@ -16,6 +16,15 @@ const BYTES_PER_TIMELINE_POSITIVE: u64 = 32;
 const BYTES_PER_OWNED_POSITIVE: u64 = 24;
 /// An item's key, id and row indexes, on each worker that references it and again on its owner.
 const BYTES_PER_ITEM_KEY: u64 = 80;
+/// A block takes at most one part in this many of a job's budget.
+const BLOCKS_PER_BUDGET: u64 = 8;
+/// The size of a block under a large budget, or under none.
+const MAX_BLOCK_BYTES: u64 = 1 << 30;
+
+/// Returns the memory for one block of a computation that can be divided without changing its result.
+pub(crate) fn max_block_bytes(budget: Option<MemoryBudget>) -> u64 {
+    budget.map_or(MAX_BLOCK_BYTES, |budget| (budget.bytes / BLOCKS_PER_BUDGET).min(MAX_BLOCK_BYTES))
+}
 
 /// The memory that one job may add to a node.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -45,6 +54,8 @@ pub struct WorkerShare {
     pub referencing_users: u64,
     /// The number of items on all workers, extrapolated from this one.
     pub total_items: u64,
+    /// See [`crate::worker::TrainingSession::max_block_bytes`].
+    pub max_block_bytes: u64,
 }
 
 impl WorkerShare {

@@ -292,7 +292,7 @@ async fn requests_out_of_order_or_out_of_range_are_rejected() {
         (ials::IalsBlob::Table { version: 0 }.into(), u64::MAX),
         (BlobId::ReferencedItems { virtual_worker: 64 }, 0),
         (BlobId::RowIndexes { reader: 77 }, 0),
-        (ials::IalsBlob::Rows { side: MatrixSide::Items, version: 0, reader: 77 }.into(), 0),
+        (ials::IalsBlob::Rows { side: MatrixSide::Items, version: 0, reader: 77, selection: None }.into(), 0),
         (BlobId::Summary, 0),
         (BlobId::PositiveCounts, u64::MAX),
         (BlobId::ExposureCounts, 0),

@@ -62,6 +62,23 @@ async fn each_remedy_that_the_error_names_makes_a_job_fit() {
 }
 
 #[tokio::test]
+async fn an_ials_owner_with_little_memory_solves_in_blocks_and_gets_the_same_bytes() {
+    let data = TestDataset::planted(400, 120);
+    for precision in ["dim=128 row_precision=f32", "dim=256 row_precision=bf16"] {
+        let assignment = WorkerAssignment { users: [2, 1, 3, 2].repeat(16), items: vec![1; 64] };
+        let plan = with_settings(plan(assignment), &format!("{precision} epochs=2 popularity_exponent=0.25"));
+        let at_once = TrainingFixture::healthy(3, &data).run(plan.clone()).await.unwrap();
+
+        // A block has room for 244 of the 400 users.
+        let cluster = TrainingFixture::healthy(3, &data);
+        cluster.limit_memory(1, 1_000_000);
+        let in_blocks = cluster.run(plan).await.unwrap();
+        assert!(in_blocks.bytes_pulled > at_once.bytes_pulled, "some users are in several blocks");
+        assert_eq!(crate::hashes(&in_blocks), crate::hashes(&at_once));
+    }
+}
+
+#[tokio::test]
 async fn an_aborted_job_fails_with_the_reason_in_every_attempt_and_the_next_job_succeeds() {
     let cluster = TrainingFixture::healthy(2, &TestDataset::planted(200, 60));
     let plan = plan(random_assignment(2, 1));

@@ -2,7 +2,7 @@
 use super::{WorkerContext, session::TrainingSession};
 use crate::{
     TrainError, UserHistory, VIRTUAL_WORKERS,
-    memory::{MemoryBudget, MemoryCheck, WorkerShare},
+    memory::{MemoryBudget, MemoryCheck, WorkerShare, max_block_bytes},
     shuffle::ItemSide,
     user_side::UserSide,
 };
@@ -78,6 +78,12 @@ impl LoadingCheck {
 }
 
 impl TrainingSession {
+    /// Returns the memory for one block of a computation that can be divided. It differs between nodes and over time,
+    /// so it must not affect the model.
+    pub fn max_block_bytes(&self) -> u64 {
+        max_block_bytes(self.context.update_job_budget(self.request.key.job))
+    }
+
     /// Checks memory that does not follow from the events: `job_bytes` on this worker, and later this node's share of
     /// `index_bytes`, the size of all shards' indexes. `purpose` and `advice` complete the error message.
     pub fn check_memory(
@@ -103,7 +109,7 @@ impl TrainingSession {
         let side = users.as_ref().map(|users| &users.side);
         let has_timelines = side.is_some_and(|side| !side.timelines.users.is_empty());
         let Some(check) = self.context.memory_check(self.request.key.job, has_timelines) else { return Ok(()) };
-        let share = worker_share(side, items);
+        let share = WorkerShare { max_block_bytes: max_block_bytes(Some(check.budget)), ..worker_share(side, items) };
         let estimate = self.algorithm.estimate_memory(&self.request.algorithm, &share)?;
         check.check_model(&share, estimate, self.request.hold_out.is_some())
     }

@@ -8,12 +8,14 @@
 //! 1. The driver broadcasts the item Gramian. Each user worker pulls the rows of its referenced items, updates its user
 //!    rows, and returns its share of the user Gramian.
 //! 2. The driver broadcasts the user Gramian. Each owner pulls the rows of the users that reference its items, updates
-//!    its item rows, and returns its share of the item Gramian.
+//!    its item rows, and returns its share of the item Gramian. If those users are too many, it does so for one block
+//!    of items after another.
 //!
 //! The Gramian accounts for all unobserved pairs, so a worker only needs the rows that its positives refer to. Only the
 //! item rows and the item Gramian are published. Serving recomputes a user's row from them by fold-in.
 mod data_defaults;
 mod driver;
+mod item_block;
 mod panel;
 mod precision;
 mod worker;
@@ -188,13 +190,12 @@ impl TrainableAlgorithm for IalsAlgorithm {
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
         // A half pass holds this worker's rows of one side twice, old and new, and the other side's rows that it pulls.
         // Those have 16 bits by default.
-        let pulled_rows = share.referenced_items.max(share.referencing_users) / 2;
+        let dim = VectorOptions::read(settings)?.dim;
+        let most_liked = share.owned_item_positives.iter().copied().max().unwrap_or(0);
+        let block_users = (share.max_block_bytes / (2 * u64::from(dim))).max(u64::from(most_liked));
+        let pulled_rows = share.referenced_items.max(share.referencing_users.min(block_users)) / 2;
         let own_rows = share.users + share.owned_items();
-        Ok(estimate_vector_memory(
-            VectorOptions::read(settings)?.dim,
-            share,
-            own_rows + share.users.max(share.owned_items()) + pulled_rows,
-        ))
+        Ok(estimate_vector_memory(dim, share, own_rows + share.users.max(share.owned_items()) + pulled_rows))
     }
 
     fn checkpointed_sides(&self, _: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -11,14 +11,52 @@ use docent_train::message::MatrixSide;
 use docent_train::worker::unknown_worker;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use zerocopy::IntoBytes;
 
-/// The rows that one worker contributes to a panel.
+/// The number of rows that one request may select, which bounds its size.
+const MAX_SELECTED_ROWS: usize = 1 << 15;
+
+/// Rows that one worker contributes to a panel.
 pub(super) struct PanelSource {
     pub(super) node: u64,
     /// The rows' positions in the panel, in the order in which the worker sends them.
     pub(super) row_indexes: PanelIndexes,
+    /// See [`IalsBlob::Rows`].
+    pub(super) selection: Option<Vec<u32>>,
+}
+
+impl PanelSource {
+    /// Returns the sources of a panel of all users of an owner, who has `row_counts` of them on each worker.
+    pub(super) fn for_all_users(row_counts: &BTreeMap<u64, usize>) -> Vec<PanelSource> {
+        let mut sources = Vec::with_capacity(row_counts.len());
+        let mut first = 0;
+        for (&node, &count) in row_counts {
+            sources.push(PanelSource { node, row_indexes: PanelIndexes::Contiguous { first, count }, selection: None });
+            first += count;
+        }
+        sources
+    }
+
+    /// Returns the sources of a panel of some users. `columns` has their ascending positions in the panel of all users.
+    pub(super) fn for_some_users(row_counts: &BTreeMap<u64, usize>, columns: &[u32]) -> Vec<PanelSource> {
+        let mut sources = Vec::new();
+        let mut first: usize = 0;
+        let mut first_column: usize = 0;
+        for (&node, &count) in row_counts {
+            let end = columns.partition_point(|column| (*column as usize) < first_column + count);
+            let on_node = &columns[first..end];
+            for chunk in on_node.chunks(MAX_SELECTED_ROWS) {
+                let selection = chunk.iter().map(|column| *column - first_column as u32).collect();
+                let row_indexes = PanelIndexes::Contiguous { first, count: chunk.len() };
+                sources.push(PanelSource { node, row_indexes, selection: Some(selection) });
+                first += chunk.len();
+            }
+            first_column += count;
+        }
+        sources
+    }
 }
 
 /// A list of row positions in a panel.
@@ -48,7 +86,7 @@ pub(super) struct RowPanel {
     /// The rows in their wire format. The buffer is reused, so it may be longer than `count` rows.
     buffer: Vec<u32>,
     count: usize,
-    local: Option<LocalRows>,
+    local: Vec<LocalRows>,
 }
 
 /// The rows that this worker contributes to its own panel.
@@ -62,17 +100,18 @@ struct LocalRows {
 impl RowPanel {
     /// Copies the local rows into the panel. This can move tens of megabytes, so it must not run on the async runtime.
     pub(super) fn finish(&mut self, precision: RowPrecision, dim: usize) -> Result<(), TrainError> {
-        let Some(LocalRows { rows, list, row_indexes }) = self.local.take() else { return Ok(()) };
         let row_bytes = precision.words(dim) * size_of::<u32>();
-        if list.len() != row_indexes.len() {
-            return Err(TrainError::Internal("the local rows do not match their panel positions".to_owned()));
-        }
-        for (index, source) in list.iter().enumerate() {
-            let destination =
-                row_indexes.get(index).and_then(|position| row_bytes_mut(&mut self.buffer, position, row_bytes));
-            let destination =
-                destination.ok_or_else(|| TrainError::Internal("a row is outside the panel".to_owned()))?;
-            precision.pack_row(row(&rows, *source, dim), destination);
+        for LocalRows { rows, list, row_indexes } in std::mem::take(&mut self.local) {
+            if list.len() != row_indexes.len() {
+                return Err(TrainError::Internal("the local rows do not match their panel positions".to_owned()));
+            }
+            for (index, source) in list.iter().enumerate() {
+                let destination =
+                    row_indexes.get(index).and_then(|position| row_bytes_mut(&mut self.buffer, position, row_bytes));
+                let destination =
+                    destination.ok_or_else(|| TrainError::Internal("a row is outside the panel".to_owned()))?;
+                precision.pack_row(row(&rows, *source, dim), destination);
+            }
         }
         Ok(())
     }
@@ -111,20 +150,37 @@ impl IalsWorker {
         let node = self.session.node();
         let dim = self.dim();
         buffer.resize(buffer.len().max(count * self.run.precision.words(dim)), 0);
-        let (local, remote): (Vec<PanelSource>, Vec<PanelSource>) =
-            sources.into_iter().partition(|source| source.node == node);
-        let local = match local.into_iter().next() {
-            None => None,
-            Some(PanelSource { row_indexes, .. }) => {
-                Some(LocalRows { rows: self.rows(side, version)?, list: self.sent_rows(side, node)?, row_indexes })
+        let mut local = Vec::new();
+        let mut remote: BTreeMap<u64, Vec<PanelSource>> = BTreeMap::new();
+        for source in sources {
+            if source.node == node {
+                let list = self.sent_rows(side, node, source.selection.as_deref())?;
+                local.push(LocalRows { rows: self.rows(side, version)?, list, row_indexes: source.row_indexes });
+            } else {
+                remote.entry(source.node).or_default().push(source);
             }
-        };
+        }
 
         // This task polls all pulls, so the lock is never contended.
         let buffer = Mutex::new(buffer);
-        let blob = IalsBlob::Rows { side, version, reader: node };
-        try_join_all(remote.iter().map(|source| self.pull_into(source, blob, dim, &buffer))).await?;
+        try_join_all(remote.into_values().map(|sources| self.pull_in_turn(side, version, sources, &buffer))).await?;
         Ok(RowPanel { buffer: buffer.into_inner(), count, local })
+    }
+
+    /// Pulls the sources of one worker, with one stream at a time.
+    async fn pull_in_turn(
+        &self,
+        side: MatrixSide,
+        version: u32,
+        sources: Vec<PanelSource>,
+        buffer: &Mutex<Vec<u32>>,
+    ) -> Result<(), TrainError> {
+        for mut source in sources {
+            let blob =
+                IalsBlob::Rows { side, version, reader: self.session.node(), selection: source.selection.take() };
+            self.pull_into(&source, blob, self.dim(), buffer).await?;
+        }
+        Ok(())
     }
 
     /// Streams one worker's rows into their positions in `buffer`.
@@ -152,12 +208,20 @@ impl IalsWorker {
     }
 
     /// Returns the indexes of the rows of `side` that this worker sends to `reader`, in order. An item that is not in
-    /// the model has an index past the last row.
-    pub(super) fn sent_rows(&self, side: MatrixSide, reader: u64) -> Result<Arc<Vec<u32>>, TrainError> {
+    /// the model has an index past the last row. [`IalsBlob::Rows`] describes `selection`.
+    pub(super) fn sent_rows(
+        &self,
+        side: MatrixSide,
+        reader: u64,
+        selection: Option<&[u32]>,
+    ) -> Result<Arc<Vec<u32>>, TrainError> {
         let list = match side {
             MatrixSide::Users => self.session.users()?.user_rows_by_owner.get(&reader).cloned(),
             MatrixSide::Items => self.session.items()?.row_indexes.get(&reader).cloned(),
         };
-        list.ok_or_else(|| unknown_worker(reader))
+        let list = list.ok_or_else(|| unknown_worker(reader))?;
+        let Some(selection) = selection else { return Ok(list) };
+        let selected: Option<Vec<u32>> = selection.iter().map(|index| list.get(*index as usize).copied()).collect();
+        selected.map(Arc::new).ok_or_else(|| TrainError::Invalid("a selected row is out of range".to_owned()))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     IalsRunSettings,
+    item_block::ItemBlock,
     panel::{self, PanelIndexes, PanelSource, RowPanel},
     precision::RowPrecision,
 };
@@ -54,7 +55,7 @@ impl AlgorithmMessage for IalsRequest {
 }
 
 /// The rows that workers pull from each other.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum IalsBlob {
     /// The rows of `side` at `version` that `reader` needs, in the order that both derived from the shuffle.
     Rows {
@@ -63,6 +64,8 @@ pub enum IalsBlob {
         version: u32,
         /// The node id of the worker that pulls the rows.
         reader: u64,
+        /// If set, only the rows at these positions of that order are sent.
+        selection: Option<Vec<u32>>,
     },
     /// All item rows of an owner, in row order, for the evaluation.
     Table {
@@ -109,9 +112,20 @@ enum SolverStart {
     Exact,
 }
 
-/// The input of a half pass: one side's positives and each virtual worker's range of rows.
+/// The rows that a half pass has solved.
+struct HalfPassOutput {
+    rows: Vec<f32>,
+    /// Each row's term of the objective. It is empty if the rows were solved exactly.
+    objectives: Vec<RowObjective>,
+}
+
+/// The input of a half pass: the positives of the rows to solve.
 trait HalfPassInput {
     fn adjacency(&self) -> &AdjacencyMatrix;
+}
+
+/// All of a worker's rows of one side, with each virtual worker's range of them.
+trait WorkerRows: HalfPassInput {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)];
 
     /// Returns the rows of a virtual worker, or `None` if it is not on this worker.
@@ -124,6 +138,9 @@ impl HalfPassInput for WorkerUsers {
     fn adjacency(&self) -> &AdjacencyMatrix {
         &self.side.adjacency
     }
+}
+
+impl WorkerRows for WorkerUsers {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)] {
         &self.side.virtual_workers
     }
@@ -133,8 +150,17 @@ impl HalfPassInput for ItemSide {
     fn adjacency(&self) -> &AdjacencyMatrix {
         &self.adjacency
     }
+}
+
+impl WorkerRows for ItemSide {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)] {
         &self.virtual_workers
+    }
+}
+
+impl HalfPassInput for ItemBlock {
+    fn adjacency(&self) -> &AdjacencyMatrix {
+        &self.adjacency
     }
 }
 
@@ -227,7 +253,9 @@ impl WorkerTrainer for IalsWorker {
 
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError> {
         match blob.decode()? {
-            IalsBlob::Rows { side, version, reader } => self.serve_rows(side, version, reader),
+            IalsBlob::Rows { side, version, reader, selection } => {
+                self.serve_rows(side, version, reader, selection.as_deref())
+            }
             IalsBlob::Table { version } => Ok(blob::rows_as_bytes(self.rows(MatrixSide::Items, version)?).into()),
         }
     }
@@ -345,7 +373,11 @@ impl IalsWorker {
         let sources = users
             .referenced_items_by_owner
             .iter()
-            .map(|(node, items)| PanelSource { node: *node, row_indexes: PanelIndexes::Listed(items.clone()) })
+            .map(|(node, items)| PanelSource {
+                node: *node,
+                row_indexes: PanelIndexes::Listed(items.clone()),
+                selection: None,
+            })
             .collect();
         let row_count = users.side.referenced_items.len();
         let panel = self.fetch_panel(MatrixSide::Items, step, sources, row_count, self.take_panel_buffer()).await?;
@@ -357,7 +389,8 @@ impl IalsWorker {
             0 => SolverStart::From(Arc::new(vec![0.0; users.side.adjacency.row_count() * self.dim()])),
             step => SolverStart::From(self.take_rows(MatrixSide::Users, step)?),
         };
-        let (rows, sums) = self.half_pass(users, panel, gramian, fixed_side_weight, MatrixSide::Users, start).await?;
+        let output = self.half_pass(users.clone(), panel, gramian, fixed_side_weight, MatrixSide::Users, start).await?;
+        let (rows, sums) = self.sum_rows(users, MatrixSide::Users, output).await?;
         self.state.lock().users = Some(SolvedRows { version: step + 1, values: Arc::new(rows) });
         Ok(self.session.summed_response(sums))
     }
@@ -370,18 +403,54 @@ impl IalsWorker {
         fixed_side_weight: f64,
     ) -> Result<TrainResponse, TrainError> {
         let items = self.session.items()?;
-        let mut sources = Vec::with_capacity(items.panel_row_counts.len());
-        let mut row_count = 0;
-        for (&node, &count) in &items.panel_row_counts {
-            sources.push(PanelSource { node, row_indexes: PanelIndexes::Contiguous { first: row_count, count } });
-            row_count += count;
-        }
-        let panel = self.fetch_panel(MatrixSide::Users, step + 1, sources, row_count, self.take_panel_buffer()).await?;
-
-        let start = SolverStart::From(self.take_rows(MatrixSide::Items, step)?);
-        let (rows, sums) = self.half_pass(items, panel, gramian, fixed_side_weight, MatrixSide::Items, start).await?;
+        let user_count: usize = items.panel_row_counts.values().sum();
+        let row_bytes = self.run.precision.words(self.dim()) * size_of::<u32>();
+        let max_users = self.session.max_block_bytes() as usize / row_bytes;
+        let output = if user_count > max_users {
+            self.solve_item_blocks(&items, step, &gramian, fixed_side_weight, max_users).await?
+        } else {
+            let sources = PanelSource::for_all_users(&items.panel_row_counts);
+            let panel =
+                self.fetch_panel(MatrixSide::Users, step + 1, sources, user_count, self.take_panel_buffer()).await?;
+            let start = SolverStart::From(self.take_rows(MatrixSide::Items, step)?);
+            self.half_pass(items.clone(), panel, gramian, fixed_side_weight, MatrixSide::Items, start).await?
+        };
+        let (rows, sums) = self.sum_rows(items, MatrixSide::Items, output).await?;
         self.state.lock().items = Some(SolvedRows { version: step + 1, values: Arc::new(rows) });
         Ok(self.session.summed_response(sums))
+    }
+
+    /// Solves the items in blocks of at most `max_users` users. The previous rows stay in the state, so that the driver
+    /// can repeat the request if the pull for a later block fails.
+    async fn solve_item_blocks(
+        &self,
+        items: &Arc<ItemSide>,
+        step: u32,
+        gramian: &[f64],
+        fixed_side_weight: f64,
+        max_users: usize,
+    ) -> Result<HalfPassOutput, TrainError> {
+        let dim = self.dim();
+        let previous = self.rows(MatrixSide::Items, step)?;
+        let mut output = HalfPassOutput { rows: Vec::with_capacity(previous.len()), objectives: Vec::new() };
+        let mut first_row: usize = 0;
+        while first_row < items.adjacency.row_count() {
+            let side = items.clone();
+            let block = self.session.compute(move || ItemBlock::new(&side.adjacency, first_row, max_users)).await?;
+            let end_row = first_row + block.adjacency.row_count();
+            let sources = PanelSource::for_some_users(&items.panel_row_counts, &block.columns);
+            let buffer = self.take_panel_buffer();
+            let panel = self.fetch_panel(MatrixSide::Users, step + 1, sources, block.columns.len(), buffer).await?;
+
+            let start = SolverStart::From(Arc::new(previous[first_row * dim..end_row * dim].to_vec()));
+            let solved = self
+                .half_pass(Arc::new(block), panel, gramian.to_vec(), fixed_side_weight, MatrixSide::Items, start)
+                .await?;
+            output.rows.extend(solved.rows);
+            output.objectives.extend(solved.objectives);
+            first_row = end_row;
+        }
+        Ok(output)
     }
 
     /// Removes the rows from the state so that they can be updated in place. No peer reads them any more at this point.
@@ -401,8 +470,7 @@ impl IalsWorker {
         std::mem::take(&mut self.state.lock().panel_buffer)
     }
 
-    /// Completes the panel and solves this worker's rows of `side`, on the compute thread. Returns the new rows and the
-    /// partial sums of their Gramian and loss.
+    /// Completes the panel and solves the rows of `data`, which belong to `side`, on the compute thread.
     async fn half_pass<T: HalfPassInput + Send + Sync + 'static>(
         &self,
         data: Arc<T>,
@@ -411,12 +479,12 @@ impl IalsWorker {
         fixed_side_weight: f64,
         side: MatrixSide,
         start: SolverStart,
-    ) -> Result<(Vec<f32>, PartialSums), TrainError> {
+    ) -> Result<HalfPassOutput, TrainError> {
         let kernel = self.session.kernel();
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
         let IalsRunSettings { settings, precision, .. } = self.run;
-        let popularity_exponent = if side == MatrixSide::Items { self.run.popularity_exponent } else { 0.0 };
+        let popularity_exponent = self.popularity_exponent(side);
         let work = move || {
             let dim = usize::from(settings.dim);
             let adjacency = data.adjacency();
@@ -440,19 +508,47 @@ impl IalsWorker {
                 precision.round(threads, &mut rows);
             }
 
-            let sums = partial_sums(kernel, threads, dim, &*data, &rows, popularity_exponent, &objectives);
-            Ok::<_, TrainError>((rows, sums, panel.into_buffer()))
+            Ok::<_, TrainError>((HalfPassOutput { rows, objectives }, panel.into_buffer()))
         };
-        let (rows, sums, panel_buffer) = self.session.compute(work).await??;
+        let (output, panel_buffer) = self.session.compute(work).await??;
         self.state.lock().panel_buffer = panel_buffer;
-        Ok((rows, sums))
+        Ok(output)
+    }
+
+    /// Returns this worker's new rows of `side` with the partial sums of their Gramian and loss.
+    async fn sum_rows<T: WorkerRows + Send + Sync + 'static>(
+        &self,
+        data: Arc<T>,
+        side: MatrixSide,
+        output: HalfPassOutput,
+    ) -> Result<(Vec<f32>, PartialSums), TrainError> {
+        let kernel = self.session.kernel();
+        let threads = self.session.threads();
+        let dim = self.dim();
+        let popularity_exponent = self.popularity_exponent(side);
+        let HalfPassOutput { rows, objectives } = output;
+        let work = move || {
+            let sums = partial_sums(kernel, threads, dim, &*data, &rows, popularity_exponent, &objectives);
+            (rows, sums)
+        };
+        self.session.compute(work).await
+    }
+
+    fn popularity_exponent(&self, side: MatrixSide) -> f32 {
+        if side == MatrixSide::Items { self.run.popularity_exponent } else { 0.0 }
     }
 
     /// Serves [`IalsBlob::Rows`].
-    pub(super) fn serve_rows(&self, side: MatrixSide, version: u32, reader: u64) -> Result<BlobContent, TrainError> {
+    pub(super) fn serve_rows(
+        &self,
+        side: MatrixSide,
+        version: u32,
+        reader: u64,
+        selection: Option<&[u32]>,
+    ) -> Result<BlobContent, TrainError> {
         let dim = self.dim();
         let rows = self.rows(side, version)?;
-        let list = self.sent_rows(side, reader)?;
+        let list = self.sent_rows(side, reader, selection)?;
         let precision = self.run.precision;
         let count = list.len();
         if precision == RowPrecision::F32 {
@@ -484,7 +580,7 @@ fn partial_sums(
     kernel: TrainingKernel,
     threads: usize,
     dim: usize,
-    input: &impl HalfPassInput,
+    input: &impl WorkerRows,
     rows: &[f32],
     popularity_exponent: f32,
     objectives: &[RowObjective],

@@ -284,6 +284,7 @@ mod tests {
                 row("epochs", integer(1, 100), Fixed("10")),
                 row("hidden", SettingRange::Integer { min: 0, max: 64, step: 16 }, Fixed("16")),
                 row("regularization", positive(1.0), FromData("", |_| 0.5)),
+                row("budget", integer(1, 100), FromData("", |_| 5.0)),
                 row("warm_epochs", integer(1, 100), Unset("")),
             ];
             &[TABLE]
@@ -292,6 +293,15 @@ mod tests {
 
     fn registry() -> AlgorithmRegistry {
         AlgorithmRegistry::from_iter([&FakeAlgorithm as _])
+    }
+
+    #[test]
+    fn a_study_can_vary_an_integer_whose_default_depends_on_the_data() {
+        let values = SearchRange::Between { low: 1.0, high: 9.0, is_log: false };
+        let mut study = Study { space: vec![SearchDimension { setting: "budget".into(), values }], ..study() };
+        registry().complete_study(&mut study).unwrap();
+        registry().check_study(&study).unwrap();
+        assert_eq!(study.trial_settings(&[2.7]).unwrap().algorithm.get::<u32>("budget").unwrap(), 3);
     }
 
     fn study() -> Study {

@@ -1673,7 +1673,7 @@ class TrainSettings(TypedDict):
     regularization: NotRequired[float | None]
     """ials: Strength of the L2 regularization [a number above 0 and at most 1000; default: 0.003 to 0.06, higher when users and items have fewer positives]"""
     replay_points: NotRequired[int | None]
-    """hybrid: Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker [a whole number from 64 to 65536; default: 8192]"""
+    """hybrid: Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker [a whole number from 64 to 65536; default: 8192, and up to 32768 above 5 million positives]"""
     row_precision: NotRequired[Literal["bf16", "f32"] | None]
     """ials: Precision of vectors between half passes and between nodes; f32 sends twice the bytes [one of bf16, f32; default: bf16]"""
     search: NotRequired[Literal["auto", "exact", "approximate"] | None]
@@ -1683,7 +1683,7 @@ class TrainSettings(TypedDict):
     seed: NotRequired[int | None]
     """Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42]"""
     sequence_budget: NotRequired[int | None]
-    """hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200]"""
+    """hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200, and more above 5 million positives]"""
     sequence_length: NotRequired[int | None]
     """sequence: Number of most recent events from which a user's vector is computed. Longer histories are trained on in windows of this length [a whole number from 1 to 500; default: 50]"""
     sequence_min_events: NotRequired[int | None]

@@ -5654,7 +5654,7 @@ export interface components {
       refit_epochs?: number | null;
       /** @description ials: Strength of the L2 regularization [a number above 0 and at most 1000; default: 0.003 to 0.06, higher when users and items have fewer positives] */
       regularization?: number | null;
-      /** @description hybrid: Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker [a whole number from 64 to 65536; default: 8192] */
+      /** @description hybrid: Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker [a whole number from 64 to 65536; default: 8192, and up to 32768 above 5 million positives] */
       replay_points?: number | null;
       /**
        * @description ials: Precision of vectors between half passes and between nodes; f32 sends twice the bytes [one of bf16, f32; default: bf16]
@@ -5670,7 +5670,7 @@ export interface components {
       search_items_max?: number | null;
       /** @description Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42] */
       seed?: number | null;
-      /** @description hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200] */
+      /** @description hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200, and more above 5 million positives] */
       sequence_budget?: number | null;
       /** @description sequence: Number of most recent events from which a user's vector is computed. Longer histories are trained on in windows of this length [a whole number from 1 to 500; default: 50] */
       sequence_length?: number | null;

@@ -206,8 +206,24 @@ impl AlgorithmRegistry {
     /// Returns `Invalid` for an unknown algorithm.
     pub fn resolve_data_dependent(&self, algorithm: &mut AlgorithmSettings, size: DatasetSize) -> Result<()> {
         for setting in self.setting_specs(algorithm)? {
-            if let FromData(_, rule) = setting.default {
-                algorithm.values.entry(setting.key.to_owned()).or_insert_with(|| SettingValue::Number(rule(size)));
+            if let Some(value) = setting.default_for(size) {
+                algorithm.values.entry(setting.key.to_owned()).or_insert(value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a value to each integer setting that a study varies and whose default depends on the data. Every trial
+    /// replaces that value, but [`TrainSettings::set_number`] needs it to know that it must round.
+    ///
+    /// # Errors
+    /// Returns `Invalid` for an unknown algorithm.
+    pub fn complete_study(&self, study: &mut Study) -> Result<()> {
+        for setting in self.setting_specs(&study.settings.algorithm)? {
+            if study.space.iter().any(|dimension| dimension.setting == setting.key)
+                && let Some(value @ SettingValue::Integer(_)) = setting.default_for(DatasetSize::default())
+            {
+                study.settings.algorithm.values.entry(setting.key.to_owned()).or_insert(value);
             }
         }
         Ok(())

@@ -48,7 +48,7 @@ pub enum SettingDefault {
 }
 
 /// The size of a job's input.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatasetSize {
     /// Users with at least one positive.
     pub users: u64,
@@ -56,6 +56,15 @@ pub struct DatasetSize {
     pub items: u64,
     /// Pairs of a user and an item that this user likes.
     pub positives: u64,
+}
+
+impl DatasetSize {
+    /// Returns the factor by which default budgets grow with the data. It is 1 up to five million positives and then
+    /// follows their square root, so that work on samples becomes a smaller share of a larger job.
+    pub fn budget_factor(self) -> f64 {
+        const MAX_POSITIVES_AT_BASE_BUDGET: f64 = 5e6;
+        (self.positives as f64 / MAX_POSITIVES_AT_BASE_BUDGET).max(1.0).sqrt()
+    }
 }
 
 /// True or false.
@@ -128,6 +137,15 @@ impl fmt::Display for SettingRange {
 }
 
 impl SettingSpec {
+    /// Returns the default for a dataset of this size, or `None` if the default does not depend on the data.
+    pub(super) fn default_for(&self, size: DatasetSize) -> Option<SettingValue> {
+        let SettingDefault::FromData(_, rule) = self.default else { return None };
+        Some(match self.range {
+            SettingRange::Integer { min, max, .. } => SettingValue::Integer((rule(size) as u64).clamp(min, max)),
+            _ => SettingValue::Number(rule(size)),
+        })
+    }
+
     /// Validates the given value, or returns the fixed default if there is none.
     pub(super) fn value_or_default(&self, given: Option<SettingValue>) -> Result<Option<SettingValue>> {
         let value = match (given, self.default) {

@@ -288,8 +288,8 @@ impl TrainableAlgorithm for CompositePreset {
     }
 
     fn holds_out_cold_start_users(&self, request: &OpenSessionRequest) -> bool {
-        let options = self.learned_options(&request.algorithm).ok().flatten();
-        !request.is_incremental() && options.is_some_and(|options| options.cold_start_holdout)
+        // Users are split when the data is counted, and the ranker's other options are not complete until then.
+        !request.is_incremental() && request.algorithm.get::<bool>("cold_start_holdout").unwrap_or(false)
     }
 
     fn can_train_without_likes(&self) -> bool {

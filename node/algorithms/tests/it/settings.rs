@@ -150,6 +150,33 @@ fn explicit_settings_are_kept_and_the_others_are_derived_from_the_dataset_size()
 }
 
 #[test]
+fn default_budgets_grow_with_large_data() {
+    for (given, positives, expected) in [
+        ("", 100, [200, 8_192]),
+        ("", 5_000_000, [200, 8_192]),
+        ("", 20_000_000, [400, 16_384]),
+        ("", 2_000_000_000, [4_000, 32_768]),
+        ("sequence_budget=0 replay_points=64", 20_000_000, [0, 64]),
+    ] {
+        let mut algorithm = settings(given).algorithm;
+        let size = DatasetSize { users: 100_000, items: 100_000, positives };
+        algorithm_registry().resolve_data_dependent(&mut algorithm, size).unwrap();
+        let budgets = ["sequence_budget", "replay_points"].map(|key| algorithm.get::<u32>(key).unwrap());
+        assert_eq!(budgets, expected, "{positives} positives");
+    }
+}
+
+/// A job keeps the split that it made to count its data.
+#[tokio::test]
+async fn users_are_split_alike_before_and_after_the_budgets_are_known() {
+    let data = TestDataset::planted(400, 120).cyclic();
+    let mut plan = hybrid_plan(WorkerAssignment::single_node(1));
+    let expected = TrainingFixture::healthy(1, &data).count_dataset(&plan).await.unwrap();
+    plan.settings.algorithm.values.remove("replay_points");
+    assert_eq!(TrainingFixture::healthy(1, &data).count_dataset(&plan).await.unwrap(), expected);
+}
+
+#[test]
 fn id_only_data_gets_the_blend_unless_the_hybrid_was_requested() {
     for (given, is_id_only, algorithm) in [
         ("dim=8 refit=false", true, "blend"),

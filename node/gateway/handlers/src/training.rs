@@ -187,8 +187,9 @@ impl<'a> TrainingHandlers<'a> {
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Conflict` if a different study has that name, or if there are too many.
-    pub fn start_study(self, study: Study) -> BoxFuture<'a, Result<StudyState>> {
+    pub fn start_study(self, mut study: Study) -> BoxFuture<'a, Result<StudyState>> {
         let work = async move {
+            self.gateway.algorithms().complete_study(&mut study)?;
             self.gateway.algorithms().check_study(&study)?;
             self.check_job_can_run(&study.settings)?;
             let name = study.name.clone();

@@ -5,18 +5,22 @@
 
 use crate::channels::Continuation;
 use docent_types::quality::sequence::{self, SequenceStatus};
-use docent_types::training::SettingDefault::Fixed;
-use docent_types::training::integer;
+use docent_types::training::SettingDefault::{Fixed, FromData};
+use docent_types::training::{DatasetSize, integer};
 use std::collections::BTreeMap;
 
 docent_types::settings! {
     /// Decisions 0070 and 0119 have the measurements.
     pub(crate) struct SequenceBudget {
         /// Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off
-        sequence_budget: u32 = integer(0, 10_000_000), Fixed("200");
+        sequence_budget: u32 = integer(0, 10_000_000), FromData("200, and more above 5 million positives", default_budget);
         /// Minimum number of events with an order, below which no sequence model is trained
         sequence_min_events: u32 = integer(1, 1 << 30), Fixed("50000");
     }
+}
+
+fn default_budget(size: DatasetSize) -> f64 {
+    200.0 * size.budget_factor()
 }
 
 /// The approximate CPU seconds that an event costs in each epoch, apart from its negatives.

@@ -16,8 +16,7 @@ use docent_types::quality::sequence::SequenceStatus;
 use docent_types::training::{AlgorithmRegistry, AlgorithmSettings, AlgorithmSpec, RawSettings};
 use std::sync::Arc;
 
-/// The number of rows in a model part, 262,144 in all. It bounds the memory of serving, and the default budget has too
-/// few events to train more.
+/// The number of rows in a model part, 262,144 in all. It bounds the memory of serving.
 const MAX_ITEMS_PER_PART: usize = 4_096;
 /// A run of few epochs does better with more steps and less regularization than the algorithm's defaults have.
 const BATCH: u32 = 2_048;

@@ -26,8 +26,8 @@ pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
 pub(crate) use training::{fit_ranker, standalone_ndcg};
 
-use docent_types::training::SettingDefault::{Fixed, Unset};
-use docent_types::training::{flag, integer, number};
+use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
+use docent_types::training::{DatasetSize, flag, integer, number};
 
 docent_types::settings! {
     /// The settings of graph and iALS apply too.
@@ -37,7 +37,7 @@ docent_types::settings! {
         /// Number of boosted trees in the ranker; they are used only if they beat its linear weights
         trees: u16 = integer(0, 500), Fixed("40");
         /// Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker
-        replay_points: u32 = integer(64, 65_536), Fixed("8192");
+        replay_points: u32 = integer(64, 65_536), FromData("8192, and up to 32768 above 5 million positives", default_replay_points);
         /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
         position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
         /// Estimate the position bias instead, if at least 100 shown lists with a click are usable
@@ -50,4 +50,9 @@ docent_types::settings! {
         /// Keep the ranker's training examples for a few hours, for `docent export examples`
         keep_examples: Option<bool> = flag(), Unset("false");
     }
+}
+
+/// The default has a limit, because one worker fits the ranker and a split by time has a bounded holdout.
+fn default_replay_points(size: DatasetSize) -> f64 {
+    (8_192.0 * size.budget_factor()).min(32_768.0)
 }

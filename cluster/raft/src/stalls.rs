@@ -23,8 +23,8 @@ pub(crate) struct StallDetector {
 
 #[derive(Default)]
 struct StallState {
-    sync: ProgressTimer,
-    apply: ProgressTimer,
+    sync: StallTimer,
+    apply: StallTimer,
     /// The last report of each other replica.
     disk_reports: BTreeMap<u64, DiskReport>,
 }
@@ -37,13 +37,13 @@ struct DiskReport {
 /// Measures how long an index has stood still before the end of the log. It adds up intervals and reads no clock, so
 /// that a pause of the process is no stall.
 #[derive(Default)]
-struct ProgressTimer {
+struct StallTimer {
     /// The number of finished entries at the last tick, if others were waiting.
     waiting_at: Option<u64>,
     stalled_for: Duration,
 }
 
-impl ProgressTimer {
+impl StallTimer {
     fn tick(&mut self, finished_count: u64, entry_count: u64, interval: Duration) {
         let waiting_at = (finished_count < entry_count).then_some(finished_count);
         let is_stalled = waiting_at.is_some() && waiting_at == self.waiting_at;
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn only_an_index_that_stands_still_before_the_end_is_stalled() {
-        let mut timer = ProgressTimer::default();
+        let mut timer = StallTimer::default();
         for (finished_count, entry_count, seconds) in [(4, 4, 0), (4, 4, 0), (4, 5, 0), (4, 9, 1), (4, 9, 2), (5, 9, 0)]
         {
             timer.tick(finished_count, entry_count, Duration::from_secs(1));

@@ -83,24 +83,24 @@ impl Schema {
 
 /// What the likes of each event type are used for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct GoalAndTrendTypes {
+pub struct EventTypeRoles {
     /// Likes of this level or a higher one reach the goal.
     pub goal_level: OutcomeLevel,
     /// The types on whose trends the model was fitted, or `None` if all count.
     trend_types: Option<BTreeSet<String>>,
 }
 
-impl Default for GoalAndTrendTypes {
+impl Default for EventTypeRoles {
     /// Until a job has counted the likes, purchases are the goal and every event type makes trends.
-    fn default() -> GoalAndTrendTypes {
-        GoalAndTrendTypes { goal_level: OutcomeLevel::Purchase, trend_types: None }
+    fn default() -> EventTypeRoles {
+        EventTypeRoles { goal_level: OutcomeLevel::Purchase, trend_types: None }
     }
 }
 
-impl GoalAndTrendTypes {
+impl EventTypeRoles {
     /// Derives the roles from the numbers of recent likes by event type.
-    pub fn new(schema: &Schema, recent_likes: &BTreeMap<&str, u64>) -> GoalAndTrendTypes {
-        let mut roles = GoalAndTrendTypes::default();
+    pub fn new(schema: &Schema, recent_likes: &BTreeMap<&str, u64>) -> EventTypeRoles {
+        let mut roles = EventTypeRoles::default();
         let total: u64 = recent_likes.values().sum();
         let min_likes = USEFUL_LIKES.min((total * USEFUL_PERCENT).div_ceil(100));
         if total > 0 {
@@ -140,8 +140,8 @@ impl RegisteredModel {
 
 impl CollectionState {
     /// Returns the roles of the event types under the live version.
-    pub fn event_roles(&self) -> GoalAndTrendTypes {
-        GoalAndTrendTypes::new(&self.schema, &self.live_model().map(RegisteredModel::recent_likes).unwrap_or_default())
+    pub fn event_roles(&self) -> EventTypeRoles {
+        EventTypeRoles::new(&self.schema, &self.live_model().map(RegisteredModel::recent_likes).unwrap_or_default())
     }
 
     /// Names the goal at which lists aim while a version is live, or returns `None` if its job counted no likes.
@@ -150,7 +150,7 @@ impl CollectionState {
         if recent_likes.is_empty() {
             return None;
         }
-        let roles = GoalAndTrendTypes::new(&self.schema, &recent_likes);
+        let roles = EventTypeRoles::new(&self.schema, &recent_likes);
         let names = Vec::from_iter(recent_likes.into_keys().filter(|name| roles.is_goal(&self.schema, name)));
         Some(match &self.schema.goal {
             Some(goal) if names.is_empty() => format!("goal: {goal}, but the job found no recent event of that type"),
@@ -168,7 +168,7 @@ mod tests {
     fn the_goal_is_the_strongest_outcome_in_useful_numbers() {
         let level = |carts, purchases| {
             let likes = BTreeMap::from([("view", 100_000), ("cart", carts), ("purchase", purchases)]);
-            GoalAndTrendTypes::new(&Schema::default(), &likes).goal_level
+            EventTypeRoles::new(&Schema::default(), &likes).goal_level
         };
         assert_eq!(level(5_000, 150), OutcomeLevel::Purchase);
         assert_eq!(level(5_000, 30), OutcomeLevel::Preference);
@@ -179,7 +179,7 @@ mod tests {
     fn a_declared_goal_overrides_purchases_and_must_be_a_positive_type() {
         let with_goal = |goal: &str| Schema { goal: Some(goal.to_owned()), ..Schema::default() };
         let schema = with_goal("watch.value");
-        let roles = GoalAndTrendTypes::new(&schema, &BTreeMap::from([("purchase", 5_000), ("watch", 3)]));
+        let roles = EventTypeRoles::new(&schema, &BTreeMap::from([("purchase", 5_000), ("watch", 3)]));
         assert!(roles.is_goal(&schema, "watch") && !roles.is_goal(&schema, "purchase"));
         assert!(schema.is_value_goal("watch") && !with_goal("watch").is_value_goal("watch"));
         for invalid in ["refund", "purchse", ".value", ""] {
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn a_type_that_the_model_has_hardly_seen_makes_no_trend() {
-        let roles = GoalAndTrendTypes::new(&Schema::default(), &BTreeMap::from([("rating", 20_000), ("click", 200)]));
+        let roles = EventTypeRoles::new(&Schema::default(), &BTreeMap::from([("rating", 20_000), ("click", 200)]));
         assert!(roles.makes_trends("rating") && !roles.makes_trends("click") && !roles.makes_trends("view"));
-        assert!(GoalAndTrendTypes::new(&Schema::default(), &BTreeMap::new()).makes_trends("view"));
+        assert!(EventTypeRoles::new(&Schema::default(), &BTreeMap::new()).makes_trends("view"));
     }
 }

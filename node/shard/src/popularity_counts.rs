@@ -18,7 +18,7 @@ use crate::view::StateView;
 use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
-use docent_types::goal::GoalAndTrendTypes;
+use docent_types::goal::EventTypeRoles;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ pub struct BucketCounts {
     /// these counts can be compared between two spans of time.
     pub first_likes: i32,
     /// Users who still like the item, and whose newest *organic* like is in this bucket: one that Docent's lists did
-    /// not cause, of a type that [makes trends](GoalAndTrendTypes::makes_trends). Only [`encode_segment`] encodes it.
+    /// not cause, of a type that [makes trends](EventTypeRoles::makes_trends). Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub organic_likes: i32,
     /// How much history these users have now. Only [`encode_segment`] encodes it.
@@ -278,12 +278,12 @@ struct PopularityEvent {
     is_feedback: bool,
     /// True for an impression, and for a like with a recommendation id.
     shows_exposure: bool,
-    /// See [`GoalAndTrendTypes::makes_trends`].
+    /// See [`EventTypeRoles::makes_trends`].
     makes_trends: bool,
 }
 
 impl PopularityEvent {
-    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &GoalAndTrendTypes) -> PopularityEvent {
+    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> PopularityEvent {
         let event_type = schema.types.get(event.event_type);
         let signal = event_type.map_or(0.0, |declared| declared.signal(event.value));
         let is_impression = event_type.is_some_and(|declared| declared.meaning == FeedbackKind::Impression);
@@ -311,7 +311,7 @@ impl PopularityEvent {
     fn decode(
         value: &[u8],
         schema: &Schema,
-        roles: &GoalAndTrendTypes,
+        roles: &EventTypeRoles,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<PopularityEvent> {
         let event: EventRecord<'_> = decode("event", value)?;
@@ -352,7 +352,7 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         schema: &Schema,
-        roles: &GoalAndTrendTypes,
+        roles: &EventTypeRoles,
         exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
@@ -381,7 +381,7 @@ pub fn scan_user_item_signals(
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
-    roles: &GoalAndTrendTypes,
+    roles: &EventTypeRoles,
     exposure_since_ms: i64,
     item_number: &mut dyn FnMut(&str) -> Result<u32>,
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,

@@ -8,7 +8,7 @@ use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
-use docent_types::goal::GoalAndTrendTypes;
+use docent_types::goal::EventTypeRoles;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub struct CountRules<'a> {
     pub hasher: SlotHasher,
     pub schema: &'a Schema,
-    pub roles: &'a GoalAndTrendTypes,
+    pub roles: &'a EventTypeRoles,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
 }

@@ -2,7 +2,7 @@
 
 use crate::record::EventRecord;
 use docent_placement::hash::fingerprint;
-use docent_types::goal::{ATTRIBUTION_WINDOW_MS, GoalAndTrendTypes};
+use docent_types::goal::{ATTRIBUTION_WINDOW_MS, EventTypeRoles};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::visit::VISIT_TIMEOUT_MS;
@@ -64,7 +64,7 @@ pub struct GoalEvent {
 
 impl GoalEvent {
     /// Returns `None` for an event that does not reach the goal.
-    pub fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &GoalAndTrendTypes) -> Option<GoalEvent> {
+    pub fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> Option<GoalEvent> {
         if schema.signal(event.event_type, event.value) <= 0.0 || !roles.is_goal(schema, event.event_type) {
             return None;
         }

@@ -7,7 +7,7 @@ use crate::key::RecordKind;
 use crate::record::{EventRecord, UserRecord, decode};
 use crate::view::StateView;
 use docent_types::burst::HistoryDepth;
-use docent_types::goal::GoalAndTrendTypes;
+use docent_types::goal::EventTypeRoles;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::ops::ControlFlow;
@@ -22,7 +22,7 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         schema: &Schema,
-        roles: &GoalAndTrendTypes,
+        roles: &EventTypeRoles,
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> Result<UserExposureCounts> {

@@ -9,7 +9,7 @@ use crate::composite::training::message::CompositeBlob;
 use docent_placement::hash::fingerprint;
 use docent_train::timeline::UserTimelines;
 use docent_train::{TrainError, wire};
-use docent_types::goal::{GoalAndTrendTypes, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
+use docent_types::goal::{EventTypeRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
 use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ impl RecentLikeCounts {
     /// Returns the schema's types, each weighted by the share of its likes that led to the goal.
     fn event_types(&self, schema: &Schema) -> EventTypeTable {
         let likes = self.by_type(schema, OutcomeLevel::Engagement);
-        let roles = GoalAndTrendTypes::new(schema, &likes);
+        let roles = EventTypeRoles::new(schema, &likes);
         let converted = self.by_type(schema, roles.goal_level);
         let mut table = EventTypeTable::new(schema);
         for (name, traits) in schema.types.keys().zip(table.iter_mut()) {

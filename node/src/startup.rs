@@ -3,6 +3,7 @@
 use crate::handlers::examples::ExampleService;
 use crate::handlers::export::ExportService;
 use crate::handlers::exposure_gauges::ExposureGauges;
+use crate::handlers::held_lists::HeldListService;
 use crate::handlers::monitoring::{self, NodeGauges};
 use crate::handlers::readiness::{self, ReadinessMonitor};
 use crate::handlers::shard_service::{ShardService, StalenessLimits};
@@ -668,6 +669,7 @@ impl NodeDependencies {
             (ServiceId::Shard, Arc::new(shard_service)),
             (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
+            (ServiceId::HeldLists, Arc::new(HeldListService(gateway.clone()))),
             (ServiceId::Examples, Arc::new(ExampleService { worker: worker.clone(), threads })),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::MetadataWatch, Arc::new(PeerMetadataService(shared.cluster_metadata.clone()))),

@@ -1,15 +1,14 @@
 //! Tests which lists a cluster stores without a `[recommendations]` section, and how it dates them.
 
 use crate::fatigue::{configure_store, recommend_and_store, send_likes};
-use crate::support::{eventually, must, start_single_node};
+use crate::support::{eventually, must, start_cluster, start_single_node};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 
 const DAY_MS: i64 = 86_400_000;
 
-fn start_shop() -> TestCluster {
-    let cluster = start_single_node();
+fn with_shop_data(cluster: TestCluster) -> TestCluster {
     let client = cluster.client(0);
     send_likes(&client);
     eventually("the items are served", || item_ids(&client.recommend("u0", 20).unwrap()).len() == 20);
@@ -31,20 +30,23 @@ fn click(client: &NodeClient, user: &str, list: &Value) {
 }
 
 #[test]
-fn lists_are_stored_from_the_first_click_on_and_obey_consent_erasure_and_merges() {
-    let cluster = start_shop();
+fn lists_are_stored_from_the_first_click_through_any_node_and_obey_consent_erasure_and_merges() {
+    let cluster = with_shop_data(start_cluster());
     let client = cluster.client(0);
-    let lists = ["u1", "u2"].map(|user| client.recommend(user, 3).unwrap());
-    let first_visit = json!({ "user_id": "visitor", "context": { "place": "52.516275,13.377704" } });
+    let other_node = cluster.client(1);
+    let lists =
+        ["u1", "u2"].map(|user| client.recommend_with(json!({ "user_id": user, "deadline_ms": 10_000 })).unwrap());
+    let first_visit =
+        json!({ "user_id": "visitor", "deadline_ms": 10_000, "context": { "place": "52.516275,13.377704" } });
     let visitor_list = client.recommend_with(first_visit).unwrap();
     must(client.patch("/v1/users/u1", &json!({ "consent": { "train": false } })));
     must(client.delete("/v1/users/u2"));
 
-    click(&client, "u3", &visitor_list);
-    click(&client, "visitor", &visitor_list);
+    click(&other_node, "u3", &visitor_list);
+    click(&other_node, "visitor", &visitor_list);
     eventually("the visitor's list is stored", || history(&client, "visitor").len() == 1);
-    click(&client, "u1", &lists[0]);
-    click(&client, "u2", &lists[1]);
+    click(&other_node, "u1", &lists[0]);
+    click(&other_node, "u2", &lists[1]);
     eventually("the shards got all three lists", || {
         client.metric("docent_recommendations_written_total").unwrap() >= 3.0
     });
@@ -64,7 +66,7 @@ fn lists_are_stored_from_the_first_click_on_and_obey_consent_erasure_and_merges(
 
 #[test]
 fn a_past_time_dates_all_pages_of_a_list_and_a_future_one_dates_nothing() {
-    let cluster = start_shop();
+    let cluster = with_shop_data(start_single_node());
     let client = cluster.client(0);
     configure_store(&client, json!({ "keep_days": 7 }));
     let stored_ms = |request: Value| recommend_and_store(&client, request).1["timestamp_ms"].as_i64().unwrap();
@@ -80,7 +82,7 @@ fn a_past_time_dates_all_pages_of_a_list_and_a_future_one_dates_nothing() {
 
 #[test]
 fn lists_that_are_stored_by_default_do_not_outlive_events() {
-    let cluster = start_shop();
+    let cluster = with_shop_data(start_single_node());
     let client = cluster.client(0);
     click(&client, "u0", &client.recommend("u0", 3).unwrap());
     eventually("the list is stored", || history(&client, "u0").len() == 1);

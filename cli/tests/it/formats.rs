@@ -286,6 +286,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_types::history_items::HistoryItems>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
+        layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

@@ -29,4 +29,4 @@ pub mod split;
 
 pub use experiment_hash::ExperimentHasher;
 pub use hash::SlotHasher;
-pub use list_signature::ListSigner;
+pub use list_signature::{ListSigner, list_holder, set_list_holder};

@@ -4,16 +4,20 @@
 //! code, and a tag of two letters or digits for each item. Both are SipHash-2-4 under the cluster's placement key. The
 //! code covers the collection, the user and all tags. It leaves out the first 8 digits and anything from a hyphen on,
 //! which an experiment uses for its mark.
+//!
+//! The id of a list that waits in a node's memory also names that node, its holder (decision 0144).
 
 use crate::SlotHasher;
 use docent_types::limits::MAX_STORED_ITEMS;
-use docent_types::{CollectionId, ItemId, UserId};
+use docent_types::{CollectionId, ItemId, NodeId, UserId};
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 use std::ops::Range;
 
 /// The digits of an id that make each list's tags different.
 const NONCE: Range<usize> = 8..24;
+/// The half of the nonce that can name a holder. It is masked with a hash of the other half.
+const HOLDER: Range<usize> = 8..16;
 const AUTHENTICATION_CODE: Range<usize> = 24..32;
 const TAG_ALPHABET: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
@@ -83,6 +87,29 @@ impl ListSigner {
     }
 }
 
+/// Writes the node that holds a list into a new id of 32 hexadecimal digits, before it is signed.
+pub fn set_list_holder(placement: &SlotHasher, new_id: &mut String, holder: NodeId) {
+    if let Some(mask) = holder_mask(placement, new_id) {
+        new_id.replace_range(HOLDER, &format!("{:08x}", mask ^ holder.0 as u32));
+    }
+}
+
+/// Returns the node that [`set_list_holder`] wrote into an id. Any other id gives `None` or a random number of 32 bits,
+/// so the caller must check that the node exists.
+pub fn list_holder(placement: &SlotHasher, recommendation_id: &str) -> Option<NodeId> {
+    let masked = u32::from_str_radix(recommendation_id.get(HOLDER)?, 16).ok()?;
+    let mask = holder_mask(placement, recommendation_id)?;
+    Some(NodeId(u64::from(masked ^ mask)))
+}
+
+/// The mask does not depend on the user, because an event may name another of a person's ids than the request did.
+fn holder_mask(placement: &SlotHasher, recommendation_id: &str) -> Option<u32> {
+    let mut state = SipHasher24::new_with_key(&placement.key());
+    state.write(b"\xfeholder");
+    state.write(recommendation_id.get(HOLDER.end..NONCE.end)?.as_bytes());
+    Some(state.finish() as u32)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,6 +138,19 @@ mod tests {
         assert!(!signer(1, "ann").has_listed(&id, &items[0]));
         for other in [NEW_ID, "", "-", &id[..40], &format!("{id}00"), &"€".repeat(20)] {
             assert!(!ann.has_listed(other, &items[0]), "{other}");
+        }
+    }
+
+    #[test]
+    fn only_the_id_of_a_held_list_names_a_node_even_when_it_is_signed_and_marked() {
+        let placement = SlotHasher::new(&[1; 16]);
+        let mut id = NEW_ID.to_owned();
+        set_list_holder(&placement, &mut id, NodeId(101));
+        let signed = signer(0, "ann").sign(&id, items(3).iter());
+        let marked = ExperimentHasher::new(&placement, ExperimentId(1)).mark(&signed);
+        assert_eq!(list_holder(&placement, &marked), Some(NodeId(101)));
+        for other in [NEW_ID, "", &"0".repeat(32), &"€".repeat(20)] {
+            assert!(list_holder(&placement, other).is_none_or(|node| node.0 > 10_000), "{other}");
         }
     }
 

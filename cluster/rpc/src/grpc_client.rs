@@ -50,7 +50,8 @@ impl TrafficClass {
             | ServiceId::Shard
             | ServiceId::MetadataWatch
             | ServiceId::Statistics
-            | ServiceId::Collector => TrafficClass::Query,
+            | ServiceId::Collector
+            | ServiceId::HeldLists => TrafficClass::Query,
             ServiceId::Parts | ServiceId::Export | ServiceId::Examples => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,
         }

@@ -24,6 +24,7 @@ use crate::settings::GatewaySettings;
 use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, SampledWrite};
 use crate::state::held_lists::HeldLists;
 use crate::state::known_items::KnownItems;
+use crate::state::list_references::ListReferenceQueue;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
 use crate::state::pauses::PauseDetector;
@@ -126,6 +127,7 @@ struct GatewayInner {
     known_items: KnownItems,
     public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
+    list_references: ListReferenceQueue,
     freshness: FreshnessSampler,
     clock: Arc<dyn Clock>,
     backend_pool: AdmissionPool,
@@ -188,6 +190,7 @@ impl Gateway {
             known_items: KnownItems::new(settings.known_items_max),
             public_items: Mutex::default(),
             recommendation_outbox: RecommendationOutbox::default(),
+            list_references: ListReferenceQueue::default(),
             freshness: FreshnessSampler::default(),
             clock,
             backend_pool: AdmissionPool::new(CallerClass::Backend, &settings, recent_alerts.clone()),
@@ -270,6 +273,10 @@ impl Gateway {
 
     pub fn recommendation_outbox(&self) -> &RecommendationOutbox {
         &self.inner.recommendation_outbox
+    }
+
+    pub(crate) fn list_references(&self) -> &ListReferenceQueue {
+        &self.inner.list_references
     }
 
     /// Returns the lists that were served to the caller's class.

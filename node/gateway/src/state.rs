@@ -3,6 +3,7 @@
 pub mod freshness;
 pub mod held_lists;
 pub mod known_items;
+pub(crate) mod list_references;
 pub(crate) mod metadata_age;
 pub mod outbox;
 pub(crate) mod pauses;

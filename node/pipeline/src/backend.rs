@@ -36,12 +36,14 @@ pub trait PipelineBackend: Sync {
     fn reasons_per_item(&self) -> u32;
 
     /// Returns a new recommendation id, unique in the cluster, that has the mark of `experiment`.
-    /// With a user, it proves that `items` were served to them.
+    /// With a user, it proves that `items` were served to them. With `is_held`, it names this node, so that
+    /// any other can find the [held list](Self::hold_recommendation).
     fn next_recommendation_id(
         &self,
         user_id: Option<&UserId>,
         items: &[RecommendedItem],
         experiment: Option<ExperimentId>,
+        is_held: bool,
     ) -> String;
 
     /// Returns a new seed for random choices.

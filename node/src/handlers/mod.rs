@@ -7,6 +7,7 @@
 //! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
 //! | `export` | exports of a shard |
 //! | `examples` | serves the ranker's examples that this node's worker has kept |
+//! | `held_lists` | stores the lists that wait in this node's memory, at another gateway's request |
 //! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
 //! | `exposure_gauges` | the gauges of what lists have shown |
 //! | `monitoring` | creates the counters at zero, and reports this node's own view of its health |
@@ -15,6 +16,7 @@
 pub(crate) mod examples;
 pub mod export;
 pub(crate) mod exposure_gauges;
+pub(crate) mod held_lists;
 pub(crate) mod monitoring;
 pub(crate) mod readiness;
 pub(crate) mod rejected_events;

@@ -13,6 +13,7 @@
 //! | [`reasons`] | measuring which likes raised the rows of a list |
 //! | [`statistics`] | a node's traffic and shard sizes |
 //! | [`collector`] | what a node's collector has not used |
+//! | [`held_lists`] | storing the lists that wait in a node's memory |
 //! | [`exposure`] | how often a shard's items were shown |
 //! | [`encoding`] | encodes the largest of these messages |
 
@@ -23,6 +24,7 @@ pub mod coordinator;
 pub mod encoding;
 pub mod exposure;
 pub mod fingerprints;
+pub mod held_lists;
 pub mod metadata_stream;
 pub mod parts;
 pub mod products;
@@ -53,6 +55,8 @@ pub enum ServiceId {
     Collector = 8,
     /// Handles [`docent_types::ranker_examples::ExamplePageRequest`]. Since format 34.
     Examples = 9,
+    /// Handles [`held_lists::StoreHeldListsRequest`]. Since format 34.
+    HeldLists = 10,
 }
 
 impl ServiceId {
@@ -68,13 +72,14 @@ impl ServiceId {
             ServiceId::Statistics => "statistics",
             ServiceId::Collector => "collector",
             ServiceId::Examples => "examples",
+            ServiceId::HeldLists => "held_lists",
         }
     }
 
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
-        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector, Examples]
+        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector, Examples, HeldLists]
             .into_iter()
             .find(|service| *service as u32 == number)
     }

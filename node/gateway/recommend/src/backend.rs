@@ -72,8 +72,12 @@ impl PipelineBackend for GatewayBackend<'_> {
         user_id: Option<&UserId>,
         items: &[RecommendedItem],
         experiment: Option<ExperimentId>,
+        is_held: bool,
     ) -> String {
         let mut id = self.gateway.id_generator().next_id();
+        if is_held {
+            self.view.set_list_holder(&mut id, self.gateway.router().local_node_id);
+        }
         if let Some(user_id) = user_id {
             id = self.view.list_signer(user_id).sign(&id, items.iter().map(|item| &item.item_id));
         }
@@ -207,7 +211,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         if self.has_met_split() {
             return true;
         }
-        self.gateway.enqueue_recommendation(shard, user_id, recommendation)
+        self.gateway.enqueue_recommendation(shard, user_id, recommendation, self.is_browser())
     }
 
     fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation) {

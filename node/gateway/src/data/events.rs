@@ -751,11 +751,11 @@ impl<'a> EventIngester<'a> {
         result
     }
 
-    /// Stores the list that a stored event refers to, if this gateway still holds it. A duplicate counts too, because a
+    /// Stores the list that a stored event refers to, if a gateway still holds it. A duplicate counts too, because a
     /// write that was retried during a failover reports one.
     fn store_referenced_list(self, shard: ShardId, event: &Event, outcome: &EventOutcome) {
         if matches!(outcome, EventOutcome::Accepted | EventOutcome::Duplicate) {
-            RecommendationStore::new(self.gateway).store_held_list(shard, event);
+            RecommendationStore::new(self.gateway).store_referenced_list(shard, event);
         }
     }
 

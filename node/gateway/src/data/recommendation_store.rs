@@ -7,7 +7,11 @@ use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
 use crate::state::held_lists;
+use crate::state::list_references::ReferenceBatchKey;
 use crate::state::outbox::{RecommendationBatch, size_in_items};
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::held_lists::{ListReference, StoreHeldListsRequest};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::command::UserCommand;
@@ -15,9 +19,14 @@ use docent_types::event::Event;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
 use docent_types::recommendation_store::RecommendationWithEvents;
-use docent_types::{Keyspace, Result, ShardId, UserId};
+use docent_types::{Keyspace, Result, ShardId, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The time within which a node must accept references to its lists. It bounds the calls that wait for a dead node.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn count_dropped(reason: &'static str, count: u64) {
     metrics::counter!("docent_recommendations_dropped_total", "reason" => reason).increment(count);
@@ -36,8 +45,8 @@ impl<'a> RecommendationStore<'a> {
     }
 
     /// Writes queued recommendations for the life of the node. Batches are written concurrently, so a shard without a
-    /// leader delays no other. Also drops the held lists that no event has referred to, and the state of deleted
-    /// collections.
+    /// leader delays no other. Also tells other nodes which of their held lists to store, and drops the held lists that
+    /// no event has referred to, and the state of deleted collections.
     pub fn run_recommendation_writer(self) -> BoxFuture<'a, Result<()>> {
         let batches = stream::repeat(())
             .then(move |()| self.gateway.recommendation_outbox().take_batches())
@@ -47,7 +56,7 @@ impl<'a> RecommendationStore<'a> {
                 self.write_recommendation_batch(destination, recommendations)
             }));
         Box::pin(async move {
-            futures::join!(writes, self.expire_held_lists());
+            futures::join!(writes, self.send_list_references(), self.expire_held_lists());
             Ok(())
         })
     }
@@ -62,16 +71,66 @@ impl<'a> RecommendationStore<'a> {
         }
     }
 
-    /// Queues the held list that an event refers to, if any. `shard` must have stored the event, so that it knows the
-    /// user. It checks consent and erasure again when the list arrives.
-    pub(super) fn store_held_list(self, shard: ShardId, event: &Event) {
+    /// Has the held list that an event refers to stored, if there is one, without waiting for the node that holds it.
+    /// `shard` must have stored the event, so that it knows the user. It checks consent and erasure again when the list
+    /// arrives.
+    pub(super) fn store_referenced_list(self, shard: ShardId, event: &Event) {
         let Some(recommendation_id) = &event.recommendation_id else { return };
+        let Ok(view) = self.gateway.metadata_view() else { return };
+        let Some(holder) = view.list_holder(recommendation_id) else { return };
+        let reference =
+            ListReference { user_id: event.user_id.clone(), list_fingerprint: fingerprint(recommendation_id) };
+        let is_from_browser = self.gateway.principal().is_browser();
+        if holder == self.gateway.router().local_node_id {
+            self.store_held_list(shard, reference, is_from_browser);
+            return;
+        }
+        let key = ReferenceBatchKey { holder, collection: shard.collection, is_from_browser };
+        if !self.gateway.list_references().push(key, reference) {
+            count_dropped("queue_full", 1);
+        }
+    }
+
+    /// Sends queued references for the life of the node. The calls are concurrent, so a dead node delays no other.
+    fn send_list_references(self) -> BoxFuture<'a, ()> {
+        let batches =
+            stream::repeat(()).then(move |()| self.gateway.list_references().take_batches()).flat_map(stream::iter);
+        Box::pin(batches.for_each_concurrent(None, move |(key, references)| self.send_reference_batch(key, references)))
+    }
+
+    /// A failed call is not repeated, but the next event on one of its lists refers to that list again.
+    async fn send_reference_batch(self, key: ReferenceBatchKey, references: BTreeSet<ListReference>) {
+        let ReferenceBatchKey { holder, collection, is_from_browser } = key;
+        let count = references.len() as u64;
+        let references = Vec::from_iter(references);
+        let body = codec::encode(&StoreHeldListsRequest { collection, is_from_browser, references });
+        let deadline = Deadline::after(HOLDER_TIMEOUT);
+        let call = self.gateway.router().peer_client.call(holder, ServiceId::HeldLists, body, deadline);
+        if let Err(error) = deadline.run_with_timeout("the node", call).await {
+            tracing::debug!(%error, %holder, "could not ask a node to store its held lists");
+            count_dropped("write_failed", count);
+        }
+    }
+
+    /// Queues the held lists that another gateway's events refer to.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection has been deleted.
+    pub fn store_held_lists(self, request: StoreHeldListsRequest) -> Result<()> {
+        let view = self.gateway.in_collection(request.collection)?.metadata_view()?;
+        for reference in request.references {
+            let shard = view.user_shard(&reference.user_id)?;
+            self.store_held_list(shard, reference, request.is_from_browser);
+        }
+        Ok(())
+    }
+
+    fn store_held_list(self, shard: ShardId, reference: ListReference, is_from_browser: bool) {
         // A page may report the click on a list that the backend requested, and the other way round.
         let pools = self.gateway.pools();
-        let held_list =
-            pools.iter().find_map(|pool| pool.held_lists.take(shard.collection, &event.user_id, recommendation_id));
+        let held_list = pools.iter().find_map(|pool| pool.held_lists.take(shard.collection, &reference));
         let Some(list) = held_list else { return };
-        if !self.gateway.enqueue_recommendation(shard, event.user_id.clone(), list) {
+        if !self.gateway.enqueue_recommendation(shard, reference.user_id, list, is_from_browser) {
             count_dropped("queue_full", 1);
         }
     }

@@ -163,9 +163,10 @@ impl Gateway {
         destination: ShardId,
         user_id: UserId,
         recommendation: StoredRecommendation,
+        is_from_browser: bool,
     ) -> bool {
         let outbox = self.recommendation_outbox();
-        if self.principal.is_browser() && outbox.is_half_full(&destination) {
+        if is_from_browser && outbox.is_half_full(&destination) {
             return false;
         }
         outbox.push(destination, user_id, recommendation)

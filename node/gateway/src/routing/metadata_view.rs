@@ -112,6 +112,17 @@ impl MetadataView {
         ListSigner::new(&self.hasher, self.collection.id, user_id)
     }
 
+    /// Writes the node that holds a list into its new id, before that is signed.
+    pub fn set_list_holder(&self, new_id: &mut String, holder: NodeId) {
+        docent_placement::set_list_holder(&self.hasher, new_id, holder);
+    }
+
+    /// Returns the node that held a list when it was served, or `None` if the list was not held.
+    pub(crate) fn list_holder(&self, recommendation_id: &str) -> Option<NodeId> {
+        let holder = docent_placement::list_holder(&self.hasher, recommendation_id)?;
+        self.cluster_metadata.nodes.contains_key(&holder).then_some(holder)
+    }
+
     /// Gives a new recommendation id the mark of an experiment. Outside `default`, the id also ends with the number of
     /// its collection, which the mark covers.
     pub fn mark_recommendation_id(&self, experiment: ExperimentId, mut id: String) -> String {

@@ -5,13 +5,14 @@
 
 use crate::state::outbox::size_in_items;
 use docent_placement::hash::fingerprint;
+use docent_proto::internal::held_lists::ListReference;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::{CollectionId, UserId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-const MAX_HELD_LISTS: usize = 5_000;
+pub(super) const MAX_HELD_LISTS: usize = 5_000;
 /// The maximum total of their items: about 20 MB with the longest ids.
 const MAX_HELD_ITEMS: usize = 60_000;
 /// The time between calls of [`HeldLists::expire`].
@@ -78,17 +79,12 @@ impl HeldLists {
     }
 
     /// Removes and returns a list, provided that it was served to this user.
-    pub(crate) fn take(
-        &self,
-        collection: CollectionId,
-        user_id: &UserId,
-        recommendation_id: &str,
-    ) -> Option<StoredRecommendation> {
-        let key = fingerprint(recommendation_id);
+    pub(crate) fn take(&self, collection: CollectionId, reference: &ListReference) -> Option<StoredRecommendation> {
+        let key = reference.list_fingerprint;
         let mut states = self.0.lock();
         let state = states.get_mut(&collection)?;
         let list = state.lists.get(&key)?;
-        if list.user_id != *user_id {
+        if list.user_id != reference.user_id {
             return None;
         }
         state.lists.remove(&key).map(|list| list.recommendation)
@@ -153,7 +149,8 @@ mod tests {
     }
 
     fn take(held: &HeldLists, user: &str, id: &str) -> bool {
-        held.take(CollectionId::DEFAULT, &UserId::new(user).unwrap(), id).is_some()
+        let reference = ListReference { user_id: UserId::new(user).unwrap(), list_fingerprint: fingerprint(id) };
+        held.take(CollectionId::DEFAULT, &reference).is_some()
     }
 
     #[test]

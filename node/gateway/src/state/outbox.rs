@@ -14,7 +14,7 @@ const MAX_QUEUED_ITEMS_PER_NODE: usize = 2 * MAX_QUEUED_ITEMS;
 /// The limit for one shard, so that a shard without a leader cannot fill the whole queue.
 const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
 /// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
-const LINGER: Duration = Duration::from_millis(100);
+pub(super) const LINGER: Duration = Duration::from_millis(100);
 
 /// The largest stored context takes about as much memory as this many items.
 const ITEMS_PER_CONTEXT: usize = 10;

@@ -18,6 +18,15 @@ const MAX_CONTEXT_ENTRIES: usize = 16;
 /// The limit for a key and its value together. Models read values as categories, which longer texts rarely are.
 const MAX_CONTEXT_ENTRY_BYTES: usize = 80;
 
+/// When a list is written to its user's shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListStorage {
+    Never,
+    /// The list is held in this node's memory until an event refers to it.
+    OnFirstEvent,
+    Immediate,
+}
+
 /// Returns a new recommendation id. If the user consents, the page is queued under that id, or held until an event
 /// refers to it.
 pub(crate) fn record_recommendation(
@@ -28,21 +37,22 @@ pub(crate) fn record_recommendation(
 ) -> String {
     let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
-    let recommendation_id = context.backend.next_recommendation_id(context.request.user_id(), items, experiment);
-    let is_shown_to_user = context.is_recommendation() && !context.is_preview;
-    if is_shown_to_user && !items.is_empty() {
-        store_or_hold(context, query, &recommendation_id, items, report);
+    let is_shown_to_user = context.is_recommendation() && !context.is_preview && !items.is_empty();
+    let storage = if is_shown_to_user { choose_storage(context, query, report) } else { ListStorage::Never };
+    let is_held = storage == ListStorage::OnFirstEvent;
+    let user_id = context.request.user_id();
+    let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held);
+    if storage != ListStorage::Never {
+        store_or_hold(context, query, &recommendation_id, items, is_held, report);
     }
     recommendation_id
 }
 
-fn store_or_hold(
+fn choose_storage(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
-    recommendation_id: &str,
-    items: &[RecommendedItem],
-    report: &mut QueryReport,
-) {
+    report: &QueryReport,
+) -> ListStorage {
     let stores_all_lists = context.schema().recommendations.is_some();
     let counts_as_exposure = report.exposure.is_requested();
     let is_wanted = stores_all_lists || (counts_as_exposure && report.exposure.wants_served_lists());
@@ -50,23 +60,36 @@ fn store_or_hold(
         if is_wanted && report.coverage.is_user_shard_missing() {
             context.backend.count_dropped_recommendation("consent_unknown");
         }
-        return;
+        return ListStorage::Never;
     };
     // Unless the schema asks for all lists, learning is the only purpose of storing one.
     let has_consent = user.consent.collect && user.consent.recommend && (user.consent.train || stores_all_lists);
-    let should_store_now = is_wanted && user.is_known;
-    if !has_consent || !(should_store_now || counts_as_exposure) {
-        return;
+    if has_consent && is_wanted && user.is_known {
+        ListStorage::Immediate
+    } else if has_consent && counts_as_exposure {
+        ListStorage::OnFirstEvent
+    } else {
+        ListStorage::Never
     }
+}
 
+fn store_or_hold(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    recommendation_id: &str,
+    items: &[RecommendedItem],
+    is_held: bool,
+    report: &mut QueryReport,
+) {
+    let Some(user) = &query.user.resolved else { return };
     let recommendation = to_stored_recommendation(context, query, recommendation_id, items, report);
     if has_expired(context, recommendation.timestamp_ms) {
-        if should_store_now {
+        if !is_held {
             report.warn("this recommendation was not stored: at is before the retention period of stored lists");
         }
         return;
     }
-    if !should_store_now {
+    if is_held {
         context.backend.hold_recommendation(user.id.clone(), recommendation);
         return;
     }
@@ -75,7 +98,7 @@ fn store_or_hold(
     if !is_queued {
         context.backend.count_dropped_recommendation("queue_full");
         report.warn("this recommendation was not stored: the queue of the recommendation store is full");
-    } else if stores_all_lists && items.len() > MAX_STORED_ITEMS {
+    } else if context.schema().recommendations.is_some() && items.len() > MAX_STORED_ITEMS {
         report.warn(format!("the recommendation store keeps only the first {MAX_STORED_ITEMS} items"));
     }
 }

@@ -268,8 +268,9 @@ pub trait Retriever: Debug + Send + Sync {
     /// Returns the ids of all searchable items.
     fn item_ids(&self) -> Vec<String>;
 
-    /// Records an item's current metadata, whether or not it is visible.
-    fn upsert_item(&self, item: &Item);
+    /// Records an item's current metadata, whether or not it is visible. Returns true if that may change the result of
+    /// any search. Otherwise cached results stay in use, so true is the safe answer.
+    fn upsert_item(&self, item: &Item) -> bool;
 
     /// Returns true if the version ranks by [live counts](Self::update_live_counts).
     fn uses_live_counts(&self) -> bool {

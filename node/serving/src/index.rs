@@ -52,24 +52,27 @@ impl ModelIndex {
         Ok(())
     }
 
-    /// Brings one item to its current state.
-    pub fn upsert_item(&self, state: &ItemState) {
+    /// Brings one item to its current state. Returns the result of [`Retriever::upsert_item`].
+    pub fn upsert_item(&self, state: &ItemState) -> bool {
         let id = state.item.item_id.as_str();
         if state.is_taken_down {
             // The item is hidden first, so that it is never searchable. Its vector is still needed for users'
             // histories.
             self.0.hide_item(id);
         }
-        self.0.upsert_item(&state.item);
+        let has_changed_content = self.0.upsert_item(&state.item);
         if !state.is_taken_down {
             self.0.unhide_item(id);
         }
+        has_changed_content
     }
 
-    /// Applies the changes that committed commands made to the items.
-    pub fn apply_effects(&self, effects: &ApplyEffects) {
+    /// Applies the changes that committed commands made to the items. Returns true if an upsert may have changed the
+    /// content by which the version ranks an item.
+    pub fn apply_effects(&self, effects: &ApplyEffects) -> bool {
+        let mut has_changed_content = false;
         for state in &effects.items_upserted {
-            self.upsert_item(state);
+            has_changed_content |= self.upsert_item(state);
         }
         for id in &effects.items_taken_down {
             self.0.hide_item(id.as_str());
@@ -83,6 +86,7 @@ impl ModelIndex {
         for id in &effects.items_restored {
             self.0.unhide_item(id.as_str());
         }
+        has_changed_content
     }
 
     /// Deletes the items that are not among `existing_ids`, because they were deleted while the index was being built.

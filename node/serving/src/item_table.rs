@@ -204,10 +204,13 @@ impl ItemTable {
         for row in effects.iter().flat_map(|effect| &effect.store_rows) {
             self.filter_evaluator.facets_mut().set_store_row(row);
         }
+        let mut affects_searches = effects.iter().any(|effect| hides_or_shows_items(effect));
         let mut popularity = self.popularity.write();
         for effect in effects {
             for ItemState { item, is_taken_down, .. } in &effect.items_upserted {
+                let previous_status = popularity.status(&item.item_id);
                 popularity.upsert_item(item, !is_taken_down);
+                affects_searches |= popularity.status(&item.item_id) != previous_status;
             }
             for id in &effect.items_taken_down {
                 popularity.set_status(id, ItemStatus::Hidden);
@@ -226,7 +229,7 @@ impl ItemTable {
 
         for index in self.maintained_indexes() {
             for effect in effects {
-                index.apply_effects(effect);
+                affects_searches |= index.apply_effects(effect);
             }
         }
         // An index has ignored the counts of an item that it did not know.
@@ -247,7 +250,8 @@ impl ItemTable {
             }
         }
 
-        if effects.iter().any(|effect| changes_items(effect)) {
+        // A filter that reads a changed field is evaluated again, which gives its searches other keys.
+        if affects_searches {
             self.search_cache.invalidate();
         }
     }
@@ -641,12 +645,9 @@ impl ItemTable {
     }
 }
 
-/// Returns true if an effect adds, changes, hides or shows an item.
-fn changes_items(effect: &ApplyEffects) -> bool {
-    !effect.items_upserted.is_empty()
-        || !effect.items_taken_down.is_empty()
-        || !effect.items_restored.is_empty()
-        || !effect.items_deleted.is_empty()
+/// Returns true if an effect takes down, restores or deletes an item.
+fn hides_or_shows_items(effect: &ApplyEffects) -> bool {
+    !effect.items_taken_down.is_empty() || !effect.items_restored.is_empty() || !effect.items_deleted.is_empty()
 }
 
 fn loading_counts_error() -> Error {

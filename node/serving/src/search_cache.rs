@@ -2,7 +2,8 @@
 //!
 //! The key is a digest of everything that a search is given. A user's new event changes the query and a block changes
 //! the exclusions, so nothing has to tell this cache about users. The key also contains a generation, which the item
-//! table advances when the shard changes. Entries of earlier generations are never found again, and expire.
+//! table advances when an item appears, disappears or changes in a way that a model reads. Entries of earlier
+//! generations are never found again, and expire.
 
 use crate::algorithm::{RetrievalRequest, Retriever};
 use crate::index::ModelIndex;

@@ -72,8 +72,15 @@ struct IndexState {
     deleted_count: usize,
 }
 
+/// What new metadata did to an item's entry.
+struct ContentUpdate {
+    number: u32,
+    /// False if the model extracts the same content as before, as it usually does after a small change of a price.
+    has_changed_content: bool,
+}
+
 impl IndexState {
-    /// Replaces an item's content in the item table and in every channel.
+    /// Replaces an item's content in the item table and in every channel. Returns false if it was the same.
     fn set_content(
         &mut self,
         model: &ModelParameters,
@@ -81,7 +88,7 @@ impl IndexState {
         content: ItemContent,
         availability: Option<Range<i64>>,
         digest: u64,
-    ) {
+    ) -> bool {
         let terms = model.statistics.tf_idf_vector(&content);
         let entry = self.items.entry_mut(number);
         if entry.has_deleted_labels() {
@@ -89,6 +96,7 @@ impl IndexState {
             entry.terms.clear();
             entry.location = None;
         }
+        let is_new_or_regrouped = entry.digest == 0 || entry.groups != content.groups;
         entry.digest = digest;
         if !entry.is_trained() {
             // A cold-start vector follows the content, so the one with which the index was built is out of date.
@@ -96,7 +104,7 @@ impl IndexState {
         }
         entry.groups = content.groups;
         if entry.terms == terms && entry.location == content.location && entry.availability == availability {
-            return;
+            return is_new_or_regrouped;
         }
         for channel in &mut self.channels {
             channel.remove(number, entry);
@@ -107,6 +115,7 @@ impl IndexState {
         for channel in &mut self.channels {
             channel.insert(number, entry);
         }
+        true
     }
 }
 
@@ -198,8 +207,7 @@ impl CompositeIndex {
         let disabled_scoring = shard.disabled_scoring.to_vec();
         let index = CompositeIndex { preset, model, slot_count, vectors, imported, state, disabled_scoring };
         (shard.for_each_item)(&mut |state| {
-            let number = index.update_content(&state.item);
-            if let Some(number) = number {
+            if let Some(ContentUpdate { number, .. }) = index.update_content(&state.item) {
                 let mut indexed = index.state.write();
                 let entry = indexed.items.entry_mut(number);
                 entry.is_visible = !state.is_taken_down;
@@ -209,8 +217,8 @@ impl CompositeIndex {
         Ok(index)
     }
 
-    /// Brings an item's content up to date, adding the item if it is new. Returns its number, or `None` if nothing changed.
-    fn update_content(&self, item: &Item) -> Option<u32> {
+    /// Brings an item's content up to date, adding the item if it is new. Returns `None` if its metadata is the same.
+    fn update_content(&self, item: &Item) -> Option<ContentUpdate> {
         // Staging upserts every item a second time while the log is paused. Hashing an item is much faster than
         // tokenizing it, so unchanged items are skipped.
         let id = item.item_id.as_str();
@@ -223,8 +231,8 @@ impl CompositeIndex {
         let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
         let availability =
             item.effective_available_from_ms().map(|from_ms| from_ms..item.expires_ms.unwrap_or(i64::MAX));
-        state.set_content(&self.model, number, content, availability, digest);
-        Some(number)
+        let has_changed_content = state.set_content(&self.model, number, content, availability, digest);
+        Some(ContentUpdate { number, has_changed_content })
     }
 
     /// Returns the payload that an untrained item would have in this index, or `None` if it would have none.
@@ -647,10 +655,10 @@ impl Retriever for CompositeIndex {
         entries.map(|(_, entry)| entry.id.to_string()).collect()
     }
 
-    fn upsert_item(&self, item: &Item) {
-        if self.update_content(item).is_some() {
-            self.vectors.upsert(item);
-        }
+    fn upsert_item(&self, item: &Item) -> bool {
+        let Some(update) = self.update_content(item) else { return false };
+        let has_changed_vector = self.vectors.upsert(item);
+        update.has_changed_content || has_changed_vector
     }
 
     fn uses_live_counts(&self) -> bool {

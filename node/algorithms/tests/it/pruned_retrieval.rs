@@ -129,7 +129,8 @@ async fn an_updated_index_ranks_like_one_that_was_built_afterwards() {
     let resembled = data.metadata().find(|item| item.item_id.as_str() == "item-1").unwrap();
     for number in 0..50 {
         let item = Item { item_id: ItemId::new(format!("new-{number}")).unwrap(), ..resembled.clone() };
-        updated.upsert_item(&item);
+        assert!(updated.upsert_item(&item), "a new item changes searches");
+        assert!(!updated.upsert_item(&item), "the same content changes none");
         updated.unhide_item(item.item_id.as_str());
         // The rebuilt index meets the new items in the opposite order, so it numbers them differently.
         states.insert(0, visible(item));

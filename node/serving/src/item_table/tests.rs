@@ -50,8 +50,10 @@ impl Retriever for FakeRetriever {
         received.catalog = total_likes(catalog);
     }
 
-    fn upsert_item(&self, item: &Item) {
+    /// This model ranks by titles alone.
+    fn upsert_item(&self, item: &Item) -> bool {
         self.0.lock().items.entry(item.item_id.to_string()).or_default();
+        item.title.is_some()
     }
 
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
@@ -266,13 +268,13 @@ fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
     }
 }
 
+fn model_search(shard: &TestShard) -> ShardSearch {
+    let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
+    shard.start_search(search_request(source), Duration::from_secs(60))
+}
+
 #[test]
 fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
-    fn model_search(shard: &TestShard) -> ShardSearch {
-        let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
-        shard.start_search(search_request(source), Duration::from_secs(60))
-    }
-
     fn scan(shard: &TestShard) {
         shard.finish_search(model_search(shard)).unwrap();
     }
@@ -304,6 +306,24 @@ fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
     let rebuilt = shard.install_model();
     scan(&shard);
     assert_eq!(rebuilt.lock().search_count, 1);
+}
+
+#[test]
+fn an_upsert_discards_cached_searches_only_if_it_changes_visibility_or_what_the_model_reads() {
+    let mut shard = TestShard::new();
+    shard.install_model();
+    shard.create_items(&["a"]);
+    let stub = Item::stub(ItemId::new("a").unwrap());
+    let restocked = Item { attributes: [("stock".to_owned(), "3".to_owned())].into(), ..stub.clone() };
+    let renamed = Item { title: Some("Lamp".to_owned()), ..stub.clone() };
+    let upserts =
+        [(restocked, false, true), (stub.clone(), true, false), (stub, false, false), (renamed, false, false)];
+    for (number, (item, is_taken_down, stays_cached)) in upserts.into_iter().enumerate() {
+        shard.finish_search(model_search(&shard)).unwrap();
+        let items_upserted = vec![ItemState::new(item, is_taken_down)];
+        shard.table.apply_effects(&[ApplyEffects { items_upserted, ..ApplyEffects::default() }]);
+        assert_eq!(shard.table.is_search_cached(&model_search(&shard)), stays_cached, "after upsert {number}");
+    }
 }
 
 #[test]

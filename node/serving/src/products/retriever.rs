@@ -394,7 +394,7 @@ impl Retriever for ProductRetriever {
         self.table.read().variants.values().map(|variant| variant.id.to_string()).collect()
     }
 
-    fn upsert_item(&self, item: &Item) {
+    fn upsert_item(&self, item: &Item) -> bool {
         let id = item.item_id.as_str();
         let product_id = product_or_own_id(item, &self.attribute);
         let has_moved = self.table.read().product_of(fingerprint(id)).is_some_and(|product| product.id != product_id);
@@ -415,6 +415,8 @@ impl Retriever for ProductRetriever {
         if has_moved && was_visible {
             self.unhide_item(id);
         }
+        // Results also depend on the table of variants, which does not report its changes.
+        true
     }
 
     fn uses_live_counts(&self) -> bool {

@@ -203,7 +203,9 @@ impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
     }
 
     /// Does nothing, because an item added after training has no edges. It can still be retrieved by popularity.
-    fn upsert_item(&self, _: &Item) {}
+    fn upsert_item(&self, _: &Item) -> bool {
+        false
+    }
 
     fn unhide_item(&self, id: &str) {
         self.index.unhide(id);

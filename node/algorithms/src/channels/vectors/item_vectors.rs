@@ -208,9 +208,9 @@ impl ItemVectors {
         self.all.needs_rebuild()
     }
 
-    /// Recomputes the cold-start vector of an untrained item.
-    pub(crate) fn upsert(&self, item: &Item) {
-        self.all.upsert_item(item);
+    /// Recomputes the cold-start vector of an untrained item. Returns true if it has changed.
+    pub(crate) fn upsert(&self, item: &Item) -> bool {
+        self.all.upsert_item(item)
     }
 
     pub(crate) fn set_visible(&self, id: &str, is_visible: bool) {

@@ -213,10 +213,10 @@ impl Retriever for VectorRetriever {
     }
 
     /// Recomputes the cold-start vector of an untrained item from its current metadata.
-    fn upsert_item(&self, item: &Item) {
+    fn upsert_item(&self, item: &Item) -> bool {
         let id = item.item_id.as_str();
         if self.is_trained(id) {
-            return;
+            return false;
         }
         let current = self.index.row(id);
         match self.cold_start.cold_start_vector(item) {
@@ -227,8 +227,9 @@ impl Retriever for VectorRetriever {
                 }
             }
             None if current.is_some() => self.index.delete(id),
-            _ => {}
+            _ => return false,
         }
+        true
     }
 
     fn unhide_item(&self, id: &str) {
@@ -406,7 +407,9 @@ mod tests {
         assert!(old.retriever().needs_rebuild());
         // The last 3,000 are deleted.
         let rebuilt = index(&*version, ITEMS, &states[..9_000]);
-        states.iter().take(9_000).for_each(|state| rebuilt.upsert_item(state));
+        for state in states.iter().take(9_000) {
+            rebuilt.upsert_item(state);
+        }
         assert_eq!((rebuilt.retriever().needs_rebuild(), rebuilt.retriever().len()), (false, 3_000));
         assert!(row(&rebuilt, &id(1)).is_some(), "a hidden item's vector is still used in histories");
         rebuilt.upsert_item(&state(&id(1), &[], false));

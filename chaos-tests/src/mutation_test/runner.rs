@@ -6,7 +6,7 @@ use super::plan::{self, DetectionMethod, DetectionPlan, PLANS};
 use crate::parallel;
 use anyhow::{Context, Result, bail, ensure};
 use docent_checker::check::{CheckResults, CheckVerdict, CheckerKind};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,6 +18,10 @@ use std::time::{Duration, Instant};
 const BUG_ENV_VAR: &str = "DOCENT_SABOTAGE";
 /// The time after which a run is killed, together with the processes that it started.
 const RUN_TIMEOUT: Duration = Duration::from_secs(400);
+
+/// A scenario holds this exclusively. Its load does not slow down for other runs, and its checkers would report an
+/// overloaded machine as a violation.
+static PROCESSORS: RwLock<()> = RwLock::new(());
 
 /// The violations of simulations without a bug, by method and seed. A seed determines its run, so once is enough.
 type ControlCache = Mutex<BTreeMap<(DetectionMethod, u64), Vec<ProbeViolation>>>;
@@ -247,7 +251,13 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
     if let Some(bug) = bug {
         command.env(BUG_ENV_VAR, bug);
     }
-    let output = run_with_timeout(command, RUN_TIMEOUT)?;
+    let output = if matches!(method, DetectionMethod::Scenario(_)) {
+        let _exclusive = PROCESSORS.write();
+        run_with_timeout(command, RUN_TIMEOUT)?
+    } else {
+        let _shared = PROCESSORS.read();
+        run_with_timeout(command, RUN_TIMEOUT)?
+    };
     let violations = match method {
         DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
         DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections => {

@@ -5312,9 +5312,11 @@ export interface components {
        */
       leader?: number | null;
       move?: null | components["schemas"]["ReplicaMove"];
-      /** @description Ids of the nodes with a replica. */
+      /** @description Ids of the nodes with a replica that votes. */
       nodes: number[];
       replicas: components["schemas"]["Replica"][];
+      /** @description Ids of the further nodes with a replica that only serves queries. Absent if there are none. */
+      serving_nodes?: number[];
       /**
        * Format: int32
        * @description End of the shard's slot range, exclusive.

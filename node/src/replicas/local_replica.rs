@@ -68,7 +68,7 @@ impl RemovedReplicaNodes {
         removed.extend(previous.difference(current).map(|node| (*node, Instant::now())));
     }
 
-    /// Records a node whose replica is about to be removed, for the writes that commit together with that change.
+    /// Records a node whose replica is about to be removed, so that a take-down during the removal waits for it too.
     pub(crate) fn record_removal(&self, node: NodeId) {
         self.record_membership_change(&BTreeSet::from([node]), &BTreeSet::new());
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A stored event's claim that a list was served to its user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListReference {
-    /// The id under which the event was stored.
+    /// The user under whom the event was stored. The list is stored only if it was served to this user.
     pub user_id: UserId,
     /// The fingerprint of the event's recommendation id.
     pub list_fingerprint: u64,

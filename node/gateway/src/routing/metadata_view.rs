@@ -117,7 +117,7 @@ impl MetadataView {
         docent_placement::set_list_holder(&self.hasher, new_id, holder);
     }
 
-    /// Returns the node that held a list when it was served, or `None` if the list was not held.
+    /// Returns the node that keeps a served list in memory until its first event, or `None` if the id names no node.
     pub(crate) fn list_holder(&self, recommendation_id: &str) -> Option<NodeId> {
         let holder = docent_placement::list_holder(&self.hasher, recommendation_id)?;
         self.cluster_metadata.nodes.contains_key(&holder).then_some(holder)

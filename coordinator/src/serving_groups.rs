@@ -37,6 +37,9 @@ pub(crate) fn due_command(
                 *planner.used_bytes.entry(replica.node).or_default() += bytes;
             }
         }
+        for node in metadata.nodes.keys().filter(|node| has_item_replica(collection, **node)) {
+            *planner.used_bytes.entry(*node).or_default() += product_model_bytes(collection);
+        }
     }
     for collection in metadata.collections.iter() {
         let plan = planner.next_plan(collection);
@@ -89,7 +92,10 @@ impl ServingPlanner<'_> {
             }
             let served = shards.iter().filter(|shard| intact.replicas.contains(&(shard.id, node.id)));
             let served_bytes: u64 = served.map(|shard| shard.bytes).sum();
-            let other_bytes = self.used_bytes.get(&node.id).copied().unwrap_or(0) - served_bytes;
+            let mut other_bytes = self.used_bytes.get(&node.id).copied().unwrap_or(0) - served_bytes;
+            if !has_item_replica(collection, node.id) {
+                other_bytes += product_model_bytes(collection);
+            }
             // A node that is down for a while, or has not reported yet, keeps what it has.
             let budget = self.liveness.catalog_budget(node.id);
             nodes.push(ServingNode {
@@ -135,14 +141,25 @@ impl ServingPlanner<'_> {
         // Item numbers have 32 bits. The limit keeps a wrong report from overflowing the sums.
         let item_count = self.liveness.shard_size(shard.id).unwrap_or(0).min(u32::MAX.into());
         let mut version_bytes = item_count * DEFAULT_MODEL_BYTES_PER_ITEM;
-        if let Some(model) = collection.live_model() {
-            // With variants, a replica indexes the whole model.
-            let indexed_slots =
-                if model.product_attribute.is_some() { SLOTS } else { shard.slots.end - shard.slots.first };
+        if let Some(model) = collection.live_model().filter(|model| model.product_attribute.is_none()) {
+            let indexed_slots = shard.slots.end - shard.slots.first;
             let part_bytes = model.size_bytes() - model.global.bytes;
             version_bytes = version_bytes.max(part_bytes / u64::from(SLOTS) * u64::from(indexed_slots));
         }
-        let version_count = collection.serving_versions().count().max(1) as u64 + EXTRA_LOADED_VERSIONS;
-        item_count * ITEM_BYTES + version_count * version_bytes
+        item_count * ITEM_BYTES + loaded_version_count(collection) * version_bytes
     }
+}
+
+fn loaded_version_count(collection: &CollectionState) -> u64 {
+    collection.serving_versions().count().max(1) as u64 + EXTRA_LOADED_VERSIONS
+}
+
+fn has_item_replica(collection: &CollectionState, node: NodeId) -> bool {
+    collection.shards_in_keyspace(Keyspace::Items).any(|shard| shard.is_on_node(node))
+}
+
+/// Estimates the memory for a model of products, all of which a node with any item replica indexes once.
+fn product_model_bytes(collection: &CollectionState) -> u64 {
+    let model = collection.live_model().filter(|model| model.product_attribute.is_some());
+    model.map_or(0, |model| loaded_version_count(collection) * (model.size_bytes() - model.global.bytes))
 }

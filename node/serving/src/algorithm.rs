@@ -1,8 +1,9 @@
 //! The traits through which serving uses an algorithm, so that no other serving code names one.
 //!
-//! A [`ServingModel`] turns a user's feedback into an encoded query, and a [`Retriever`] on each item shard returns the
+//! A [`ServingModel`] turns a user's feedback into an encoded query, and a [`Retriever`] on each node returns the
 //! best items for it. The query is opaque to everything in between.
 
+use crate::slot_set::SlotSet;
 use docent_index::{Exclusions, IndexSettings, ItemSubset, ScoredItem, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
 use docent_shard::Interaction;
@@ -13,7 +14,7 @@ use docent_types::query::FeatureContribution;
 use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSpec;
 use docent_types::user_vector::UserVector;
-use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange};
+use docent_types::{Error, ErrorKind, ItemId, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -173,7 +174,7 @@ pub trait ServingModel: Debug + Send + Sync {
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>>;
 }
 
-/// The searchable items of one shard under one model version. Searches and updates may run concurrently.
+/// The searchable items of a node's shards under one model version. Searches and updates may run concurrently.
 pub trait Retriever: Debug + Send + Sync {
     /// Returns the best `n` items for each search. The results must equal those of running the searches one by one.
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
@@ -354,10 +355,10 @@ pub struct PartBytes {
 /// Calls a visitor for each item.
 pub type ForEachItem<'a> = dyn Fn(&mut dyn FnMut(&ItemState)) -> Result<()> + 'a;
 
-/// A shard's items, and how they are to be searched.
+/// The items of the shards that share one index, and how they are to be searched.
 pub struct ShardItems<'a> {
-    /// The shard's slots.
-    pub slots: SlotRange,
+    /// The slots of the shards.
+    pub slots: SlotSet,
     /// The vector search engine.
     pub engine: SearchEngineKind,
     pub settings: &'a IndexSettings,
@@ -365,7 +366,7 @@ pub struct ShardItems<'a> {
     pub scratch: Option<&'a dyn ScratchSpace>,
     /// The names of the terms, and `channel.NAME` for the channels, that searches must do without.
     pub disabled_scoring: &'a [String],
-    /// Visits every item of the shard.
+    /// Visits every item of the shards.
     pub for_each_item: &'a ForEachItem<'a>,
 }
 

@@ -9,7 +9,7 @@ use docent_types::item::ItemState;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The items of one replica that are unavailable now, or whose availability will change.
+/// The items of an item table that are unavailable now, or whose availability will change.
 #[derive(Debug, Default)]
 pub struct AvailabilityTracker {
     now_ms: i64,
@@ -41,11 +41,6 @@ impl AvailabilityTracker {
         AvailabilityTracker { now_ms, ..AvailabilityTracker::default() }
     }
 
-    /// Removes all items.
-    pub fn clear(&mut self) {
-        *self = AvailabilityTracker { now_ms: self.now_ms, ..AvailabilityTracker::default() };
-    }
-
     /// Records an item's period of availability. Returns true if the item may be shown now.
     pub fn upsert_item(&mut self, state: &ItemState) -> bool {
         let item = &state.item;
@@ -70,7 +65,7 @@ impl AvailabilityTracker {
         self.now_ms
     }
 
-    fn remove_item(&mut self, id: &ItemId) {
+    pub(crate) fn remove_item(&mut self, id: &ItemId) {
         if let Some(window) = self.windows.remove(id) {
             for time_ms in window.change_times() {
                 self.upcoming_changes.remove(&(time_ms, id.clone()));

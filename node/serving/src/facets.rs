@@ -239,13 +239,9 @@ impl FacetIndex {
         }
     }
 
-    /// Removes the values of all items.
-    pub(crate) fn clear(&mut self) {
-        for item in &mut self.items {
-            item.values = Box::default();
-        }
-        self.columns.clear();
-        self.stores.clear();
+    /// Removes the rows that stores have for the items whose numbers are in `items`.
+    pub(crate) fn remove_store_rows(&mut self, items: &Bitmap) {
+        self.stores.remove_rows(items);
     }
 
     /// Stores an item's new values, updates its tags, and takes it out of the postings of the values that it no longer

@@ -1,23 +1,25 @@
-//! Evaluates filters and boosts on one shard.
+//! Evaluates filters and boosts on an item table.
 //!
 //! The allowed items are split into tiers of equal boost, and each tier is searched separately. A factor preserves the
 //! order within its tier, so merging the tiers gives the true top k, and no algorithm has to know about boosts.
 
 use crate::facets::{AttributeSummary, FacetIndex};
 use crate::popularity::PopularityIndex;
+use crate::slot_set::SlotSet;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset};
+use docent_placement::SlotHasher;
 use docent_proto::internal::query::EncodedQuery;
 use docent_rules::field::{ItemField, NumericValue};
 use docent_rules::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, ErrorKind, Result, Slot};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The size of a replica's cache of evaluated filters. It holds about 80 filters over 250,000 items.
-const CACHE_BYTES: u64 = 8 << 20;
+/// The size of a table's cache of evaluated filters. It holds about 80 filters over a million items.
+const CACHE_BYTES: u64 = 32 << 20;
 
 /// The size up to which an encoded filter is always quick to evaluate, because it has at most about a dozen clauses.
 const SHORT_FILTER_BYTES: usize = 256;
@@ -48,7 +50,7 @@ pub(crate) fn check_deadline(deadline: Deadline) -> Result<()> {
     Ok(())
 }
 
-/// The result of evaluating a [`ScanFilter`] on one shard.
+/// The result of evaluating a [`ScanFilter`] on an item table.
 #[derive(Debug)]
 pub struct EvaluatedFilter {
     /// Disjoint sets of items, each with the product of its boosts.
@@ -62,7 +64,7 @@ pub struct EvaluatedFilter {
 }
 
 /// The revisions of the data from which a filter was evaluated. The result is valid while they stay the same.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SourceRevisions {
     item_count: usize,
     /// The [`FacetIndex::field_revision`] of each field that the filter reads.
@@ -107,13 +109,15 @@ impl ItemNumbering for SharedFacetIndex {
 #[derive(Debug)]
 pub(crate) struct FilterEvaluator {
     facets: Arc<SharedFacetIndex>,
+    /// The slot of each item by its number, as far as it has been needed. Lock it before the facets.
+    item_slots: Mutex<Vec<Slot>>,
     cache: Mutex<quick_cache::unsync::Cache<EncodedQuery, Arc<EvaluatedFilter>, EvaluatedFilterWeighter>>,
 }
 
 impl Default for FilterEvaluator {
     fn default() -> FilterEvaluator {
         let cache = quick_cache::unsync::Cache::with_weighter(256, CACHE_BYTES, EvaluatedFilterWeighter);
-        FilterEvaluator { facets: Arc::default(), cache: Mutex::new(cache) }
+        FilterEvaluator { facets: Arc::default(), item_slots: Mutex::default(), cache: Mutex::new(cache) }
     }
 }
 
@@ -162,6 +166,51 @@ impl FilterEvaluator {
         }
         let scan_filter: ScanFilter = encoded.decode()?;
         self.evaluate(encoded, &scan_filter, scan_filter.filter.selected_store(), popularity, deadline)
+    }
+
+    /// Like [`Self::get_or_evaluate`], but allows only the items in `slots`.
+    pub(crate) fn get_or_evaluate_in_slots(
+        &self,
+        encoded: Option<&EncodedQuery>,
+        slots: SlotSet,
+        hasher: SlotHasher,
+        popularity: &RwLock<PopularityIndex>,
+        deadline: Deadline,
+    ) -> Result<Arc<EvaluatedFilter>> {
+        let scan_filter: ScanFilter = encoded.map(EncodedQuery::decode).transpose()?.unwrap_or_default();
+        // The empty store code keeps this key apart from that of any clause.
+        let key = EncodedQuery::new(&(&scan_filter, None::<&str>, slots));
+        if let Some(evaluated) = self.get_cached(&key, popularity) {
+            return Ok(evaluated);
+        }
+        let in_all_slots = self.get_or_evaluate(&EncodedQuery::new(&scan_filter), popularity, deadline)?;
+        let allowed = self.items_in_slots(slots, hasher);
+        let mut boost_tiers = Vec::new();
+        for (tier, factor) in &in_all_slots.boost_tiers {
+            let mut members = tier.members().clone();
+            members.intersect_with(&allowed);
+            boost_tiers.push((ItemSubset::new(self.facets.clone(), members), *factor));
+        }
+        let evaluated = Arc::new(EvaluatedFilter {
+            boost_tiers,
+            absent_attributes: in_all_slots.absent_attributes.clone(),
+            value_kinds: in_all_slots.value_kinds.clone(),
+            source_revisions: in_all_slots.source_revisions.clone(),
+        });
+        self.cache.lock().insert(key, evaluated.clone());
+        Ok(evaluated)
+    }
+
+    /// Returns the numbers of the items in `slots`, including deleted ones.
+    pub(crate) fn items_in_slots(&self, slots: SlotSet, hasher: SlotHasher) -> Bitmap {
+        let mut item_slots = self.item_slots.lock();
+        let facets = self.facets();
+        for number in item_slots.len()..facets.len() {
+            item_slots.push(hasher.slot(facets.item_id(number as u32).as_str()));
+        }
+        drop(facets);
+        let numbers = (0..item_slots.len() as u32).filter(|number| slots.contains(item_slots[*number as usize]));
+        Bitmap::from_positions(item_slots.len(), numbers)
     }
 
     /// Evaluates one clause and caches it separately, because a scenario's clauses recur in requests that differ only

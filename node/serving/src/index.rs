@@ -1,4 +1,4 @@
-//! The items of one shard under one model version, kept up to date with the log.
+//! The items of a node's shards under one model version, kept up to date with the log.
 
 use crate::algorithm::{ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, ServingModel, ShardItems};
 use crate::products::ProductRetriever;
@@ -6,10 +6,8 @@ use docent_index::ScoredItem;
 use docent_shard::ApplyEffects;
 use docent_types::item::ItemState;
 use docent_types::{Error, ErrorKind, ItemId, Result};
-use std::collections::HashSet;
-use std::sync::Arc;
 
-/// A version's searchable items of one shard.
+/// A version's searchable items of a node's shards.
 #[derive(Debug)]
 pub struct ModelIndex(pub(crate) Box<dyn Retriever>);
 
@@ -87,14 +85,5 @@ impl ModelIndex {
             self.0.unhide_item(id.as_str());
         }
         has_changed_content
-    }
-
-    /// Deletes the items that are not among `existing_ids`, because they were deleted while the index was being built.
-    pub fn retain_items(&self, existing_ids: &HashSet<Arc<str>>) {
-        for id in self.0.item_ids() {
-            if !existing_ids.contains(id.as_str()) {
-                self.0.delete_item(&id);
-            }
-        }
     }
 }

@@ -1,69 +1,81 @@
-//! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
-//! The indexes that rank by live counts also follow the popularity counts.
+//! The in-memory items of all shards that a node has of one collection: their popularity, their facets, and one index per
+//! model version. A search therefore costs the same however many shards there are (decision 0145).
+//!
+//! | module | contents |
+//! |---|---|
+//! | `shard` | one replica's part of the table, which follows that replica's log |
+//! | `layout` | which replica supplies the items of each slot |
+//! | `indexes` | building the indexes, and the slots for which each is valid |
+//! | `products` | the product of each variant |
+//! | `search` | the search of any set of the table's shards |
 
+mod indexes;
+mod layout;
 mod products;
 mod search;
+mod shard;
 
-pub use search::{PreparedSearch, ShardSearch};
+pub use indexes::IndexedShard;
+pub use search::{PreparedSearch, SearchedShard, TableSearch};
+pub use shard::TableShard;
 
-use crate::algorithm::{PartBytes, ShardItems};
+use docent_placement::initial::VIRTUAL_WORKERS;
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator};
 use crate::index::ModelIndex;
-use crate::models::LoadedModel;
-use crate::popularity::exposure_report::ExposureScan;
 use crate::popularity::{ItemStatus, PopularityIndex};
-use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
-use crate::search_cache::{CachingSearcher, SearchCache};
-use crate::titles::TitleIndex;
+use crate::search_cache::SearchCache;
+use crate::slot_set::{SlotSet, virtual_worker};
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
-use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
+use docent_placement::SlotHasher;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
-use docent_shard::ApplyEffects;
-use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::{scan_deleted_items, scan_items};
 use docent_shard::item_import::store_rows::scan_store_rows;
 use docent_shard::view::StateView;
-use docent_types::burst::SuspectedBurst;
+use docent_shard::{ApplyEffects, InMemoryView};
 use docent_types::item::ItemState;
-use docent_types::scratch::ScratchSpace;
-use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange};
+use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, Slot, SlotRange, };
+use indexes::TableIndex;
+use layout::TableLayout;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use products::TrackedProducts;
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The serving state of one replica of an item shard.
+/// The serving state of a node's item replicas in one collection.
 #[derive(Debug)]
 pub struct ItemTable {
-    slots: SlotRange,
+    hasher: SlotHasher,
+    /// No other lock is taken while this one is held.
+    layout: RwLock<TableLayout>,
+    /// Held while the items of some slots are loaded or released. Lock it before `availability`.
+    loading: Mutex<()>,
+    /// The number of visible items of each virtual worker.
+    visible_counts: [AtomicU64; VIRTUAL_WORKERS as usize],
     settings: IndexSettings,
     engine: SearchEngineKind,
     disabled_scoring: Vec<String>,
     popularity: Arc<RwLock<PopularityIndex>>,
     filter_evaluator: FilterEvaluator,
     search_cache: SearchCache,
-    titles: TitleIndex,
     /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
     unliked: RwLock<UnlikedItems>,
     /// The items' products, for each product attribute in use.
-    products: RwLock<BTreeMap<String, Arc<ShardProductAssignments>>>,
+    products: RwLock<Vec<TrackedProducts>>,
     received_counts: Mutex<ReceivedCounts>,
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
     unpublished_counts: Mutex<UnpublishedCounts>,
-    /// The number of rounds of fetching counts so far, or [`COMPLETE_COUNTS`] once all user shards have responded.
-    count_fetch_rounds: AtomicU32,
-    indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
+    indexes: RwLock<BTreeMap<u64, TableIndex>>,
     /// The new indexes that already follow all changes, but cannot be searched until they have all live counts.
-    loading_indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
-    /// The items' availability windows. This lock also serializes updates: it is held while effects are applied and
-    /// while a new index catches up, so that the index misses none.
+    loading_indexes: RwLock<BTreeMap<u64, TableIndex>>,
+    /// The items' availability windows. This lock also serializes all changes of items, whichever shard they are in.
     availability: Mutex<AvailabilityTracker>,
 }
 
@@ -78,110 +90,161 @@ struct UnpublishedCounts {
 /// The number of items whose live counts an index receives in one call. Writes may have to wait for one such call.
 const LIVE_COUNTS_BATCH_ITEMS: usize = 2_048;
 
-/// After this many rounds in which some user shard did not respond, popularity is served without that shard's counts.
-const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
-/// Takes the place of the number of rounds once every user shard has responded in one of them.
-const COMPLETE_COUNTS: u32 = u32::MAX;
-
-/// A guard that keeps committed changes from being applied to the table while it is held.
-pub type EffectsPauseGuard<'a> = MutexGuard<'a, AvailabilityTracker>;
-
 impl ItemTable {
-    /// Builds the serving state of a replica from its stored state. `now_ms` decides which items are available.
-    pub fn open(
-        slots: SlotRange,
-        (engine, settings): (SearchEngineKind, IndexSettings),
-        view: &dyn StateView,
+    /// Creates a table without shards. `disabled_scoring` is the setting `serving.disabled_scoring`, and `now_ms` decides
+    /// which items are available.
+    pub fn new(
+        hasher: SlotHasher,
+        engine: SearchEngineKind,
+        settings: IndexSettings,
+        disabled_scoring: Vec<String>,
         now_ms: i64,
-    ) -> Result<ItemTable> {
-        let table = ItemTable {
-            slots,
+    ) -> ItemTable {
+        ItemTable {
+            hasher,
+            layout: RwLock::default(),
+            loading: Mutex::default(),
+            visible_counts: std::array::from_fn(|_| AtomicU64::new(0)),
             settings,
             engine,
-            disabled_scoring: Vec::new(),
+            disabled_scoring,
             popularity: Arc::default(),
             filter_evaluator: FilterEvaluator::default(),
-            search_cache: SearchCache::new(slots),
-            titles: TitleIndex::default(),
+            search_cache: SearchCache::new(),
             unliked: RwLock::default(),
             products: RwLock::default(),
             received_counts: Mutex::default(),
             unpublished_counts: Mutex::default(),
-            count_fetch_rounds: AtomicU32::new(0),
             indexes: RwLock::default(),
             loading_indexes: RwLock::default(),
             availability: Mutex::new(AvailabilityTracker::new(now_ms)),
-        };
-        table.reload(view)?;
-        Ok(table)
+        }
     }
 
-    /// Applies the setting `serving.disabled_scoring`. Call it before any version is staged.
-    pub fn disable_scoring(&mut self, names: &[String]) {
-        self.disabled_scoring = names.to_vec();
-    }
-
-    /// Rebuilds the state from `view`, at startup and after a snapshot was installed. Drops all indexes, which must be
-    /// staged again.
-    pub fn reload(&self, view: &dyn StateView) -> Result<()> {
-        let mut availability = self.pause_effects();
-        availability.clear();
-        self.titles.clear();
-        let mut popularity = self.popularity.write();
-        popularity.clear_items_keeping_counts();
-        let mut facets = self.filter_evaluator.facets_mut();
-        facets.clear();
-        scan_items(view, self.slots, &mut |state| {
+    /// Makes the items in `slots` those that `view` has. The other slots stay searchable, and their writes wait for one
+    /// item at a time. The caller holds `loading`, and has told the layout that `slots` have no source.
+    fn replace_items(&self, slots: SlotRange, view: &dyn StateView) -> Result<()> {
+        self.invalidate_indexes(slots.into());
+        let mut removed_ids = self.recorded_ids(slots.into());
+        scan_items(view, slots, &mut |state| {
+            removed_ids.remove(&state.item.item_id);
+            let mut availability = self.availability.lock();
             let is_visible = availability.upsert_item(&state);
-            popularity.upsert_item(&state.item, is_visible);
-            facets.upsert_item(&state.item);
+            self.filter_evaluator.facets_mut().upsert_item(&state.item);
+            self.update_products(&state.item);
+            self.update_popularity(&state.item.item_id, |popularity| popularity.upsert_item(&state.item, is_visible));
             Ok(ControlFlow::Continue(()))
         })?;
-        scan_store_rows(view, self.slots, &mut |row| facets.set_store_row(&row))?;
-        scan_deleted_items(view, self.slots, &mut |id| popularity.set_status(&id, ItemStatus::Deleted))?;
-        drop(facets);
-        drop(popularity);
-        self.reload_products();
+        for id in &removed_ids {
+            let mut availability = self.availability.lock();
+            availability.remove_item(id);
+            self.set_status(id, ItemStatus::Unknown);
+            self.filter_evaluator.facets_mut().remove(id);
+            self.remove_from_products(id);
+        }
+        scan_deleted_items(view, slots, &mut |id| self.set_status(&id, ItemStatus::Deleted))?;
 
-        self.indexes.write().clear();
-        self.loading_indexes.write().clear();
+        let item_numbers = self.filter_evaluator.items_in_slots(slots.into(), self.hasher);
+        self.filter_evaluator.facets_mut().remove_store_rows(&item_numbers);
+        scan_store_rows(view, slots, &mut |row| self.filter_evaluator.facets_mut().set_store_row(&row))
+    }
+
+    /// Returns the ids in `slots` of which the table has an item or a tombstone.
+    fn recorded_ids(&self, slots: SlotSet) -> BTreeSet<ItemId> {
+        let mut recorded = BTreeSet::new();
+        let mut last_id = None;
+        loop {
+            let popularity = self.popularity();
+            let mut ids = popularity.ids_after(last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
+            let in_slots = ids.iter().filter(|id| slots.contains(self.slot(id)));
+            recorded.extend(in_slots.filter(|id| popularity.status(id) != ItemStatus::Unknown).cloned());
+            if ids.len() < LIVE_COUNTS_BATCH_ITEMS {
+                return recorded;
+            }
+            last_id = ids.pop();
+        }
+    }
+
+    /// Returns the slots of which the table may have items. They include those of closed shards until
+    /// [`Self::release_closed_shards`] has run.
+    pub fn slots(&self) -> SlotSet {
+        self.layout.read().occupied_slots()
+    }
+
+    /// Returns true if [`Self::release_closed_shards`] has work to do.
+    pub fn has_closed_shards(&self) -> bool {
+        self.layout.read().first_closed_shard().is_some()
+    }
+
+    /// Removes the items and counts that only dropped [`TableShard`]s had. This may take seconds.
+    pub fn release_closed_shards(&self) -> Result<()> {
+        let _loading = self.loading.lock();
+        loop {
+            let Some(closed) = self.layout.read().first_closed_shard() else { return Ok(()) };
+            // This comes first, so that the directory keeps the shard's last products until it has a copy of them.
+            if !self.layout.read().is_open(closed) {
+                self.stop_tracking_products(closed.into());
+            }
+            let unused_ranges = self.layout.read().unused_ranges(closed);
+            for slots in unused_ranges {
+                self.layout.write().clear_source(slots.into());
+                self.replace_items(slots, &InMemoryView::default())?;
+                self.remove_counts(slots.into())?;
+            }
+            self.layout.write().forget_first_closed_shard();
+        }
+    }
+
+    fn remove_counts(&self, slots: SlotSet) -> Result<()> {
+        for virtual_worker in slots.virtual_workers() {
+            let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
+            self.merge_counts(self.counted_user_shards().into_iter().map(|shard| (shard, &no_counts)).collect())?;
+        }
         Ok(())
     }
 
-    /// Keeps committed changes from being applied to the table until the guard is dropped.
-    pub fn pause_effects(&self) -> EffectsPauseGuard<'_> {
-        self.availability.lock()
+    fn slot(&self, id: &ItemId) -> Slot {
+        self.hasher.slot(id.as_str())
     }
 
-    /// Applies the changes that committed commands made. A query that starts after this returns sees them.
-    pub fn apply_effects(&self, effects: &[ApplyEffects]) {
-        let mut availability = self.pause_effects();
-        let adjusted_effects: Vec<Cow<'_, ApplyEffects>> =
-            effects.iter().map(|effect| availability.adjust_effects(effect)).collect();
-        self.apply_adjusted_effects(&adjusted_effects);
-        self.titles.apply_effects(effects);
+    /// Changes one item's entry in the popularity index. Returns true if its status has changed.
+    fn update_popularity(&self, id: &ItemId, change: impl FnOnce(&mut PopularityIndex)) -> bool {
+        let mut popularity = self.popularity.write();
+        let previous_status = popularity.status(id);
+        change(&mut popularity);
+        let status = popularity.status(id);
+        if status == previous_status {
+            return false;
+        }
+        let visible_count = &self.visible_counts[usize::from(virtual_worker(self.slot(id)))];
+        if status == ItemStatus::Visible {
+            visible_count.fetch_add(1, Ordering::Relaxed);
+        } else if previous_status == ItemStatus::Visible {
+            visible_count.fetch_sub(1, Ordering::Relaxed);
+        }
+        true
+    }
+
+    fn set_status(&self, id: &ItemId, status: ItemStatus) {
+        self.update_popularity(id, |popularity| popularity.set_status(id, status));
     }
 
     /// Advances the clock: shows and hides items according to their availability, moves windows and decays older likes.
     pub fn advance_to(&self, now_ms: i64) {
-        let mut availability = self.pause_effects();
+        // Any shard's batch of changes may hold the lock, and the caller is on an async thread.
+        let is_contended = self.availability.is_locked();
+        let mut availability = docent_runtime::threads::block_in_place_if(is_contended, || self.availability.lock());
         let effects = availability.advance_to(now_ms);
-        self.apply_adjusted_effects(&[Cow::Owned(effects)]);
+        self.apply_adjusted_effects(&[Cow::Owned(effects)], SlotSet::ALL);
         self.popularity.write().set_time(now_ms);
         drop(availability);
         self.update_unliked();
         self.search_cache.remove_expired();
-        self.titles.clear_if_idle(now_ms);
     }
 
     /// Divides the memory for cached results among this many collections. Returns true if this table needs a share.
     pub fn share_search_cache(&self, busy_collection_count: usize) -> bool {
         self.search_cache.share_among(busy_collection_count)
-    }
-
-    /// Returns the index of the items' titles.
-    pub fn titles(&self) -> &TitleIndex {
-        &self.titles
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as
@@ -194,7 +257,8 @@ impl ItemTable {
         }
     }
 
-    fn apply_adjusted_effects(&self, effects: &[Cow<'_, ApplyEffects>]) {
+    /// Applies changes of items in `slots`. The caller holds `availability`.
+    fn apply_adjusted_effects(&self, effects: &[Cow<'_, ApplyEffects>], slots: SlotSet) {
         // Facets are updated before an item is shown, or a filter could pass it on its old values. A deleted item loses
         // its facets only after it is hidden.
         for state in effects.iter().flat_map(|effect| &effect.items_upserted) {
@@ -205,29 +269,26 @@ impl ItemTable {
             self.filter_evaluator.facets_mut().set_store_row(row);
         }
         let mut affects_searches = effects.iter().any(|effect| hides_or_shows_items(effect));
-        let mut popularity = self.popularity.write();
         for effect in effects {
             for ItemState { item, is_taken_down, .. } in &effect.items_upserted {
-                let previous_status = popularity.status(&item.item_id);
-                popularity.upsert_item(item, !is_taken_down);
-                affects_searches |= popularity.status(&item.item_id) != previous_status;
+                affects_searches |=
+                    self.update_popularity(&item.item_id, |popularity| popularity.upsert_item(item, !is_taken_down));
             }
             for id in &effect.items_taken_down {
-                popularity.set_status(id, ItemStatus::Hidden);
+                self.set_status(id, ItemStatus::Hidden);
             }
             for id in &effect.items_restored {
-                popularity.set_status(id, ItemStatus::Visible);
+                self.set_status(id, ItemStatus::Visible);
             }
             for id in &effect.items_deleted {
-                popularity.set_status(id, ItemStatus::Deleted);
+                self.set_status(id, ItemStatus::Deleted);
             }
             for id in &effect.items_forgotten {
-                popularity.set_status(id, ItemStatus::Unknown);
+                self.set_status(id, ItemStatus::Unknown);
             }
         }
-        drop(popularity);
 
-        for index in self.maintained_indexes() {
+        for index in self.maintained_indexes(slots) {
             for effect in effects {
                 affects_searches |= index.apply_effects(effect);
             }
@@ -256,16 +317,8 @@ impl ItemTable {
         }
     }
 
-    /// Returns the indexes that must follow changes, which include those that are still loading their live counts.
-    fn maintained_indexes(&self) -> Vec<Arc<ModelIndex>> {
-        // An index is installed before it leaves `loading_indexes`, so reading in this order cannot miss one.
-        let mut indexes: Vec<Arc<ModelIndex>> = self.loading_indexes.read().values().cloned().collect();
-        indexes.extend(self.indexes.read().values().cloned());
-        indexes
-    }
-
     fn live_count_indexes(&self) -> Vec<Arc<ModelIndex>> {
-        let mut indexes = self.maintained_indexes();
+        let mut indexes = self.maintained_indexes(SlotSet::ALL);
         indexes.retain(|index| index.retriever().uses_live_counts());
         indexes
     }
@@ -329,134 +382,6 @@ impl ItemTable {
         self.search_cache.record_count_round(has_changes, catalog_likes);
     }
 
-    /// Like [`ItemTable::index`], for searches whose results may be reused.
-    fn caching_searcher(&self, version: u64) -> Result<CachingSearcher<'_>> {
-        // The generation is read first, because an index that has been replaced no longer follows the changes.
-        let generation = self.search_cache.generation();
-        Ok(CachingSearcher { cache: &self.search_cache, generation, version, index: self.index(version)? })
-    }
-
-    /// Returns the index of a version. Fails with `Unavailable`, so that the caller tries another replica.
-    pub fn index(&self, version: u64) -> Result<Arc<ModelIndex>> {
-        let indexes = self.indexes.read();
-        indexes.get(&version).cloned().ok_or_else(|| {
-            Error::new(ErrorKind::Unavailable, format!("model version {version} is not loaded for this shard"))
-        })
-    }
-
-    /// Returns true if a version's index is missing or should be rebuilt.
-    pub fn needs_index_build(&self, version: u64) -> bool {
-        self.index(version).map_or(true, |index| index.retriever().needs_rebuild())
-    }
-
-    /// Returns true if a version's index is loaded.
-    pub fn has_index(&self, version: u64) -> bool {
-        self.indexes.read().contains_key(&version)
-    }
-
-    /// Returns true if a version's index is loaded and, if it ranks by live counts, has received them. Before that it
-    /// can be searched too, but may rank differently from the other replicas.
-    pub fn is_version_ready(&self, version: u64) -> bool {
-        self.index(version).is_ok_and(|index| self.has_popularity_counts() || !index.retriever().uses_live_counts())
-    }
-
-    /// Builds and installs the index of a version. `view` must return the replica's current state each time it is
-    /// called.
-    ///
-    /// The log keeps being applied during the build. Effects are paused only near the end, while the index catches up.
-    ///
-    /// # Errors
-    /// Those of the build, and `Unavailable` if the table was reloaded meanwhile.
-    pub fn stage_version(
-        &self,
-        loaded: &LoadedModel,
-        parts: Vec<PartBytes>,
-        scratch: &dyn ScratchSpace,
-        view: impl Fn() -> Result<Arc<dyn StateView>>,
-    ) -> Result<()> {
-        let version = loaded.version;
-        let initial_view = view()?;
-        let shard_items = ShardItems {
-            slots: self.slots,
-            engine: self.engine,
-            settings: &self.settings,
-            scratch: Some(scratch),
-            disabled_scoring: &self.disabled_scoring,
-            for_each_item: &|visit| self.for_each_item(&*initial_view, |state| visit(&state)),
-        };
-        let index = match &loaded.product_attribute {
-            Some(attribute) => self.build_product_index(&*loaded.model, attribute, parts, &shard_items)?,
-            None => ModelIndex::build(&*loaded.model, parts, &shard_items)?,
-        };
-        drop(initial_view);
-        self.install_index(version, index, view)
-    }
-
-    /// Brings a new index up to date with the items and the live counts, and makes it searchable.
-    fn install_index(
-        &self,
-        version: u64,
-        index: ModelIndex,
-        view: impl Fn() -> Result<Arc<dyn StateView>>,
-    ) -> Result<()> {
-        // Labels are loaded before the log is paused, so that the second pass has only the latest deletions to add.
-        let now_ms = self.pause_effects().now_ms();
-        self.load_deleted_labels(&index, &*view()?, now_ms)?;
-
-        // Catch up with the changes that were applied during the build.
-        let mut availability = self.pause_effects();
-        let mut existing_ids = HashSet::new();
-        self.for_each_item(&*view()?, |state| {
-            existing_ids.insert(state.item.item_id.as_arc().clone());
-            let is_visible = availability.upsert_item(&state);
-            index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
-        })?;
-        index.retain_items(&existing_ids);
-        self.load_deleted_labels(&index, &*view()?, now_ms)?;
-        // The table may have been reloaded since an earlier index of this version was searched.
-        self.search_cache.invalidate();
-        let index = Arc::new(index);
-        if !index.retriever().uses_live_counts() {
-            self.indexes.write().insert(version, index);
-            return Ok(());
-        }
-        self.loading_indexes.write().insert(version, index.clone());
-        drop(availability);
-
-        self.publish_all_live_counts(std::slice::from_ref(&index));
-        let _paused = self.pause_effects();
-        if !self.loading_indexes.read().contains_key(&version) {
-            let message = format!("the shard's state was replaced while model version {version} was being staged");
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
-        self.indexes.write().insert(version, index);
-        self.loading_indexes.write().remove(&version);
-        Ok(())
-    }
-
-    fn load_deleted_labels(&self, index: &ModelIndex, view: &dyn StateView, now_ms: i64) -> Result<()> {
-        /// A version is expected to be trained on a deleted item's likes within this time.
-        const RECENT_DELETION_MS: i64 = 7 * 86_400_000;
-
-        scan_deleted_labels(view, self.slots, &mut |labels| {
-            let is_recent =
-                labels.expires_ms.is_some_and(|deleted_ms| now_ms.saturating_sub(deleted_ms) < RECENT_DELETION_MS);
-            index.retriever().set_deleted_labels(labels, is_recent);
-        })
-    }
-
-    fn for_each_item(&self, view: &dyn StateView, mut visit: impl FnMut(ItemState)) -> Result<()> {
-        scan_items(view, self.slots, &mut |state| {
-            visit(state);
-            Ok(ControlFlow::Continue(()))
-        })
-    }
-
-    /// Drops the index of every version for which `should_keep` returns false.
-    pub fn retain_versions(&self, should_keep: impl Fn(u64) -> bool) {
-        self.indexes.write().retain(|version, _| should_keep(*version));
-    }
-
     /// Returns the evaluated filter if it is cached and still valid.
     pub fn cached_filter(&self, scan_filter: &EncodedQuery) -> Option<Arc<EvaluatedFilter>> {
         self.filter_evaluator.get_cached(scan_filter, &self.popularity)
@@ -489,15 +414,6 @@ impl ItemTable {
         ids.iter().map(|id| popularity.click_payload(id)).collect()
     }
 
-    /// Starts a pass that sums the items' showings by day.
-    ///
-    /// # Errors
-    /// `Unavailable` until this replica has received the popularity counts.
-    pub fn scan_exposure(&self, products: Option<Arc<ProductDirectory>>) -> Result<ExposureScan> {
-        self.check_popularity_counts()?;
-        Ok(ExposureScan::new(self.popularity.clone(), products))
-    }
-
     /// Applies the changes of popularity to the set of items without likes.
     fn update_unliked(&self) {
         if !self.popularity().has_unliked_changes() {
@@ -513,13 +429,6 @@ impl ItemTable {
         }
     }
 
-    fn check_popularity_counts(&self) -> Result<()> {
-        if !self.has_popularity_counts() {
-            return Err(loading_counts_error());
-        }
-        Ok(())
-    }
-
     /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity
     /// ranking until `n` of them are found.
     fn ids_if_sparse(&self, subset: &ItemSubset, n: usize) -> Option<Vec<ItemId>> {
@@ -530,27 +439,6 @@ impl ItemTable {
             return None;
         }
         Some(members.positions().map(|item_number| facets.item_id(item_number).clone()).collect())
-    }
-
-    /// Returns true once every user shard has sent its counts, or the missing ones have been waited for long enough.
-    pub fn has_popularity_counts(&self) -> bool {
-        self.count_fetch_rounds.load(Ordering::Relaxed) >= MAX_COUNT_FETCH_ROUNDS
-    }
-
-    /// Returns true if a search would rank by counts that some user shard has not sent since this replica was opened.
-    /// `model_version` is given for a search that uses nothing but that version's index.
-    pub fn ranks_by_incomplete_counts(&self, model_version: Option<u64>) -> bool {
-        if self.count_fetch_rounds.load(Ordering::Relaxed) == COMPLETE_COUNTS {
-            return false;
-        }
-        model_version.is_none_or(|version| self.index(version).is_ok_and(|index| index.retriever().uses_live_counts()))
-    }
-
-    /// Records a round of fetching counts. `is_complete` means that every user shard responded.
-    pub fn record_count_fetch_round(&self, is_complete: bool) {
-        let previous_rounds = self.count_fetch_rounds.load(Ordering::Relaxed);
-        let rounds = if is_complete { COMPLETE_COUNTS } else { previous_rounds.saturating_add(1) };
-        self.count_fetch_rounds.store(rounds, Ordering::Relaxed);
     }
 
     /// Returns those of `ids` that neither exist nor are known to be deleted.
@@ -565,31 +453,20 @@ impl ItemTable {
         popularity.event_count(id) == 0 && popularity.status(id) != ItemStatus::Unknown
     }
 
-    /// Returns up to `n` items that have events but no record.
-    pub fn orphan_items(&self, n: usize) -> Vec<ItemId> {
-        self.popularity().orphan_items(n)
-    }
-
-    /// Returns the `limit` largest bursts of newcomers in the last week. It visits every item of the shard.
-    pub fn suspected_bursts(&self, limit: usize) -> Vec<SuspectedBurst> {
-        self.popularity().suspected_bursts(limit)
-    }
-
     /// Returns the number of stored events for an item, as last reported by the user shards.
     pub fn event_count(&self, id: &ItemId) -> u64 {
         self.popularity().event_count(id)
     }
 
-    /// Returns the number of items that can be recommended.
-    pub fn visible_count(&self) -> u64 {
-        self.popularity().visible_count()
+    /// Returns the number of items in `slots` that can be recommended.
+    fn visible_count(&self, slots: SlotSet) -> u64 {
+        slots.virtual_workers().map(|worker| self.visible_counts[usize::from(worker)].load(Ordering::Relaxed)).sum()
     }
 
-    /// Returns the virtual workers (ranges of 64 slots) whose counts this shard needs: those that it contains, and
+    /// Returns the virtual workers (ranges of 64 slots) whose counts the table needs: those of its shards, and
     /// [`CATALOG_COUNTS_WORKER`].
     pub fn counted_virtual_workers(&self) -> impl Iterator<Item = u16> + use<> {
-        let contained = self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER;
-        contained.chain([CATALOG_COUNTS_WORKER])
+        self.layout.read().open_slots().virtual_workers().chain([CATALOG_COUNTS_WORKER])
     }
 
     /// Returns the digest of the counts received from a user shard for each virtual worker, or 0 where there are none.
@@ -616,7 +493,8 @@ impl ItemTable {
         let mut received_counts = self.received_counts.lock();
         chunks.retain(|(user_shard, chunk)| {
             let is_needed = self.counted_virtual_workers().any(|worker| worker == chunk.virtual_worker);
-            is_needed && received_counts.accepts(*user_shard, chunk)
+            let is_removal = chunk.segments.is_empty();
+            (is_needed || is_removal) && received_counts.accepts(*user_shard, chunk)
         });
         if chunks.is_empty() {
             return Ok(());

@@ -4,9 +4,10 @@
 //! | module | contents |
 //! |---|---|
 //! | [`algorithm`] | the traits that an algorithm implements in order to be served |
-//! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
-//! | [`index`] | a shard's items under one model version |
-//! | [`popularity`] | a shard's items ranked by popularity |
+//! | [`item_table`] | the items of all local shards: popularity, facets, and an index for each model version |
+//! | [`slot_set`] | the slots of several shards |
+//! | [`index`] | a table's items under one model version |
+//! | [`popularity`] | a table's items ranked by popularity |
 //! | `bursts` | discounts the likes and dislikes of implausibly many new ids |
 //! | `window_score` | the scores of popular and trending items within a window of time |
 //! | [`shard_popularity`] | a user shard's counts of likes, updated from the users who changed |
@@ -41,6 +42,7 @@ pub mod scan_pool;
 pub mod search_batcher;
 mod search_cache;
 pub mod shard_popularity;
+pub mod slot_set;
 mod store_index;
 mod tag_index;
 pub mod text_folding;

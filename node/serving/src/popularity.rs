@@ -1,4 +1,4 @@
-//! Ranks an item shard's items by popularity: likes minus dislikes, decayed by age. Ties are broken by id, so that
+//! Ranks an item table's items by popularity: likes minus dislikes, decayed by age. Ties are broken by id, so that
 //! merging shards gives one total order. Most items of a large catalog have no events, and are ordered by id without an
 //! entry in the ranking.
 //!
@@ -46,7 +46,7 @@ const MAX_WINDOW_RANKINGS: usize = 8;
 /// all of them examines the rest of the shard.
 const MAX_WINDOW_RANKING_ITEMS: usize = if cfg!(test) { 8 } else { 50_000 };
 
-/// The items of one shard with their popularity counts.
+/// The items of a table with their popularity counts.
 #[derive(Debug, Default)]
 pub struct PopularityIndex {
     /// A hash map, because every count looks up its item, and a tree of a million items has a cache miss at each level.
@@ -393,11 +393,13 @@ impl PopularityIndex {
         changed
     }
 
-    /// Returns the `limit` largest bursts of the last week.
-    pub(crate) fn suspected_bursts(&self, limit: usize) -> Vec<SuspectedBurst> {
+    /// Returns the `limit` largest bursts of the last week among the wanted items.
+    pub(crate) fn suspected_bursts(&self, limit: usize, is_wanted: impl Fn(&ItemId) -> bool) -> Vec<SuspectedBurst> {
         let mut found: Vec<SuspectedBurst> = Vec::new();
         for (key, entry) in &self.items {
-            if let Some(discounted) = &entry.discounted {
+            if let Some(discounted) = &entry.discounted
+                && is_wanted(&key.id)
+            {
                 let buckets = &entry.counts.buckets;
                 found.extend(bursts::describe(&key.id, buckets, discounted, self.now, self.anonymity_threshold));
             }
@@ -454,32 +456,6 @@ impl PopularityIndex {
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
         self.revision += 1;
         self.rebuild_click_index();
-    }
-
-    /// Resets the record of which items exist, but retains their counts.
-    pub fn clear_items_keeping_counts(&mut self) {
-        self.items.retain(|key, entry| {
-            if entry.is_unliked() {
-                self.unliked_changes.push((key.id.clone(), false));
-            }
-            *entry = PopularityEntry {
-                counts: std::mem::take(&mut entry.counts),
-                score: entry.score,
-                discounted: entry.discounted.take(),
-                may_have_burst: entry.may_have_burst,
-                ..PopularityEntry::default()
-            };
-            !entry.counts.is_empty()
-        });
-        self.orphan_items =
-            self.items.iter().filter(|(_, entry)| entry.counts.event_count > 0).map(|(id, _)| id.clone()).collect();
-        self.ids = self.items.keys().cloned().collect();
-        self.ranked.clear();
-        self.window_rankings.get_mut().clear();
-        self.category_numbers.clear();
-        self.category_hashes.clear();
-        self.rebuild_click_index();
-        self.visible_count = 0;
     }
 
     /// Applies `change` to an item's entry, which is created if necessary, and updates everything that is derived from
@@ -575,9 +551,9 @@ impl PopularityIndex {
         if self.anonymity_threshold > NO_ANONYMITY_THRESHOLD { 0 } else { self.event_count(id) }
     }
 
-    /// Returns up to `n` items that have events but no record.
-    pub fn orphan_items(&self, n: usize) -> Vec<ItemId> {
-        self.orphan_items.iter().take(n).map(|key| key.id.clone()).collect()
+    /// Returns up to `n` wanted items that have events but no record.
+    pub fn orphan_items(&self, n: usize, is_wanted: impl Fn(&ItemId) -> bool) -> Vec<ItemId> {
+        self.orphan_items.iter().filter(|key| is_wanted(&key.id)).take(n).map(|key| key.id.clone()).collect()
     }
 
     /// Returns the `n` most popular items that pass the filter.
@@ -834,18 +810,23 @@ mod tests {
             (8.0, 1)
         );
         popularity.add_counts(&id("stranger"), &popularity_counts(&[]));
-        assert_eq!(popularity.orphan_items(5), [id("stranger")]);
+        assert_eq!(popularity.orphan_items(5, |_| true), [id("stranger")]);
         popularity.upsert_item(&Item::stub(id("stranger")), false);
-        assert_eq!((popularity.orphan_items(5).len(), popularity.status(&id("stranger"))), (0, ItemStatus::Hidden));
-        popularity.clear_items_keeping_counts();
         assert_eq!(
-            (popularity.orphan_items(5).len(), popularity.visible_count(), popularity.event_count(&id("a"))),
+            (popularity.orphan_items(5, |_| true).len(), popularity.status(&id("stranger"))),
+            (0, ItemStatus::Hidden)
+        );
+        for name in ["a", "stranger"] {
+            popularity.set_status(&id(name), ItemStatus::Unknown);
+        }
+        assert_eq!(
+            (popularity.orphan_items(5, |_| true).len(), popularity.visible_count(), popularity.event_count(&id("a"))),
             (2, 0, 1)
         );
         let mut removal = popularity_counts(&[(TODAY, 8, 0)]);
         removal.negate();
         popularity.add_counts(&id("a"), &removal);
-        assert_eq!(popularity.orphan_items(5), [id("stranger")]);
+        assert_eq!(popularity.orphan_items(5, |_| true), [id("stranger")]);
     }
 
     #[test]
@@ -910,7 +891,7 @@ mod tests {
 
             for (threshold, expected) in [(1, vec![(5_000, 1, false), (5, 0, true)]), (6, vec![(5_000, 0, false)])] {
                 popularity.set_anonymity_threshold(threshold);
-                let found = popularity.suspected_bursts(9);
+                let found = popularity.suspected_bursts(9, |_| true);
                 let found = found.iter().map(|burst| (burst.newcomers, burst.established, burst.is_dislike));
                 assert_eq!(found.collect::<Vec<_>>(), expected);
             }

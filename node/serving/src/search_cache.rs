@@ -1,4 +1,4 @@
-//! Reuses the results of a shard's model searches when a request is repeated (decision 0115).
+//! Reuses the results of a node's model searches when a request is repeated (decision 0115).
 //!
 //! The key is a digest of everything that a search is given. A user's new event changes the query and a block changes
 //! the exclusions, so nothing has to tell this cache about users. The key also contains a generation, which the item
@@ -9,16 +9,15 @@ use crate::algorithm::{RetrievalRequest, Retriever};
 use crate::index::ModelIndex;
 use docent_index::{ItemSubset, ScoredItem};
 use docent_runtime::Deadline;
-use docent_types::{ItemId, Result, SLOTS, SlotRange};
+use docent_types::{ItemId, Result};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The memory for the results of all item shards together. Each has the share of its slots, divided by
-/// the number of collections whose caches are busy.
+/// The memory for all results. It is divided among the collections whose caches are busy.
 const TOTAL_BYTES: usize = 32 << 20;
-/// A cache is busy while it holds more than one part in this many of the share of its slots.
+/// A cache is busy while it holds more than one part in this many of that memory.
 const BUSY_SHARE_DIVISOR: usize = 256;
 /// The memory of an entry apart from its hits, whose ids it shares with the index.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
@@ -53,7 +52,7 @@ struct EvictionQueueEntry {
     expiry: Deadline,
 }
 
-/// The recent results of one replica. They all live equally long, so the oldest is evicted first.
+/// The recent results of one item table. They all live equally long, so the oldest is evicted first.
 #[derive(Debug)]
 pub(crate) struct SearchCache {
     max_bytes: usize,
@@ -84,13 +83,8 @@ impl SearchCacheState {
 }
 
 impl SearchCache {
-    /// Creates the cache of the shard with these slots.
-    pub(crate) fn new(slots: SlotRange) -> SearchCache {
-        SearchCache {
-            max_bytes: TOTAL_BYTES / usize::from(SLOTS) * usize::from(slots.end - slots.first),
-            max_age: Duration::from_millis(MAX_AGE_MS),
-            state: Mutex::default(),
-        }
+    pub(crate) fn new() -> SearchCache {
+        SearchCache { max_bytes: TOTAL_BYTES, max_age: Duration::from_millis(MAX_AGE_MS), state: Mutex::default() }
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -274,15 +268,13 @@ fn hash_with_length(hasher: &mut blake3::Hasher, bytes: &[u8]) {
 mod tests {
     use super::*;
 
-    const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
-
     fn key(number: u8, request_ms: i64) -> SearchKey {
         SearchKey { digest: [number; blake3::OUT_LEN], request_ms }
     }
 
     #[test]
     fn a_full_cache_evicts_its_oldest_results() {
-        let cache = SearchCache { max_bytes: 2 * ENTRY_OVERHEAD_BYTES, ..SearchCache::new(ALL_SLOTS) };
+        let cache = SearchCache { max_bytes: 2 * ENTRY_OVERHEAD_BYTES, ..SearchCache::new() };
         for number in 0..3 {
             cache.insert(key(number, 0), &[]);
         }
@@ -291,11 +283,11 @@ mod tests {
 
     #[test]
     fn a_result_expires_by_the_time_of_the_request_and_by_the_clock() {
-        let cache = SearchCache::new(ALL_SLOTS);
+        let cache = SearchCache::new();
         cache.insert(key(0, 0), &[]);
         assert_eq!([-60_000, 59_999, 60_000].map(|ms| cache.get(key(0, ms)).is_some()), [false, true, false]);
 
-        let cache = SearchCache { max_age: Duration::ZERO, ..SearchCache::new(ALL_SLOTS) };
+        let cache = SearchCache { max_age: Duration::ZERO, ..SearchCache::new() };
         cache.insert(key(0, 0), &[]);
         assert!(cache.get(key(0, 0)).is_none());
         cache.remove_expired();
@@ -304,7 +296,7 @@ mod tests {
 
     #[test]
     fn results_outlast_small_changes_of_many_likes_until_they_add_up_or_stop() {
-        let cache = SearchCache::new(ALL_SLOTS);
+        let cache = SearchCache::new();
         let rounds = [
             (true, 5_000, true),
             (true, 5_001, true),

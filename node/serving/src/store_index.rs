@@ -74,10 +74,18 @@ impl StoreIndex {
         }
     }
 
-    /// Removes all rows. The revision continues, so that no cached filter becomes valid again.
-    pub(crate) fn clear(&mut self) {
-        self.stores.clear();
-        self.values.clear();
+    /// Removes the rows of the items whose numbers are in `items`.
+    pub(crate) fn remove_rows(&mut self, items: &Bitmap) {
+        self.revision += 1;
+        for store in self.stores.values_mut() {
+            store.rows.retain(|item_number, _| !items.contains(*item_number));
+            store.revision = self.revision;
+        }
+        self.stores.retain(|_, store| !store.rows.is_empty());
+        for by_text in self.values.values_mut() {
+            by_text.retain(|_, value| Arc::strong_count(value) > 1);
+        }
+        self.values.retain(|_, by_text| !by_text.is_empty());
     }
 
     /// Returns a number that increases with every change of a store's rows, or `None` if it has none.

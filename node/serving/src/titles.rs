@@ -120,7 +120,7 @@ impl TitleIndex {
     }
 
     /// Drops the index if nobody has used it for a long time, as on a replica that is no longer the leader.
-    pub(crate) fn clear_if_idle(&self, now_ms: i64) {
+    pub fn clear_if_idle(&self, now_ms: i64) {
         let mut guard = self.state.lock();
         let Some(state) = &mut *guard else { return };
         let idle_since_ms = *state.idle_since_ms.get_or_insert(now_ms);

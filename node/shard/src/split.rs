@@ -67,6 +67,17 @@ impl SplitRecord {
         SplitRecord { phase: SplitPhase::Receiving, is_partial: true, ..SplitRecord::default() }
     }
 
+    /// Returns true if `parent` is the record of this shard's parent, on a replica that has the state with which this
+    /// shard began. Both shards must have a slot in common.
+    pub fn continues_from(&self, parent: &SplitRecord) -> bool {
+        let is_final = match parent.phase {
+            SplitPhase::Retired(_) => true,
+            SplitPhase::Sealed { attempt } => attempt == self.last_chunk.0,
+            _ => false,
+        };
+        is_final && parent.generation + 1 == self.generation
+    }
+
     /// Returns the offset from the shard's log indexes to its sequence numbers that is due to splits.
     pub fn sequence_base(&self) -> u64 {
         docent_types::split::sequence_base(self.generation)

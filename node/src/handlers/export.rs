@@ -216,7 +216,7 @@ fn item_pages(view: Arc<dyn StateView>, slots: SlotRange, replica_state: Arc<Ite
     slot_pages(slots, move |slot| {
         let mut items: Vec<ItemState> = Vec::new();
         scan_items(&*view, slot, &mut |state| {
-            let events = replica_state.serving.event_count(&state.item.item_id);
+            let events = replica_state.serving.table().event_count(&state.item.item_id);
             items.push(ItemState { events, ..state });
             Ok(ControlFlow::Continue(()))
         })?;
@@ -342,7 +342,8 @@ fn item_vector_pages(replicas: &LocalReplicas, shard: docent_types::ShardId, ver
     let (_, items) = replicas.item_replica(shard)?;
     let index = items.serving.index(version)?;
     let rows = index.retriever().item_vectors()?.flat_map(move |(vector_id, row)| {
-        let item_ids = index.retriever().items_with_vector(&vector_id);
+        let mut item_ids = index.retriever().items_with_vector(&vector_id);
+        item_ids.retain(|item_id| items.serving.owns(item_id));
         item_ids.into_iter().map(move |item_id| (item_id, row.clone()))
     });
     let pages = futures::stream::iter(rows).chunks(ITEMS_PER_PAGE);

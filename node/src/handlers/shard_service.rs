@@ -30,16 +30,14 @@ use crate::training::variants::read_variants;
 use bytes::Bytes;
 use docent_gateway::admission::flood_throttle::FloodThrottle;
 use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
-use docent_proto::internal::shard::{
-    ItemReadRequest, ReadKind, RerankFeatures, ShardHits, ShardRequest, ShardResponse,
-};
+use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RerankFeatures, ShardRequest, ShardResponse};
 use docent_rpc::RpcHandler;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, Platform};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_serving::cache::CacheVersion;
 use docent_serving::index::ModelIndex;
-use docent_serving::item_table::ShardSearch;
+use docent_serving::item_table::TableSearch;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::erasure_list::FilteredChunk;
@@ -77,7 +75,7 @@ pub struct ShardService {
     collections: Arc<LocalCollections>,
     digester: Digester,
     threads: BlockingExecutor,
-    search_batcher: Arc<SearchBatcher<Vec<ShardSearch>, Vec<ShardSearch>>>,
+    search_batcher: Arc<SearchBatcher<search::QueuedSearch, TableSearch>>,
     scan_pool: Arc<ScanPool>,
     flood_throttle: Arc<FloodThrottle>,
     popularity_counter: PopularityCounter,
@@ -530,7 +528,7 @@ impl ShardService {
         if let ItemCommand::CreateStubs { item_ids, .. } = &command {
             items.released_stubs.forget(item_ids);
         }
-        let Some(command) = stubs::without_existing_items(&items.serving, command) else {
+        let Some(command) = stubs::without_existing_items(items.serving.table(), command) else {
             let position = LogPosition { shard, index: replica.group.applied_index() };
             return Ok(ShardResponse::WroteItems {
                 position,
@@ -585,7 +583,7 @@ impl ShardService {
             }
             ReadKind::ClickPayload => ShardResponse::Payloads(map_shards(shards, |shard, ids| {
                 let (_, items) = self.readable_item_replica(shard)?;
-                Ok(items.serving.click_payloads(ids))
+                Ok(items.serving.table().click_payloads(ids))
             })),
             ReadKind::Features { version, query } => ShardResponse::Features(map_shards(shards, |shard, ids| {
                 let index = self.model_index(version, shard)?;
@@ -615,7 +613,7 @@ impl ShardService {
         let mut rows = rows.into_iter();
         Ok(ids
             .iter()
-            .map(|id| RerankFeatures { row: rows.next().flatten(), events: items.serving.event_count(id) })
+            .map(|id| RerankFeatures { row: rows.next().flatten(), events: items.serving.table().event_count(id) })
             .collect())
     }
 
@@ -634,22 +632,6 @@ impl ShardService {
     fn model_index(&self, version: u64, shard: ShardId) -> Result<Arc<ModelIndex>> {
         let (_, items) = self.readable_item_replica(shard)?;
         items.serving.index(version)
-    }
-
-    /// Checks that a shard is fresh enough to serve, and runs one round of a batch of its searches.
-    fn search_shard(&self, shard: ShardId, batch: &mut [&mut ShardSearch]) -> Result<()> {
-        let model_version = batch[0].request.scanned_version();
-        let (replica, items) = self.readable_item_replica(shard)?;
-        replica.split.ensure_owns_slots()?;
-        let is_stale = self.staleness.check(&replica)?;
-        let has_incomplete_counts = items.serving.ranks_by_incomplete_counts(model_version);
-        let applied_index = replica.group.applied_index();
-
-        let started_at = tokio::time::Instant::now();
-        let template = ShardHits { applied_index, is_stale, has_incomplete_counts, ..ShardHits::default() };
-        items.serving.search(batch, &template);
-        metrics::histogram!("docent_index_search_seconds").record(started_at.elapsed().as_secs_f64());
-        Ok(())
     }
 
     fn read_items_in_store(&self, shard: ShardId, ids: &[ItemId], store_code: &str) -> Result<Vec<Option<ItemState>>> {
@@ -682,7 +664,7 @@ fn read_item_state(replica: &LocalReplica, items: &ItemReplicaState, id: &ItemId
             stored
         }
     };
-    Ok(state.map(|state| ItemState { events: items.serving.event_count(id), ..(*state).clone() }))
+    Ok(state.map(|state| ItemState { events: items.serving.table().event_count(id), ..(*state).clone() }))
 }
 
 impl StalenessLimits {

@@ -88,15 +88,17 @@ impl CollectionMonitor {
                 collection.set_idle(is_idle);
                 idle_count += u32::from(is_idle);
 
-                let mut has_busy_cache = false;
                 for replica in &replicas {
-                    let ReplicaState::Items(items) = &replica.state else { continue };
-                    if is_idle {
-                        items.serving.advance_to(now_ms);
+                    if let ReplicaState::Items(items) = &replica.state {
+                        items.serving.titles().clear_if_idle(now_ms);
                     }
-                    has_busy_cache |= items.serving.share_search_cache(previous_busy_cache_count);
                 }
-                busy_cache_count += usize::from(has_busy_cache);
+                if let Some(table) = self.replicas.item_table(collection.id) {
+                    if is_idle {
+                        table.advance_to(now_ms);
+                    }
+                    busy_cache_count += usize::from(table.share_search_cache(previous_busy_cache_count));
+                }
                 model_count += collection.models.all().len();
             }
             metrics::gauge!("docent_collections_idle").set(idle_count);

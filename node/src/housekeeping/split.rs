@@ -178,7 +178,8 @@ pub(crate) fn is_ready_to_serve(replica: &LocalReplica, versions: &[u64]) -> boo
     let has_serving_state = match &replica.state {
         ReplicaState::Users(_) => true,
         ReplicaState::Items(items) => {
-            items.serving.has_popularity_counts() && versions.iter().all(|version| items.serving.has_index(*version))
+            items.serving.has_popularity_counts()
+                && versions.iter().all(|version| items.serving.index(*version).is_ok())
         }
     };
     is_caught_up && has_serving_state && !replica.split.record().is_partial

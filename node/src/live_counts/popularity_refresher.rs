@@ -8,6 +8,7 @@ use docent_gateway::data::items::ItemAccess;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline};
+use docent_serving::item_table::ItemTable;
 use docent_serving::shard_popularity::ShardPopularity;
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
@@ -48,8 +49,8 @@ struct RetiredCountSources {
 }
 
 impl RetiredCountSources {
-    fn new(collection: &CollectionState, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
-        let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
+    fn new(collection: &CollectionState, table: &ItemTable) -> RetiredCountSources {
+        let counted = table.counted_user_shards().into_iter();
         let retired: BTreeSet<ShardId> =
             counted.filter(|shard| collection.retired_shards.contains_key(shard)).collect();
         let successors = retired.iter().flat_map(|shard| collection.successors(*shard)).collect();
@@ -112,32 +113,26 @@ impl PopularityRefresher {
     /// Runs one round, and returns true if every user shard has responded.
     async fn refresh(&self) -> bool {
         let item_replicas = self.item_replicas();
-        if item_replicas.is_empty() {
-            return true;
-        }
+        let Some(table) = item_replicas.first().map(|local| local.items.serving.table()) else { return true };
         let now_ms = self.clock.now_ms();
         let collection = self.gateway.routing_collection();
-        for local in &item_replicas {
-            local.items.serving.advance_to(now_ms);
-            local.items.serving.set_anonymity_threshold(collection.schema.anonymity_threshold);
-        }
-
-        let handover = RetiredCountSources::new(&collection, &item_replicas);
+        table.advance_to(now_ms);
+        table.set_anonymity_threshold(collection.schema.anonymity_threshold);
+        let handover = RetiredCountSources::new(&collection, table);
         let user_shards = collection.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards
             .filter(|shard| !handover.successors.contains(shard))
-            .map(|shard| self.fetch_counts(shard, &item_replicas));
-        let (results, handover_result) =
-            tokio::join!(join_all(fetches), self.hand_over_counts(&handover, &item_replicas));
+            .map(|shard| self.fetch_counts(shard, table));
+        let (results, handover_result) = tokio::join!(join_all(fetches), self.hand_over_counts(&handover, table));
         if let Err(error) = &handover_result {
             tracing::debug!(%error, "could not fetch the popularity counts of the new shards of a split; retrying");
         }
         let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
+        block_in_place_if(table.has_many_unpublished_counts(), || table.publish_changed_counts());
+        table.refit_click_model();
         for local in &item_replicas {
-            let serving = &local.items.serving;
-            block_in_place_if(serving.has_many_unpublished_counts(), || serving.publish_changed_counts());
-            serving.refit_click_model();
-            serving.record_count_fetch_round(is_complete);
+            local.items.serving.titles().clear_if_idle(now_ms);
+            local.items.serving.record_count_fetch_round(is_complete);
         }
         join_all(item_replicas.iter().map(create_orphan_stubs)).await;
         if is_complete {
@@ -185,25 +180,22 @@ impl PopularityRefresher {
 
     /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors
     /// have responded, or the likes of some users would be counted twice or not at all.
-    async fn hand_over_counts(&self, handover: &RetiredCountSources, item_replicas: &[LocalItemReplica]) -> Result<()> {
+    async fn hand_over_counts(&self, handover: &RetiredCountSources, table: &ItemTable) -> Result<()> {
         if handover.retired.is_empty() {
             return Ok(());
         }
-        let virtual_workers: BTreeSet<u16> =
-            item_replicas.iter().flat_map(|local| local.items.serving.counted_virtual_workers()).collect();
+        let virtual_workers: BTreeSet<u16> = table.counted_virtual_workers().collect();
         let fetches = handover.successors.iter().map(|shard| self.fetch_all_counts(*shard, &virtual_workers));
         let successor_counts = try_join_all(fetches).await?;
 
-        for local in item_replicas {
-            for virtual_worker in local.items.serving.counted_virtual_workers() {
-                let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
-                let mut chunks = Vec::new();
-                for (shard, counts) in handover.successors.iter().zip(&successor_counts) {
-                    chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts)));
-                }
-                chunks.extend(handover.retired.iter().map(|shard| (*shard, &no_counts)));
-                local.items.serving.merge_counts(chunks)?;
+        for virtual_worker in virtual_workers {
+            let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
+            let mut chunks = Vec::new();
+            for (shard, counts) in handover.successors.iter().zip(&successor_counts) {
+                chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts)));
             }
+            chunks.extend(handover.retired.iter().map(|shard| (*shard, &no_counts)));
+            table.merge_counts(chunks)?;
         }
         Ok(())
     }
@@ -229,17 +221,15 @@ impl PopularityRefresher {
     }
 
     /// Fetches changed chunks from one user shard until the local replicas have all of its counts.
-    async fn fetch_counts(&self, user_shard: ShardId, item_replicas: &[LocalItemReplica]) -> Result<()> {
+    async fn fetch_counts(&self, user_shard: ShardId, table: &ItemTable) -> Result<()> {
         let deadline = Deadline::after(REQUEST_TIMEOUT);
         loop {
-            let known_digests: BTreeSet<(u16, u64)> =
-                item_replicas.iter().flat_map(|local| local.items.serving.received_count_digests(user_shard)).collect();
-            let known_digests = known_digests.into_iter().collect();
+            let known_digests = table.received_count_digests(user_shard);
             let result =
                 match ItemAccess::new(&self.gateway).fetch_popularity_counts(user_shard, known_digests, deadline).await
                 {
                     Ok(chunks) if chunks.is_empty() => return Ok(()),
-                    Ok(chunks) => merge_chunks(user_shard, &chunks, item_replicas),
+                    Ok(chunks) => merge_chunks(user_shard, &chunks, table),
                     Err(error) => Err(error),
                 };
             if let Err(error) = result {
@@ -250,19 +240,12 @@ impl PopularityRefresher {
     }
 }
 
-/// Offers each chunk of a user shard's popularity counts to all local item replicas. Several may need it: all need the
-/// counts of the whole catalog, and during a split both the old shard and one of the new ones hold an item.
-fn merge_chunks(
-    user_shard: ShardId,
-    chunks: &[PopularityCountsChunk],
-    item_replicas: &[LocalItemReplica],
-) -> Result<()> {
+/// Merges a user shard's popularity counts one chunk at a time, so that queries wait for no more than one.
+fn merge_chunks(user_shard: ShardId, chunks: &[PopularityCountsChunk], table: &ItemTable) -> Result<()> {
     let bytes: usize = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::len).sum();
     block_in_place_if(bytes > MAX_INLINE_MERGE_BYTES, || {
         for chunk in chunks {
-            for local in item_replicas {
-                local.items.serving.merge_counts(vec![(user_shard, chunk)])?;
-            }
+            table.merge_counts(vec![(user_shard, chunk)])?;
         }
         Ok(())
     })
@@ -271,8 +254,11 @@ fn merge_chunks(
 /// Creates stubs for items that have events but no record. The gateway that accepted an item's first event normally
 /// does this, but it may have crashed first.
 async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
+    if !replica.split.owns_slots() || !replica.group.is_leader() {
+        return;
+    }
     let item_ids = items.serving.orphan_items(MAX_STUBS_PER_ROUND);
-    if item_ids.is_empty() || !replica.split.owns_slots() || !replica.group.is_leader() {
+    if item_ids.is_empty() {
         return;
     }
     let command = ItemCommand::CreateStubs { item_ids };
@@ -285,7 +271,7 @@ async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemRepl
 async fn remove_released_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
     let released = &items.released_stubs;
     let is_long = released.count() > MAX_STUBS_PER_ROUND;
-    let mut item_ids = block_in_place_if(is_long, || released.find_unused(&items.serving, MAX_STUBS_PER_ROUND));
+    let mut item_ids = block_in_place_if(is_long, || released.find_unused(items.serving.table(), MAX_STUBS_PER_ROUND));
     if item_ids.is_empty() || !replica.split.record().phase.accepts_writes() || !replica.group.is_leader() {
         return;
     }
@@ -295,6 +281,6 @@ async fn remove_released_stubs(LocalItemReplica { replica, items }: &LocalItemRe
         return;
     }
     // The items that remain have been written since they were released.
-    item_ids.retain(|item_id| items.serving.is_known_without_events(item_id));
+    item_ids.retain(|item_id| items.serving.table().is_known_without_events(item_id));
     released.forget(&item_ids);
 }

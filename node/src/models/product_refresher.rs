@@ -6,12 +6,13 @@
 use crate::models::staging::required_versions;
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_collection::LocalCollection;
-use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
+use crate::replicas::local_replica::LocalReplicas;
 use docent_gateway::Gateway;
 use docent_gateway::data::items::ItemAccess;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::products::{ProductDirectory, ShardProductAssignments};
+use docent_serving::slot_set::SlotSet;
 use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::{Keyspace, Result, ShardId};
 use futures::future::join_all;
@@ -100,10 +101,8 @@ impl ProductRefresher {
             return;
         }
         self.collection.product_directories.retain(|attribute| attributes.contains_key(attribute));
-        for replica in self.replicas.in_collection(self.collection.id) {
-            if let ReplicaState::Items(items) = &replica.state {
-                items.serving.retain_products(|attribute| attributes.contains_key(attribute));
-            }
+        if let Some(table) = self.replicas.item_table(self.collection.id) {
+            table.retain_products(|attribute| attributes.contains_key(attribute));
         }
     }
 
@@ -150,7 +149,12 @@ impl ProductRefresher {
         let (replica, items) = self.replicas.item_replica(shard).ok()?;
         let is_in_contact = replica.group.staleness_ms().is_some_and(|lag_ms| lag_ms <= self.max_lag_ms);
         let is_current = is_in_contact && replica.split.owns_slots() && ensure_not_restoring(&replica).is_ok();
-        is_current.then(|| items.serving.products(attribute))
+        if !is_current {
+            return None;
+        }
+        // Otherwise the first search would have to wait for the products of the whole table.
+        items.serving.table().products(attribute, SlotSet::ALL);
+        items.serving.products(attribute).ok()
     }
 
     /// Fetches changed buckets until each has been compared with the original at least once.

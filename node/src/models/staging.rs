@@ -12,10 +12,12 @@ use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplic
 use docent_rpc::PeerClient;
 use docent_runtime::BlockingExecutor;
 use docent_serving::algorithm::{PartBytes, ServableAlgorithm};
+use docent_serving::item_table::IndexedShard;
 use docent_serving::models::LoadedModel;
+use docent_serving::slot_set::SlotSet;
 use docent_types::collection::CollectionView;
 use docent_types::metadata::{ClusterMetadata, ModelPart, ModelState, RegisteredModel};
-use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -66,6 +68,7 @@ impl ModelStager {
         let mut eviction = EvictionTimer::default();
         let mut timer = self.collection.round_timer();
         loop {
+            self.release_closed_shards().await?;
             let is_staged = Box::pin(self.stage_required_versions(&mut failure_counts)).await;
             // Staging may take long. Use the newest metadata, so that a version added meanwhile is not unloaded.
             let view = self.collection.view();
@@ -75,10 +78,28 @@ impl ModelStager {
             if let Err(error) = &download {
                 tracing::debug!(%error, "the parts of the rollback target are not downloaded yet");
             }
-            let is_complete = is_staged && download.is_ok() && loaded_versions == required_versions(&view);
+            let is_complete = is_staged
+                && download.is_ok()
+                && loaded_versions == required_versions(&view)
+                && !self.has_unassigned_items(&view);
             drop(view);
             timer.wait(if is_staged { RECHECK_INTERVAL } else { RETRY_INTERVAL }, is_complete).await;
         }
+    }
+
+    /// Frees the items of the replicas that have left this node. The indexes are then built again without them.
+    async fn release_closed_shards(&self) -> Result<()> {
+        match self.replicas.item_table(self.collection.id) {
+            Some(table) if table.has_closed_shards() => self.run_blocking(move || table.release_closed_shards()).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true if the item table still has a shard that is no longer assigned to this node.
+    fn has_unassigned_items(&self, view: &CollectionView) -> bool {
+        let shards = view.collection.shards_in_keyspace(Keyspace::Items).filter(|shard| shard.is_on_node(self.node));
+        let assigned: SlotSet = shards.map(|shard| SlotSet::from(shard.slots)).collect();
+        self.replicas.item_table(self.collection.id).is_some_and(|table| !assigned.contains_all(table.slots()))
     }
 
     /// Returns true if nothing is left to do for any required version.
@@ -86,7 +107,10 @@ impl ModelStager {
         let view = self.collection.view();
         let required = required_versions(&view);
         let mut is_blocked = false;
-        for version in &required {
+        // The rollback target is usually older than the live version, which must not wait for it.
+        let mut versions = Vec::from_iter(&required);
+        versions.sort_by_key(|version| view.collection.live.is_none_or(|live| live.version != **version));
+        for version in versions {
             let Some(model) = view.collection.models.get(version) else { continue };
             if let Err(error) = self.stage(&view.cluster, model).await {
                 tracing::debug!(version, %error, "model version is not staged yet");
@@ -177,17 +201,7 @@ impl ModelStager {
             self.collection.models.insert(Arc::new(loaded));
         }
         let loaded = self.collection.models.get(version)?;
-        for replica in self.replicas.in_collection(self.collection.id) {
-            // An index leaves out the items that its shard lacks, so a new replica must have been filled first.
-            if let ReplicaState::Items(items) = &replica.state
-                && !replica.is_being_filled()
-                && !replica.split.record().is_partial
-                && items.serving.needs_index_build(version)
-            {
-                self.build_index(cluster_metadata, model, &replica, items, &loaded).await?;
-            }
-        }
-
+        self.build_index_if_needed(cluster_metadata, model, loaded).await?;
         let ready = self.ready_shards(version);
         self.update_staged(|staged| {
             staged.ready_shards.insert(version, ready);
@@ -207,21 +221,42 @@ impl ModelStager {
         Ok(())
     }
 
-    async fn build_index(
+    /// Returns the item replicas that an index should have, in the order of their slots.
+    fn indexable_replicas(&self) -> Vec<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
+        let mut indexable = Vec::new();
+        for replica in self.replicas.in_collection(self.collection.id) {
+            // An index leaves out the items that its shards lack, so a new replica must have been filled first.
+            if let ReplicaState::Items(items) = &replica.state
+                && items.serving.is_loaded()
+                && !replica.is_being_filled()
+            {
+                indexable.push((replica.clone(), items.clone()));
+            }
+        }
+        indexable.sort_by_key(|(replica, _)| replica.slots);
+        indexable
+    }
+
+    /// Builds one index over all item replicas, unless the version has one that is still good.
+    async fn build_index_if_needed(
         &self,
         cluster_metadata: &ClusterMetadata,
         model: &RegisteredModel,
-        replica: &Arc<LocalReplica>,
-        items: &Arc<ItemReplicaState>,
-        loaded: &Arc<LoadedModel>,
+        loaded: Arc<LoadedModel>,
     ) -> Result<()> {
+        let replicas = self.indexable_replicas();
+        let Some(table) = replicas.first().map(|(_, items)| items.serving.table().clone()) else { return Ok(()) };
+        let slots: SlotSet = replicas.iter().map(|(_, items)| items.serving.slots()).collect();
+        if !table.needs_index_build(model.version, slots) {
+            return Ok(());
+        }
         // After a restart, the replica may have opened since the last check.
         huge_pages::enable_if_useful(|| self.replicas.largest_catalog_size());
 
         // Any shard may have a variant of any product.
         let needs_all_parts = model.product_attribute.is_some();
         let needed: Vec<&ModelPart> =
-            model.parts.iter().filter(|part| needs_all_parts || part.slots.overlaps(replica.slots)).collect();
+            model.parts.iter().filter(|part| needs_all_parts || slots.overlaps(part.slots.into())).collect();
         // A download may stall, so it must not hold a permit.
         self.download_parts(cluster_metadata, &needed).await?;
         let _permit = self.build_permits.acquire().await.map_err(internal_error)?;
@@ -231,13 +266,14 @@ impl ModelStager {
             parts.push(PartBytes { name: part_file_name(&part.hash), bytes });
         }
 
-        let replica = replica.clone();
-        let items = items.clone();
-        let loaded = loaded.clone();
         let scratch = self.scratch.clone();
         self.run_blocking(move || {
-            items.serving.stage_version(&loaded, parts, &*scratch, || replica.view())?;
-            items.serving.index(loaded.version)?.run_probe_query(loaded.version)
+            let mut shards = Vec::new();
+            for (replica, items) in &replicas {
+                shards.push(IndexedShard::new(&items.serving, || replica.view())?);
+            }
+            table.stage_version(&loaded, parts, &*scratch, &shards)?;
+            table.index(loaded.version)?.run_probe_query(loaded.version)
         })
         .await
     }
@@ -277,12 +313,9 @@ impl ModelStager {
     /// Drops the models and indexes of versions that are no longer required.
     fn unload_other_versions(&self, required: &BTreeSet<u64>) {
         self.collection.models.retain(|version| required.contains(&version));
-        for replica in self.replicas.in_collection(self.collection.id) {
-            if let ReplicaState::Items(items) = &replica.state {
-                items.serving.retain_versions(|version| required.contains(&version));
-            }
+        if let Some(table) = self.replicas.item_table(self.collection.id) {
+            table.retain_versions(|version| required.contains(&version));
         }
-
         self.update_staged(|staged| {
             staged.ready_shards.retain(|version, _| required.contains(version));
             staged.failed_versions.retain(|version, _| required.contains(version));

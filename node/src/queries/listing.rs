@@ -30,7 +30,7 @@ pub(crate) async fn list_items(
     read_blocking_at_leader(&replica, threads, deadline, move |view| {
         let mut page = listing::list_items(view, list_scope(&request, end_slot))?;
         for state in &mut page.entries {
-            state.events = items.serving.event_count(&state.item.item_id);
+            state.events = items.serving.table().event_count(&state.item.item_id);
         }
         Ok(ShardResponse::ItemPage(page))
     })
@@ -67,7 +67,7 @@ pub(crate) async fn find_items(
         let FindItemsRequest { prefix, first_id, budget, .. } = &request;
         let mut page = listing::find_items(view, PrefixScope { slots, prefix, first_id, budget: *budget })?;
         for state in &mut page.items {
-            state.events = items.serving.event_count(&state.item.item_id);
+            state.events = items.serving.table().event_count(&state.item.item_id);
         }
         Ok(ShardResponse::FoundItems(page))
     })
@@ -120,7 +120,7 @@ fn read_title_page(
         }
         // The item may have been deleted since the search.
         if let Some(mut state) = items.machine.item(&*view, &rank.item_id)? {
-            state.events = items.serving.event_count(&rank.item_id);
+            state.events = items.serving.table().event_count(&rank.item_id);
             budget.charge(&state);
             page.matches.push((rank, state));
         }

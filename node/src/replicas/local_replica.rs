@@ -9,7 +9,7 @@ use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError, ReadGuard};
 use docent_runtime::Deadline;
 use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_serving::item_table::ItemTable;
+use docent_serving::item_table::{ItemTable, TableShard};
 use docent_shard::split::SplitPhase;
 use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};
@@ -21,8 +21,8 @@ use docent_types::{
 };
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -141,8 +141,8 @@ pub struct ItemReplicaState {
     pub changes: Arc<ChangeTracker>,
     /// Cached records of recently requested items.
     pub record_cache: ItemRecordCache,
-    /// The items' popularity and their search indexes.
-    pub serving: ItemTable,
+    /// The replica's part of the table with the items' popularity and search indexes.
+    pub serving: TableShard,
     pub released_stubs: ReleasedStubs,
 }
 
@@ -305,6 +305,8 @@ impl LocalReplica {
 /// All replicas of this node, by shard.
 pub struct LocalReplicas {
     open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
+    /// The table that each collection's item replicas share. It is dropped with the last of them.
+    item_tables: Mutex<BTreeMap<CollectionId, Weak<ItemTable>>>,
     /// Replicas that can never be opened again, each with the reason.
     lost_replicas: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
     /// Replicas on this disk that the cluster metadata neither assigns nor has ordered to delete.
@@ -335,6 +337,7 @@ impl Default for LocalReplicas {
         let (recovery_sender, recovery_receiver) = mpsc::channel(1);
         LocalReplicas {
             open_replicas: RwLock::default(),
+            item_tables: Mutex::default(),
             lost_replicas: RwLock::default(),
             unknown_replicas: RwLock::default(),
             retired_shards: RwLock::default(),
@@ -374,6 +377,23 @@ impl LocalReplicas {
             ReplicaState::Items(items) => Ok((replica.clone(), items.clone())),
             ReplicaState::Users(_) => Err(Error::invalid("shard", format!("shard {shard} is not an item shard"))),
         }
+    }
+
+    /// Returns the table of a collection's items, or `None` if this node has none of its item shards.
+    pub(crate) fn item_table(&self, collection: CollectionId) -> Option<Arc<ItemTable>> {
+        self.item_tables.lock().get(&collection)?.upgrade()
+    }
+
+    pub(super) fn get_or_create_item_table(
+        &self,
+        collection: CollectionId,
+        create: impl FnOnce() -> ItemTable,
+    ) -> Arc<ItemTable> {
+        let mut tables = self.item_tables.lock();
+        tables.retain(|_, table| table.strong_count() > 0);
+        let table = tables.get(&collection).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(create()));
+        tables.insert(collection, Arc::downgrade(&table));
+        table
     }
 
     /// Returns the replica of a user shard with its in-memory state.

@@ -27,7 +27,8 @@ use docent_runtime::disk::DiskReserve;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, OnExit, Supervisor};
 use docent_serving::cache::CachePool;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_serving::item_table::ItemTable;
+use docent_serving::item_table::{ItemTable, TableShard};
+use docent_shard::split::SplitRecord;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::{ShardStore, StateStore};
 use docent_types::item::ItemState;
@@ -500,14 +501,16 @@ impl ReplicaManager {
         let opened = self.threads.run_blocking(move || state_store.shard(shard_id)).await;
         let store = opened.map_err(internal_error)?.map_err(Error::from)?;
 
-        let state = match shard_id.keyspace {
-            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard.slots))),
-            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store).await?)),
-        };
-
         let collection = cluster_metadata.collections.require(shard_id.collection)?;
         let is_child = !collection.ancestors(shard_id).is_empty();
         let split = Arc::new(ReplicaSplitState::open(shard_id, is_child, &store.view().map_err(Error::from)?)?);
+        let state = match shard_id.keyspace {
+            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard.slots))),
+            Keyspace::Items => {
+                ReplicaState::Items(Arc::new(self.load_item_state(shard, &store, split.record()).await?))
+            }
+        };
+
         let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone())?);
         let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
         let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
@@ -559,14 +562,26 @@ impl ReplicaManager {
         }
     }
 
-    async fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {
+    async fn load_item_state(
+        &self,
+        shard: &ShardPlacement,
+        store: &ShardStore,
+        split: SplitRecord,
+    ) -> Result<ItemReplicaState> {
         let view = store.view().map_err(Error::from)?;
-        let engine = (self.settings.serving.engine, self.settings.index.clone());
+        let table = self.replicas.get_or_create_item_table(shard.id.collection, || {
+            let NodeSettings { serving, index, .. } = &*self.settings;
+            ItemTable::new(
+                self.hasher,
+                serving.engine,
+                index.clone(),
+                serving.disabled_scoring.clone(),
+                self.clock.now_ms(),
+            )
+        });
         let slots = shard.slots;
-        let now_ms = self.clock.now_ms();
-        let load = self.threads.run_blocking(move || ItemTable::open(slots, engine, &view, now_ms));
-        let mut serving = load.await.map_err(internal_error)??;
-        serving.disable_scoring(&self.settings.serving.disabled_scoring);
+        let load = self.threads.run_blocking(move || TableShard::open(table, slots, &view, split));
+        let serving = load.await.map_err(internal_error)??;
         // Callers only ask whether any item has changed, so no ids are tracked.
         let changes = Arc::new(ChangeTracker::new(0));
         let record_cache = self.item_records.new_cache(shard.slots, changes.clone());

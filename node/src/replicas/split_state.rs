@@ -59,9 +59,14 @@ impl ReplicaSplitState {
 
     /// Reads the record again, after a split command was applied or a Raft snapshot was installed.
     pub(crate) fn reload(&self, view: &dyn StateView) -> Result<()> {
-        let initial = if self.is_child { SplitRecord::empty_child() } else { SplitRecord::default() };
-        self.record.send_replace(read_split_record(view, self.shard.keyspace)?.unwrap_or(initial));
+        self.record.send_replace(self.read_record(view)?);
         Ok(())
+    }
+
+    /// Returns the record in `view`, which may be newer than [`Self::record`].
+    pub(super) fn read_record(&self, view: &dyn StateView) -> Result<SplitRecord> {
+        let initial = if self.is_child { SplitRecord::empty_child() } else { SplitRecord::default() };
+        Ok(read_split_record(view, self.shard.keyspace)?.unwrap_or(initial))
     }
 
     /// Returns the replica's applied split record.

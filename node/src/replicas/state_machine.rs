@@ -6,7 +6,7 @@ use crate::replicas::split_state::ReplicaSplitState;
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 use docent_shard::event_view::UserCommandView;
-use docent_shard::view::{StateView, Transaction};
+use docent_shard::view::Transaction;
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
@@ -69,7 +69,13 @@ impl ShardStateMachine {
                 let changed: Vec<Arc<str>> = effects.iter().flat_map(changed_items).collect();
                 items.changes.record(last_applied_index(applied), changed.iter().cloned());
                 items.record_cache.invalidate(&changed);
-                items.serving.apply_effects(effects);
+                if effects.iter().any(|effect| effect.is_split_step) {
+                    let view = self.store.view().map_err(store_error)?;
+                    let split = self.split.read_record(&view).map_err(machine_error)?;
+                    items.serving.apply_split_step(effects, &view, split).map_err(machine_error)?;
+                } else {
+                    items.serving.apply_effects(effects);
+                }
                 items.released_stubs.watch(effects.iter().flat_map(|effect| &effect.stubs_released));
             }
         }
@@ -88,7 +94,8 @@ impl ShardStateMachine {
             ReplicaState::Items(items) => {
                 items.record_cache.clear();
                 let view = self.store.view().map_err(store_error)?;
-                items.serving.reload(&view as &dyn StateView).map_err(machine_error)?;
+                let split = self.split.read_record(&view).map_err(machine_error)?;
+                items.serving.reload(&view, split).map_err(machine_error)?;
             }
         }
         Ok(())

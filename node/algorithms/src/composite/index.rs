@@ -31,11 +31,12 @@ use docent_serving::algorithm::{
     ItemPayloadKind, LikeBucket, QueryTime, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
     to_index_exclusions,
 };
+use docent_serving::slot_set::SlotSet;
 use docent_train::{SLOTS, wire};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
-use docent_types::{Result, SlotRange};
+use docent_types::{Result, Slot};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -119,11 +120,11 @@ impl IndexState {
     }
 }
 
-/// Returns the indexes of a part's items that lie in `slots`.
-fn items_in_slots(part: &VectorPart, slots: SlotRange) -> Range<u32> {
-    let start = part.items.partition_point(|item| item.slot < slots.first);
-    let end = part.items.partition_point(|item| item.slot < slots.end);
-    start as u32..end as u32
+/// Returns the indexes of a part's items that lie in `slots`. A job's part has one virtual worker's items.
+fn items_in_slots(part: &VectorPart, slots: SlotSet) -> Range<u32> {
+    let start = part.items.iter().take_while(|item| !slots.contains(Slot(item.slot))).count();
+    let count = part.items[start..].iter().take_while(|item| slots.contains(Slot(item.slot))).count();
+    start as u32..(start + count) as u32
 }
 
 impl CompositeIndex {
@@ -169,7 +170,7 @@ impl CompositeIndex {
             None => None,
         };
 
-        let slot_count = usize::from(shard.slots.end - shard.slots.first);
+        let slot_count = shard.slots.len();
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
         let mut channels: Vec<Box<dyn ChannelIndex>> = Vec::with_capacity(preset.channels.len());
         for channel in preset.channels {

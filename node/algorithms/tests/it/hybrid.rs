@@ -189,7 +189,7 @@ fn build_shard_retriever(
     };
     let settings = IndexSettings::default();
     let shard_items = ShardItems {
-        slots,
+        slots: slots.into(),
         engine: SearchEngineKind::Exact,
         settings: &settings,
         scratch: None,

@@ -99,7 +99,7 @@ async fn vectors_of_any_width_are_served_by_their_dot_product_without_any_events
         let slots = SlotRange { first: 0, end: SLOTS };
         let settings = &IndexSettings::default();
         let shard = ShardItems {
-            slots,
+            slots: slots.into(),
             engine: SearchEngineKind::Auto,
             settings,
             scratch: None,

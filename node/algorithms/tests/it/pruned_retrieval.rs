@@ -70,7 +70,7 @@ async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -
             .build_retriever(
                 parts,
                 &ShardItems {
-                    slots,
+                    slots: slots.into(),
                     engine: SearchEngineKind::Auto,
                     settings,
                     scratch: None,

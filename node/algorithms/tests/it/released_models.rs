@@ -144,7 +144,7 @@ impl ModelFiles {
         let model = preset.load(&self.global).unwrap();
         let parts = self.item_parts.iter().map(|bytes| PartBytes { name: String::new(), bytes: bytes.to_vec() });
         let shard = ShardItems {
-            slots: SlotRange { first: 0, end: SLOTS },
+            slots: SlotRange { first: 0, end: SLOTS }.into(),
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
             scratch: None,

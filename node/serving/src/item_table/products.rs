@@ -5,6 +5,7 @@ use crate::algorithm::{PartBytes, ServingModel, ShardItems};
 use crate::index::ModelIndex;
 use crate::popularity::PopularityIndex;
 use crate::products::{ProductRetriever, ShardProductAssignments, VariantSource};
+use crate::slot_set::SlotSet;
 use docent_index::ItemNumbering;
 use docent_rules::field::ItemField;
 use docent_runtime::threads::block_in_place_if;
@@ -30,27 +31,42 @@ impl VariantSource for TableVariants {
     }
 }
 
+/// The products of the items in some slots, under one attribute.
+#[derive(Debug)]
+pub(super) struct TrackedProducts {
+    attribute: String,
+    slots: SlotSet,
+    assignments: Arc<ShardProductAssignments>,
+}
+
 impl ItemTable {
-    /// Returns the products of this shard's items under an attribute. The first call passes over all items. From then on
-    /// the result follows the log, until [`ItemTable::retain_products`] drops it.
-    pub fn products(&self, attribute: &str) -> Arc<ShardProductAssignments> {
-        if let Some(products) = self.products.read().get(attribute) {
-            return products.clone();
+    /// Returns the products of the items in `slots` under an attribute. The first call passes over all items. From then
+    /// on the result follows the logs, until [`ItemTable::retain_products`] drops it.
+    pub fn products(&self, attribute: &str, slots: SlotSet) -> Arc<ShardProductAssignments> {
+        if let Some(assignments) = self.tracked_products(attribute, slots) {
+            return assignments;
         }
         block_in_place_if(true, || {
-            let _paused = self.pause_effects();
-            if let Some(products) = self.products.read().get(attribute) {
-                return products.clone();
+            let _changes_paused = self.availability.lock();
+            if let Some(assignments) = self.tracked_products(attribute, slots) {
+                return assignments;
             }
-            let products = Arc::new(self.collect_products(attribute));
-            self.products.write().insert(attribute.to_owned(), products.clone());
-            products
+            let assignments = Arc::new(self.collect_products(attribute, slots));
+            let tracked = TrackedProducts { attribute: attribute.to_owned(), slots, assignments: assignments.clone() };
+            self.products.write().push(tracked);
+            assignments
         })
+    }
+
+    fn tracked_products(&self, attribute: &str, slots: SlotSet) -> Option<Arc<ShardProductAssignments>> {
+        let products = self.products.read();
+        let tracked = products.iter().find(|tracked| tracked.slots == slots && tracked.attribute == attribute)?;
+        Some(tracked.assignments.clone())
     }
 
     /// Stops tracking the products of every attribute for which `should_keep` returns false.
     pub fn retain_products(&self, should_keep: impl Fn(&str) -> bool) {
-        self.products.write().retain(|attribute, _| should_keep(attribute));
+        self.products.write().retain(|tracked| should_keep(&tracked.attribute));
     }
 
     /// Returns the count by which a variant is preferred to its siblings.
@@ -58,31 +74,32 @@ impl ItemTable {
         self.popularity().variant_events(id)
     }
 
-    fn collect_products(&self, attribute: &str) -> ShardProductAssignments {
+    fn collect_products(&self, attribute: &str, slots: SlotSet) -> ShardProductAssignments {
         let products = ShardProductAssignments::default();
         let facets = self.filter_evaluator.facets();
         for (item_id, value) in facets.items_with_values(&ItemField::Attribute(attribute.to_owned())) {
-            products.set_product(item_id, product_id_for_value(value));
+            if slots.contains(self.slot(item_id)) {
+                products.set_product(item_id, product_id_for_value(value));
+            }
         }
         products
     }
 
-    /// Rebuilds the products from the facets. Effects must be paused.
-    pub(super) fn reload_products(&self) {
-        for (attribute, products) in self.products.read().iter() {
-            products.replace_with(self.collect_products(attribute));
-        }
+    /// Stops tracking the products of a closed shard. Those of all slots stay, because searches use them.
+    pub(super) fn stop_tracking_products(&self, slots: SlotSet) {
+        self.products.write().retain(|tracked| tracked.slots != slots || tracked.slots == SlotSet::ALL);
     }
 
     pub(super) fn update_products(&self, item: &Item) {
-        for (attribute, products) in self.products.read().iter() {
-            products.set_product(&item.item_id, product_id(item, attribute));
+        let slot = self.slot(&item.item_id);
+        for tracked in self.products.read().iter().filter(|tracked| tracked.slots.contains(slot)) {
+            tracked.assignments.set_product(&item.item_id, product_id(item, &tracked.attribute));
         }
     }
 
     pub(super) fn remove_from_products(&self, id: &ItemId) {
-        for products in self.products.read().values() {
-            products.set_product(id, None);
+        for tracked in self.products.read().iter() {
+            tracked.assignments.set_product(id, None);
         }
     }
 

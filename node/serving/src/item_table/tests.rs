@@ -2,14 +2,15 @@
 //! their searches.
 
 mod live_terms;
+mod several_shards;
 
 use super::*;
 use crate::algorithm::{ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever};
-use docent_placement::SlotHasher;
 use docent_proto::internal::shard::{PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits};
 use docent_runtime::Deadline;
 use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_shard::record::encode;
+use docent_shard::split::SplitRecord;
 use docent_shard::{InMemoryView, ItemShard, Transaction};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::command::ItemCommand;
@@ -110,17 +111,40 @@ impl Retriever for FakeRetriever {
     fn delete_item(&self, _: &str) {}
 }
 
+fn new_table(disabled_terms: &[&str]) -> Arc<ItemTable> {
+    let disabled = disabled_terms.iter().map(|name| (*name).to_owned()).collect();
+    Arc::new(ItemTable::new(SlotHasher::new(&[7; 16]), SearchEngineKind::Exact, IndexSettings::default(), disabled, 0))
+}
+
 struct TestShard {
-    table: ItemTable,
+    table: Arc<ItemTable>,
+    replica: TableShard,
     view: InMemoryView,
 }
 
 impl TestShard {
     fn new() -> TestShard {
+        TestShard::without_terms(&[])
+    }
+
+    fn without_terms(disabled: &[&str]) -> TestShard {
+        TestShard::open(&new_table(disabled), SlotRange { first: 0, end: SLOTS }, SplitRecord::default())
+    }
+
+    fn open(table: &Arc<ItemTable>, slots: SlotRange, split: SplitRecord) -> TestShard {
         let view = InMemoryView::default();
-        let slots = SlotRange { first: 0, end: SLOTS };
-        let table = ItemTable::open(slots, (SearchEngineKind::Exact, IndexSettings::default()), &view, 0).unwrap();
-        TestShard { table, view }
+        let replica = TableShard::open(table.clone(), slots, &view, split).unwrap();
+        TestShard { table: table.clone(), replica, view }
+    }
+
+    fn indexed(&self) -> IndexedShard<'_> {
+        IndexedShard::new(&self.replica, || Ok(Arc::new(self.view.clone()))).unwrap()
+    }
+
+    fn searched(&self, request: &PreparedSearch) -> Result<SearchedShard<'_>> {
+        let shard = ShardId::in_default_collection(Keyspace::Items, 0);
+        let exclusions = ShardExclusions { shard, exclude: Vec::new(), seen: Default::default() };
+        SearchedShard::new(&self.replica, request, exclusions, ShardHits::default())
     }
 
     fn create_items(&mut self, ids: &[&str]) {
@@ -130,25 +154,25 @@ impl TestShard {
         let (_, effects) = ItemShard::new(SlotHasher::new(&[7; 16])).apply(&mut tx, 1, command).unwrap();
         let batch = tx.into_batch();
         self.view.commit(batch);
-        self.table.apply_effects(&[effects]);
+        self.replica.apply_effects(&[effects]);
     }
 
     fn install_model(&self) -> Arc<Mutex<ReceivedLikes>> {
         let received = Arc::<Mutex<ReceivedLikes>>::default();
         let index = ModelIndex(Box::new(FakeRetriever(received.clone())));
-        self.table.install_index(1, index, || Ok(Arc::new(self.view.clone()))).unwrap();
+        self.table.install_index(1, index, &[self.indexed()]).unwrap();
         received
     }
 
-    fn start_search(&self, request: SearchRequest, timeout: Duration) -> ShardSearch {
-        let request = PreparedSearch::new(request, &[&self.table], Deadline::after(timeout)).unwrap();
-        let shard = ShardId::in_default_collection(Keyspace::Items, 0);
-        ShardSearch::new(Arc::new(request), ShardExclusions { shard, exclude: Vec::new(), seen: Default::default() })
+    fn start_search(&self, request: SearchRequest, timeout: Duration) -> TableSearch {
+        let request = PreparedSearch::new(request, &self.table, true, Deadline::after(timeout)).unwrap();
+        let shards = [self.searched(&request).unwrap()];
+        TableSearch::new(Arc::new(request), &shards)
     }
 
-    fn finish_search(&self, mut search: ShardSearch) -> Result<ShardHits> {
+    fn finish_search(&self, mut search: TableSearch) -> Result<ShardHits> {
         while search.result.is_none() {
-            self.table.search(&mut [&mut search], &ShardHits::default());
+            self.table.search(&mut [&mut search]);
         }
         search.result.unwrap()
     }
@@ -181,9 +205,9 @@ fn a_new_index_receives_all_counts_and_is_ready_after_the_first_complete_round()
     let received = shard.install_model();
     assert_eq!(received.lock().items.values().filter(|likes| **likes == 2).count(), ids.len());
     assert_eq!(received.lock().catalog, 9_000);
-    assert!(shard.table.has_index(1) && !shard.table.is_version_ready(1));
-    shard.table.record_count_fetch_round(true);
-    assert!(shard.table.is_version_ready(1));
+    assert!(shard.replica.index(1).is_ok() && !shard.replica.is_version_ready(1));
+    shard.replica.record_count_fetch_round(true);
+    assert!(shard.replica.is_version_ready(1));
 }
 
 #[test]
@@ -191,15 +215,15 @@ fn counts_are_incomplete_until_every_user_shard_has_responded_once() {
     let mut shard = TestShard::new();
     shard.create_items(&["a"]);
     shard.install_model();
-    assert!(shard.table.ranks_by_incomplete_counts(Some(1)));
-    while !shard.table.has_popularity_counts() {
-        shard.table.record_count_fetch_round(false);
+    assert!(shard.replica.ranks_by_incomplete_counts(Some(1)));
+    while !shard.replica.has_popularity_counts() {
+        shard.replica.record_count_fetch_round(false);
     }
-    assert!(shard.table.ranks_by_incomplete_counts(None), "giving up the wait does not complete the counts");
+    assert!(shard.replica.ranks_by_incomplete_counts(None), "giving up the wait does not complete the counts");
 
-    shard.table.record_count_fetch_round(true);
-    shard.table.record_count_fetch_round(false);
-    assert!(!shard.table.ranks_by_incomplete_counts(None));
+    shard.replica.record_count_fetch_round(true);
+    shard.replica.record_count_fetch_round(false);
+    assert!(!shard.replica.ranks_by_incomplete_counts(None));
 }
 
 #[test]
@@ -268,7 +292,7 @@ fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
     }
 }
 
-fn model_search(shard: &TestShard) -> ShardSearch {
+fn model_search(shard: &TestShard) -> TableSearch {
     let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
     shard.start_search(search_request(source), Duration::from_secs(60))
 }
@@ -287,7 +311,7 @@ fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
         |shard| shard.table.set_anonymity_threshold(3),
         |shard| {
             let items_taken_down = vec![ItemId::new("a").unwrap()];
-            shard.table.apply_effects(&[ApplyEffects { items_taken_down, ..ApplyEffects::default() }]);
+            shard.replica.apply_effects(&[ApplyEffects { items_taken_down, ..ApplyEffects::default() }]);
         },
     ];
     scan(&shard);
@@ -321,7 +345,7 @@ fn an_upsert_discards_cached_searches_only_if_it_changes_visibility_or_what_the_
     for (number, (item, is_taken_down, stays_cached)) in upserts.into_iter().enumerate() {
         shard.finish_search(model_search(&shard)).unwrap();
         let items_upserted = vec![ItemState::new(item, is_taken_down)];
-        shard.table.apply_effects(&[ApplyEffects { items_upserted, ..ApplyEffects::default() }]);
+        shard.replica.apply_effects(&[ApplyEffects { items_upserted, ..ApplyEffects::default() }]);
         assert_eq!(shard.table.is_search_cached(&model_search(&shard)), stays_cached, "after upsert {number}");
     }
 }
@@ -330,7 +354,7 @@ fn an_upsert_discards_cached_searches_only_if_it_changes_visibility_or_what_the_
 fn a_query_that_has_used_up_its_time_still_gets_the_popular_items() {
     let mut shard = TestShard::new();
     shard.create_items(&["a", "b"]);
-    shard.table.record_count_fetch_round(true);
+    shard.replica.record_count_fetch_round(true);
     let plain = search_request(RetrievalSource::Popular(PopularitySearch::default()));
     assert_eq!(shard.finish_search(shard.start_search(plain, Duration::ZERO)).unwrap().hits.len(), 2);
 

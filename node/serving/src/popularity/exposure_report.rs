@@ -2,6 +2,8 @@
 
 use super::{PopularityEntry, PopularityIndex, day_number};
 use crate::products::ProductDirectory;
+use crate::slot_set::SlotSet;
+use docent_placement::SlotHasher;
 use docent_proto::internal::exposure::{DaySummary, ExposureSummary, ListOutcomes, VersionSummary};
 use docent_shard::exposure::DailyExposure;
 use docent_shard::popularity_counts::PopularityCounts;
@@ -20,6 +22,9 @@ const BATCH_ITEMS: usize = if cfg!(test) { 2 } else { 2_048 };
 pub struct ExposureScan {
     popularity: Arc<RwLock<PopularityIndex>>,
     products: Option<Arc<ProductDirectory>>,
+    /// The shard's slots. The index also has the items of other shards.
+    slots: SlotSet,
+    hasher: SlotHasher,
     /// The number of variants of each product that was met.
     variant_counts: HashMap<ItemId, usize>,
     last_id: Option<ItemId>,
@@ -28,7 +33,12 @@ pub struct ExposureScan {
 }
 
 impl ExposureScan {
-    pub(crate) fn new(popularity: Arc<RwLock<PopularityIndex>>, products: Option<Arc<ProductDirectory>>) -> Self {
+    pub(crate) fn new(
+        popularity: Arc<RwLock<PopularityIndex>>,
+        products: Option<Arc<ProductDirectory>>,
+        slots: SlotSet,
+        hasher: SlotHasher,
+    ) -> Self {
         let index = popularity.read();
         let days = daily_exposure(&index.catalog_counts).iter().map(|(day, _)| (*day, DaySummary::default())).collect();
         let summary = ExposureSummary {
@@ -39,7 +49,16 @@ impl ExposureScan {
         };
         drop(index);
         let is_finished = summary.days.is_empty();
-        ExposureScan { popularity, products, variant_counts: HashMap::new(), last_id: None, is_finished, summary }
+        ExposureScan {
+            popularity,
+            products,
+            slots,
+            hasher,
+            variant_counts: HashMap::new(),
+            last_id: None,
+            is_finished,
+            summary,
+        }
     }
 
     /// Returns true if no items are left to read, which holds from the start if nothing was shown.
@@ -50,6 +69,9 @@ impl ExposureScan {
     /// Reads the next batch of items.
     pub fn advance(&mut self) {
         let mut ids = self.popularity.read().ids_after(self.last_id.as_ref(), BATCH_ITEMS);
+        self.is_finished = ids.len() < BATCH_ITEMS;
+        self.last_id = ids.last().cloned();
+        ids.retain(|id| self.slots.contains(self.hasher.slot(id.as_str())));
         let product_shares: Vec<f64> = ids.iter().map(|id| self.product_share(id)).collect();
         let index = self.popularity.read();
         for (id, product_share) in ids.iter().zip(product_shares) {
@@ -57,8 +79,6 @@ impl ExposureScan {
                 add_item(&mut self.summary, id, entry, product_share);
             }
         }
-        self.is_finished = ids.len() < BATCH_ITEMS;
-        self.last_id = ids.pop();
     }
 
     /// Returns the sums over the items that were read, without bursts.
@@ -166,7 +186,7 @@ mod tests {
         add(&mut index, "undated, late", ItemStatus::Visible, None, &[(101, 2)]);
         add(&mut index, "undated, early", ItemStatus::Visible, None, &[(100, 9)]);
 
-        let mut scan = ExposureScan::new(Arc::new(RwLock::new(index)), None);
+        let mut scan = ExposureScan::new(Arc::new(RwLock::new(index)), None, SlotSet::ALL, SlotHasher::new(&[0; 16]));
         while !scan.is_finished() {
             scan.advance();
         }

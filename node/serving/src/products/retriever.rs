@@ -1,13 +1,14 @@
-//! Searches one shard's variants with a model that was trained on products.
+//! Searches a node's variants with a model that was trained on products.
 //!
 //! The algorithm's own retriever holds the trained data of every product, because a new variant of any product may be
-//! added to this shard. A product is searchable while it has a visible variant here, and passes a filter if one of
+//! added to its shards. A product is searchable while it has a visible variant here, and passes a filter if one of
 //! those variants does. Each hit is then replaced by the product's best such variant.
 
 use crate::algorithm::{
     ItemPayloadKind, LikeBucket, PartBytes, QueryTime, RetrievalRequest, Retriever, ScoreScale, ServingModel,
     ShardItems,
 };
+use crate::slot_set::SlotSet;
 use docent_index::items::ItemIndexIter;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset, ScoredItem};
 use docent_placement::hash::fingerprint;
@@ -16,7 +17,8 @@ use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::{Item, ItemState};
 use docent_types::product::product_id;
 use docent_types::query::FeatureContribution;
-use docent_types::{ItemId, Result, SLOTS, SlotRange};
+use docent_types::{ItemId, Result};
+use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -46,7 +48,7 @@ pub(crate) struct ProductRetriever {
 #[derive(Debug, Default)]
 struct VariantTable {
     /// The items by fingerprint.
-    variants: HashMap<u64, Variant>,
+    variants: HashMap<u64, Variant, RandomState>,
     /// The products by number. Numbers are not reused.
     products: Vec<Product>,
     numbering: Arc<ProductNumbering>,
@@ -80,7 +82,7 @@ struct Product {
 }
 
 #[derive(Debug, Default)]
-struct ProductNumbering(RwLock<HashMap<Arc<str>, u32>>);
+struct ProductNumbering(RwLock<HashMap<Arc<str>, u32, RandomState>>);
 
 impl ItemNumbering for ProductNumbering {
     fn number(&self, id: &str) -> Option<u32> {
@@ -255,7 +257,7 @@ impl ProductRetriever {
         })?;
 
         let shard_products = ShardItems {
-            slots: SlotRange { first: 0, end: SLOTS },
+            slots: SlotSet::ALL,
             for_each_item: &|visit| {
                 (items.for_each_item)(&mut |state| {
                     if let Some(product) = table.described_product(&state.item) {

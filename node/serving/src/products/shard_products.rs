@@ -6,6 +6,7 @@
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::products::ProductBucket;
 use docent_types::ItemId;
+use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -21,7 +22,7 @@ pub struct ShardProductAssignments(RwLock<Assignments>);
 struct Assignments {
     buckets: Vec<Bucket>,
     /// The products that have a variant here, by fingerprint.
-    products: HashMap<u64, Product>,
+    products: HashMap<u64, Product, RandomState>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -29,7 +30,7 @@ struct Bucket {
     /// The wrapping sum of the variants' [`assignment_digest`]s.
     digest: u64,
     /// The variants by fingerprint.
-    variants: HashMap<u64, Variant>,
+    variants: HashMap<u64, Variant, RandomState>,
 }
 
 #[derive(Clone, Debug)]
@@ -57,7 +58,7 @@ fn assignment_digest(item: u64, product: u64) -> u64 {
 
 impl Default for Assignments {
     fn default() -> Assignments {
-        Assignments { buckets: vec![Bucket::default(); BUCKET_COUNT], products: HashMap::new() }
+        Assignments { buckets: vec![Bucket::default(); BUCKET_COUNT], products: HashMap::default() }
     }
 }
 
@@ -100,11 +101,6 @@ impl ShardProductAssignments {
             Some(product_id) => assignments.assign(item_id, product_id),
             None => assignments.remove(fingerprint(item_id.as_str())),
         }
-    }
-
-    /// Replaces all contents in one step.
-    pub(crate) fn replace_with(&self, other: ShardProductAssignments) {
-        *self.0.write() = other.0.into_inner();
     }
 
     /// Returns the id of the product of the item with this fingerprint.

@@ -6,7 +6,8 @@ use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::products::{ProductBucket, ProductGrouping};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_serving::item_table::ShardSearch;
+use docent_serving::item_table::{ItemTable, TableSearch};
+use docent_serving::slot_set::SlotSet;
 use docent_types::{CollectionId, Result, ShardId};
 
 /// The number of excluded items whose products may be looked up on the serving thread.
@@ -15,7 +16,7 @@ const MAX_INLINE_EXCLUSIONS: usize = 2_000;
 const MAX_ADDED_VARIANTS: usize = 8_192;
 
 impl ShardService {
-    /// Makes `searches` return one variant of each product that is not excluded. Returns true if the excluded products
+    /// Makes `search` return one variant of each product that is not excluded. Returns true if the excluded products
     /// come from a stale directory.
     ///
     /// # Errors
@@ -24,22 +25,14 @@ impl ShardService {
     pub(super) async fn group_by_product(
         &self,
         collection: CollectionId,
-        searches: &mut [ShardSearch],
+        table: &ItemTable,
+        search: &mut TableSearch,
         grouping: &ProductGrouping,
         deadline: Deadline,
     ) -> Result<bool> {
-        let mut readable = Vec::new();
-        for search in searches.iter_mut() {
-            match self.readable_item_replica(search.exclusions.shard) {
-                Ok((_, items)) => readable.push((search, items.serving.products(&grouping.attribute))),
-                Err(error) => search.result = Some(Err(error)),
-            }
-        }
-        let variant_counts = readable.iter().map(|(_, products)| products.mean_variant_count());
-        let variant_count = if grouping.is_scored_by_product { 1 } else { variant_counts.max().unwrap_or(1) };
-        for (search, products) in readable {
-            search.group_by_product(products, grouping.is_scored_by_product, variant_count);
-        }
+        let products = table.products(&grouping.attribute, SlotSet::ALL);
+        let variant_count = if grouping.is_scored_by_product { 1 } else { products.mean_variant_count() };
+        search.group_by_product(products, grouping.is_scored_by_product, variant_count);
 
         let excluded_items = grouping.excluded.as_slice();
         if excluded_items.is_empty() {
@@ -48,10 +41,7 @@ impl ShardService {
         let collection = self.collections.get(collection)?;
         let directory = collection.product_directories.wait_for(&grouping.attribute, deadline).await?;
         block_in_place_if(excluded_items.len() > MAX_INLINE_EXCLUSIONS, || {
-            let excluded_products = directory.products_of(excluded_items);
-            for search in searches {
-                search.exclude_products(&excluded_products);
-            }
+            search.exclude_products(&directory.products_of(excluded_items));
         });
         Ok(directory.is_stale)
     }
@@ -84,7 +74,7 @@ impl ShardService {
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
         self.staleness.check(&replica)?;
-        let products = items.serving.products(attribute);
+        let products = items.serving.products(attribute)?;
         let has_changes = products.digests() != known_digests;
         Ok(block_in_place_if(has_changes, || products.changed_buckets(known_digests, first_bucket)))
     }

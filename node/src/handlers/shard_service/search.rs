@@ -2,12 +2,11 @@
 //! `docent_serving::item_table` has the search itself.
 
 use super::{LONG_QUERY_BYTES, ShardService};
-use docent_proto::internal::shard::{
-    PerShard, PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits,
-};
+use crate::replicas::local_replica::ItemReplicaState;
+use docent_proto::internal::shard::{PerShard, PopularitySearch, RetrievalSource, SearchRequest, ShardHits};
 use docent_runtime::Deadline;
 use docent_serving::filter_evaluator::is_quick_to_evaluate;
-use docent_serving::item_table::{ItemTable, PreparedSearch, ShardSearch};
+use docent_serving::item_table::{ItemTable, PreparedSearch, SearchedShard, TableSearch};
 use docent_serving::scan_pool::ScanPriority;
 use docent_types::{CollectionId, Result, ShardId};
 use std::sync::Arc;
@@ -21,145 +20,178 @@ const MIN_WORK_PER_ITEM: usize = 128;
 const MAX_SHORT_LIST_HITS: usize = 64;
 /// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
 const MAX_SCAN_PASSES: usize = 8;
-/// The number of a shard's excluded items up to which the serving thread looks for a cached result, which hashes them.
-const MAX_INLINE_DIGESTED_ITEMS: usize = 256;
+/// The number of excluded items up to which the serving thread looks for a cached result, which hashes them.
+const MAX_INLINE_DIGESTED_ITEMS: usize = 1_024;
+
+/// A search that waits for a batch.
+pub(super) struct QueuedSearch {
+    table: Arc<ItemTable>,
+    search: TableSearch,
+}
+
+/// A replica that may serve a search.
+struct FreshReplica {
+    items: Arc<ItemReplicaState>,
+    applied_index: u64,
+    is_stale: bool,
+}
 
 impl ShardService {
-    /// Searches some of this node's shards. Each succeeds or fails separately.
-    pub(super) async fn search(&self, mut request: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
-        let shards = std::mem::take(&mut request.shards);
-        let Some(collection) = shards.first().map(|first| first.shard.collection) else { return Ok(Vec::new()) };
-        self.flood_throttle.record_shard_query(collection);
-        let grouping = request.products.take();
-        let mut pending = self.start_searches(request, shards, deadline)?;
-        let mut is_directory_stale = false;
-        if let Some(grouping) = &grouping {
-            // The future is boxed so that those of other requests stay small.
-            is_directory_stale = Box::pin(self.group_by_product(collection, &mut pending, grouping, deadline)).await?;
-        }
-
-        // Only a search for products can need more than one round.
-        let mut results = PerShard::new();
-        loop {
-            for search in pending.extract_if(.., |search| search.result.is_some()) {
-                results.extend(search.result.map(|result| (search.exclusions.shard, result)));
+    /// Searches some of this node's shards as one. Those that cannot serve are left out, and get an error of their own.
+    pub(super) async fn search(&self, request: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
+        let mut results = self.search_table(request, deadline).await?;
+        for (shard, result) in results.iter_mut().filter(|(_, result)| result.is_err()) {
+            // If the shard was split during the search, its error must send the gateway to the children.
+            if let Err(error) = self.replicas.get(*shard).and_then(|replica| replica.split.ensure_owns_slots()) {
+                *result = Err(error);
             }
-            if pending.is_empty() {
-                break;
-            }
-            pending = self.schedule_round(collection, pending).await?;
-        }
-        for hits in results.iter_mut().flat_map(|(_, result)| result) {
-            hits.is_stale |= is_directory_stale;
         }
         Ok(results)
     }
 
-    fn start_searches(
-        &self,
-        request: SearchRequest,
-        shards: Vec<ShardExclusions>,
-        deadline: Deadline,
-    ) -> Result<Vec<ShardSearch>> {
-        let replicas: Vec<_> =
-            shards.iter().flat_map(|exclusions| self.replicas.item_replica(exclusions.shard)).collect();
-        let tables: Vec<&ItemTable> = replicas.iter().map(|(_, items)| &items.serving).collect();
-        let request = Arc::new(PreparedSearch::new(request, &tables, deadline)?);
-        Ok(shards.into_iter().map(|exclusions| ShardSearch::new(request.clone(), exclusions)).collect())
+    async fn search_table(&self, mut request: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
+        let Some(collection) = request.shards.first().map(|first| first.shard.collection) else {
+            return Ok(Vec::new());
+        };
+        self.flood_throttle.record_shard_query(collection);
+
+        let mut failures = PerShard::new();
+        let mut replicas = Vec::with_capacity(request.shards.len());
+        let mut all_exclusions = Vec::with_capacity(request.shards.len());
+        for exclusions in std::mem::take(&mut request.shards) {
+            match self.fresh_replica(exclusions.shard) {
+                Ok(replica) => {
+                    replicas.push(replica);
+                    all_exclusions.push(exclusions);
+                }
+                Err(error) => failures.push((exclusions.shard, Err(error))),
+            }
+        }
+        let Some(table) = replicas.first().map(|replica| replica.items.serving.table()) else { return Ok(failures) };
+
+        let grouping = request.products.take();
+        let has_counts = replicas.iter().any(|replica| replica.items.serving.has_popularity_counts());
+        let request = Arc::new(PreparedSearch::new(request, table, has_counts, deadline)?);
+        let mut shards = Vec::with_capacity(replicas.len());
+        for (replica, exclusions) in replicas.iter().zip(all_exclusions) {
+            let shard = exclusions.shard;
+            let template =
+                ShardHits { applied_index: replica.applied_index, is_stale: replica.is_stale, ..ShardHits::default() };
+            match SearchedShard::new(&replica.items.serving, &request, exclusions, template) {
+                Ok(searched) => shards.push(searched),
+                Err(error) => failures.push((shard, Err(error))),
+            }
+        }
+        if shards.is_empty() {
+            return Ok(failures);
+        }
+
+        let mut search = TableSearch::new(request, &shards);
+        let mut is_directory_stale = false;
+        if let Some(grouping) = &grouping {
+            // The future is boxed so that those of other requests stay small.
+            is_directory_stale =
+                Box::pin(self.group_by_product(collection, table, &mut search, grouping, deadline)).await?;
+        }
+        // Only a search for products can need more than one round.
+        let result = loop {
+            search = self.schedule_round(collection, QueuedSearch { table: table.clone(), search }).await?;
+            if let Some(result) = search.result.take() {
+                break result;
+            }
+        };
+        let mut results =
+            table.divide_result(result.map(|hits| ShardHits { is_stale: is_directory_stale, ..hits }), shards);
+        results.extend(failures);
+        Ok(results)
     }
 
-    /// Runs the next round of one request's searches, of which there must be at least one.
-    async fn schedule_round(&self, collection: CollectionId, round: Vec<ShardSearch>) -> Result<Vec<ShardSearch>> {
-        let service = self.clone();
-        let priority = self.round_priority(&round);
+    /// Checks that a shard's replica is fresh enough to serve.
+    fn fresh_replica(&self, shard: ShardId) -> Result<FreshReplica> {
+        let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
+        let is_stale = self.staleness.check(&replica)?;
+        Ok(FreshReplica { items, applied_index: replica.group.applied_index(), is_stale })
+    }
+
+    /// Runs the next round of a search.
+    async fn schedule_round(&self, collection: CollectionId, queued: QueuedSearch) -> Result<TableSearch> {
+        let priority = round_priority(&queued.table, &queued.search);
         // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
         // sooner than a batch would form.
-        if priority == ScanPriority::Normal && round[0].request.scanned_version().is_some() {
-            let run_batch = move |rounds| service.run_rounds(rounds, priority);
-            return self.search_batcher.submit(collection, round, &self.scan_pool, run_batch).await;
+        if priority == ScanPriority::Normal && queued.search.request.scanned_version().is_some() {
+            return self.search_batcher.submit(collection, queued, &self.scan_pool, run_rounds).await;
         }
-        self.scan_pool.run(collection, priority, move || service.run_rounds(vec![round], priority).swap_remove(0)).await
-    }
-
-    /// Runs one round of each of several requests.
-    fn run_rounds(&self, mut rounds: Vec<Vec<ShardSearch>>, priority: ScanPriority) -> Vec<Vec<ShardSearch>> {
-        let mut searches: Vec<&mut ShardSearch> = rounds.iter_mut().flatten().collect();
-        searches.sort_by_key(|search| batch_key(search));
-        for batch in searches.chunk_by_mut(|a, b| batch_key(a) == batch_key(b)) {
-            if priority == ScanPriority::Low && batch[0].request.scanned_version().is_some() {
-                // A thread that waits for this processor would otherwise wait for the rest of a time slice.
-                std::thread::yield_now();
-            }
-            if let Err(error) = self.search_shard(batch[0].exclusions.shard, batch) {
-                for search in batch {
-                    search.result = Some(Err(error.clone()));
-                }
-            }
-        }
-        rounds
-    }
-
-    /// Chooses where a round runs from its estimated cost, so that expensive searches do not delay ordinary ones.
-    fn round_priority(&self, round: &[ShardSearch]) -> ScanPriority {
-        let Some(pass_count) = self.estimate_passes(round).filter(|count| *count <= MAX_SCAN_PASSES) else {
-            return ScanPriority::Low;
-        };
-        let request = &round[0].request;
-        let limit = round[0].retrieval_limit();
-        let retrieval_priority = match &request.source {
-            RetrievalSource::Popular(PopularitySearch { window: None, category: None })
-                if request.scan_filter.is_none() =>
-            {
-                ScanPriority::Inline
-            }
-            // The first search in a window builds its ranking, for which all items are examined.
-            RetrievalSource::Popular(PopularitySearch { window: Some(_), .. }) => ScanPriority::Low,
-            RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
-            RetrievalSource::Model { version, query } => {
-                let is_plain = request.scan_filter.is_none() && limit <= MAX_SHORT_LIST_HITS;
-                let mut work = 0;
-                for index in round.iter().flat_map(|search| self.model_index(*version, search.exclusions.shard)) {
-                    let retriever = index.retriever();
-                    let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
-                    work += retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan);
-                    work += retriever.ranking_work();
-                }
-                let is_cheap = work <= MAX_INLINE_WORK || round.iter().all(|search| self.is_short_and_cached(search));
-                if is_cheap { ScanPriority::Inline } else { ScanPriority::Normal }
-            }
-            _ => ScanPriority::Normal,
-        };
-        retrieval_priority.max(round[0].scoring_priority(round.len() * pass_count * limit))
-    }
-
-    fn is_short_and_cached(&self, search: &ShardSearch) -> bool {
-        let ShardExclusions { shard, exclude, seen } = &search.exclusions;
-        search.retrieval_limit() <= MAX_SHORT_LIST_HITS
-            && exclude.len() + seen.as_slice().len() <= MAX_INLINE_DIGESTED_ITEMS
-            && self.replicas.item_replica(*shard).is_ok_and(|(_, items)| items.serving.is_search_cached(search))
-    }
-
-    /// Estimates the number of passes over a shard's items that the search's filter and boosts need.
-    ///
-    /// Returns `None` if there is no bound: a filter with many clauses that has not been evaluated yet may take one
-    /// pass for each clause.
-    fn estimate_passes(&self, round: &[ShardSearch]) -> Option<usize> {
-        let Some(scan_filter) = &round[0].request.scan_filter else { return Some(1) };
-        let passes_if_uncached = is_quick_to_evaluate(scan_filter).then_some(MAX_SCAN_PASSES);
-        let mut max_passes = 1;
-        for search in round {
-            let (_, items) = self.replicas.item_replica(search.exclusions.shard).ok()?;
-            let passes = match items.serving.cached_filter(scan_filter) {
-                Some(filter) => filter.search_count(),
-                None => passes_if_uncached?,
-            };
-            max_passes = max_passes.max(passes);
-        }
-        Some(max_passes)
+        self.scan_pool.run(collection, priority, move || run_rounds(vec![queued]).swap_remove(0)).await
     }
 }
 
-/// Searches with equal keys can share one pass over a shard's rows.
-fn batch_key(search: &ShardSearch) -> (ShardId, Option<u64>, usize) {
-    (search.exclusions.shard, search.request.scanned_version(), search.retrieval_limit())
+/// Runs one round of each of several searches, and returns them in the same order.
+fn run_rounds(mut queue: Vec<QueuedSearch>) -> Vec<TableSearch> {
+    let mut sorted: Vec<&mut QueuedSearch> = queue.iter_mut().collect();
+    sorted.sort_by_key(|queued| batch_key(&queued.search));
+    for batch in
+        sorted.chunk_by_mut(|a, b| Arc::ptr_eq(&a.table, &b.table) && batch_key(&a.search) == batch_key(&b.search))
+    {
+        let started_at = tokio::time::Instant::now();
+        let table = batch[0].table.clone();
+        let mut searches: Vec<&mut TableSearch> = batch.iter_mut().map(|queued| &mut queued.search).collect();
+        table.search(&mut searches);
+        metrics::histogram!("docent_index_search_seconds").record(started_at.elapsed().as_secs_f64());
+    }
+    queue.into_iter().map(|queued| queued.search).collect()
+}
+
+/// Searches with equal keys can share one pass over a table's rows.
+fn batch_key(search: &TableSearch) -> (Option<u64>, usize) {
+    (search.request.scanned_version(), search.retrieval_limit())
+}
+
+/// Chooses where a round runs from its estimated cost, so that expensive searches do not delay ordinary ones.
+fn round_priority(table: &ItemTable, search: &TableSearch) -> ScanPriority {
+    let Some(pass_count) = estimate_passes(table, search).filter(|count| *count <= MAX_SCAN_PASSES) else {
+        return ScanPriority::Low;
+    };
+    let request = &search.request;
+    let limit = search.retrieval_limit();
+    let retrieval_priority = match &request.source {
+        // The first search in a window builds its ranking, for which all items are examined.
+        RetrievalSource::Popular(PopularitySearch { window: Some(_), .. }) => ScanPriority::Low,
+        RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
+        _ if table.is_partial_search(search) => ScanPriority::Normal,
+        RetrievalSource::Popular(PopularitySearch { window: None, category: None })
+            if request.scan_filter.is_none() =>
+        {
+            ScanPriority::Inline
+        }
+        RetrievalSource::Model { version, query } => {
+            let Ok(index) = table.index(*version) else { return ScanPriority::Normal };
+            let retriever = index.retriever();
+            let is_plain = request.scan_filter.is_none() && limit <= MAX_SHORT_LIST_HITS;
+            let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
+            let work = retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan) + retriever.ranking_work();
+            let is_cheap = work <= MAX_INLINE_WORK || is_short_and_cached(table, search);
+            if is_cheap { ScanPriority::Inline } else { ScanPriority::Normal }
+        }
+        _ => ScanPriority::Normal,
+    };
+    retrieval_priority.max(search.scoring_priority(pass_count * limit))
+}
+
+fn is_short_and_cached(table: &ItemTable, search: &TableSearch) -> bool {
+    search.retrieval_limit() <= MAX_SHORT_LIST_HITS
+        && search.excluded_count() <= MAX_INLINE_DIGESTED_ITEMS
+        && table.is_search_cached(search)
+}
+
+/// Estimates the number of passes over the items that the search's filter and boosts need.
+///
+/// Returns `None` if there is no bound: a filter with many clauses that has not been evaluated yet may take one pass for
+/// each clause.
+fn estimate_passes(table: &ItemTable, search: &TableSearch) -> Option<usize> {
+    let Some(scan_filter) = &search.request.scan_filter else { return Some(1) };
+    match table.cached_filter(scan_filter) {
+        Some(filter) => Some(filter.search_count().max(1)),
+        None => is_quick_to_evaluate(scan_filter).then_some(MAX_SCAN_PASSES),
+    }
 }

@@ -10,10 +10,11 @@ use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ServingModel,
     ShardItems, UserFeedback, excluded_item_ids, index_build_error, to_index_exclusions, unsupported_payload_error,
 };
+use docent_serving::slot_set::SlotSet;
 use docent_shard::Interaction;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
-use docent_types::{ItemId, Result, SlotRange};
+use docent_types::{ItemId, Result, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt::Debug;
@@ -136,14 +137,14 @@ impl ServingModel for GraphModel {
 }
 
 /// Builds one index of the parts' items that lie in `slots`.
-pub(crate) fn build_retriever<Q>(parts: &[part::NeighbourPart], slots: SlotRange) -> Result<NeighbourRetriever<Q>> {
+pub(crate) fn build_retriever<Q>(parts: &[part::NeighbourPart], slots: SlotSet) -> Result<NeighbourRetriever<Q>> {
     let mut ids = Vec::new();
     let mut neighbours = Vec::with_capacity(parts.iter().map(|part| part.neighbours.len()).sum());
     for part in parts {
         // The row in the index of each of the part's items, or `None` if the item belongs to another shard.
         let mut row_indexes = vec![None; part.items.len()];
         for (item, row_index) in part.items.iter().zip(&mut row_indexes) {
-            if (slots.first..slots.end).contains(&item.slot) {
+            if slots.contains(Slot(item.slot)) {
                 *row_index = u32::try_from(ids.len()).ok();
                 ids.push(&*item.id);
             }

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// A value takes 5.5 bytes in an index, and 4 more while its shard's index is being built.
-const INDEX_BYTES_PER_VALUE: u64 = 7;
+/// A value takes 5.5 bytes in an index, and 4 more while the index is being built.
+const INDEX_BYTES_PER_VALUE: u64 = 10;
 /// The evaluation builds one exact index of all liked items.
 const EVALUATION_BYTES_PER_VALUE: u64 = 9;
 

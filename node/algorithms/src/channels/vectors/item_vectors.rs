@@ -319,7 +319,7 @@ mod tests {
             let slots = SlotRange { first: 0, end: SLOTS };
             let settings = &IndexSettings::default();
             let shard = ShardItems {
-                slots,
+                slots: slots.into(),
                 engine: SearchEngineKind::Auto,
                 settings,
                 scratch: None,

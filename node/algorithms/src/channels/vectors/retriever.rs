@@ -15,9 +15,10 @@ use docent_serving::algorithm::{
     ItemPayloadKind, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids, index_build_error,
     to_index_exclusions, unsupported_payload_error,
 };
+use docent_serving::slot_set::SlotSet;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
-use docent_types::{Error, ErrorKind, Result, SlotRange};
+use docent_types::{Error, ErrorKind, Result, Slot};
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(crate) struct VectorRetriever {
     index: ItemIndex,
     /// The items that had a cold-start vector when the index was built.
     untrained_items: BTreeSet<String>,
+    /// The setting `index.overlay_items_max`.
+    overlay_capacity: usize,
 }
 
 impl VectorRetriever {
@@ -91,7 +94,13 @@ impl VectorRetriever {
 
         let index = build_index(vectors, items, visible)?;
         let index = index.with_fingerprints(fingerprint).with_hidden(hidden).map_err(index_build_error)?;
-        Ok(VectorRetriever { vectors: vectors.clone(), cold_start, index, untrained_items })
+        Ok(VectorRetriever {
+            vectors: vectors.clone(),
+            cold_start,
+            index,
+            untrained_items,
+            overlay_capacity: items.settings.overlay_items_max,
+        })
     }
 
     /// Returns the top `k` items by inner product for each of `vectors`. An empty vector gets an empty list.
@@ -200,7 +209,9 @@ impl Retriever for VectorRetriever {
 
     fn needs_rebuild(&self) -> bool {
         let segment = self.index.segment_len();
-        self.index.overlay_len() > MIN_CHANGES_FOR_REBUILD + segment / 20
+        // A full overlay refuses new items, so half of it is left for those that arrive during the build.
+        let max_overlay_len = (MIN_CHANGES_FOR_REBUILD + segment / 20).min(self.overlay_capacity / 2);
+        self.index.overlay_len() > max_overlay_len
             || self.index.masked_row_count() > MIN_CHANGES_FOR_REBUILD + segment / 10
     }
 
@@ -277,14 +288,14 @@ fn build_index(
 }
 
 /// Returns the rows of the parts' items that lie in `slots`.
-fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<HashMap<&str, &[f32]>> {
+fn trained_rows(parts: &[part::VectorPart], slots: SlotSet) -> Result<HashMap<&str, &[f32]>> {
     let mut rows = HashMap::with_capacity(parts.iter().map(|part| part.items.len()).sum());
     for part in parts {
         for (index, item) in part.items.iter().enumerate() {
             let vector = part
                 .vector(index)
                 .ok_or_else(|| Error::new(ErrorKind::Corrupt, "a model part has a row without values"))?;
-            if (slots.first..slots.end).contains(&item.slot) {
+            if slots.contains(Slot(item.slot)) {
                 rows.insert(&*item.id, vector);
             }
         }
@@ -303,6 +314,7 @@ mod tests {
     use docent_index::{IndexSettings, SearchEngineKind};
     use docent_serving::algorithm::{PartBytes, ServingModel};
     use docent_serving::index::ModelIndex;
+    use docent_types::SlotRange;
     use docent_types::item::ItemState;
     use docent_types::{ItemId, SLOTS};
 
@@ -341,7 +353,7 @@ mod tests {
         };
         let settings = IndexSettings::default();
         let items = ShardItems {
-            slots: ALL,
+            slots: ALL.into(),
             engine: SearchEngineKind::Exact,
             settings: &settings,
             scratch: None,

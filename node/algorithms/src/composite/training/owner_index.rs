@@ -19,13 +19,14 @@ use docent_model::ranker::FeatureVector;
 use docent_placement::hash::fingerprint;
 use docent_scoring::ItemEvidence;
 use docent_serving::algorithm::ShardItems;
+use docent_serving::slot_set::SlotSet;
 use docent_train::message::AlgorithmMessage;
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::ItemNumbering;
-use docent_train::{ItemInput, SLOTS, TrainError, wire};
+use docent_train::{ItemInput, TrainError, wire};
 use docent_types::item::ItemState;
 use docent_types::scratch::ScratchSpace;
-use docent_types::{Error, ErrorKind, SlotRange};
+use docent_types::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -377,7 +378,7 @@ impl IndexSegment {
         };
         // With all slots, the index proposes as many candidates as the whole model would.
         let shard = ShardItems {
-            slots: SlotRange { first: 0, end: SLOTS },
+            slots: SlotSet::ALL,
             engine: SearchEngineKind::Auto,
             settings: &IndexSettings::default(),
             scratch: Some(input.scratch),

@@ -1,6 +1,6 @@
 //! Proposes well-clicked and little-shown items, which the model scores beside its own candidates (decision 0100).
 
-use super::ShardSearch;
+use super::TableSearch;
 use crate::click_rates::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, UserExposure};
 use crate::item_table::{ItemTable, loading_counts_error};
 use crate::popularity::{PopularityIndex, RatedItem};
@@ -35,12 +35,11 @@ pub(super) struct Proposal {
 
 impl ItemTable {
     /// Returns the current weights, and distinct eligible items that the click rates propose.
-    pub(super) fn propose(&self, search: &ShardSearch, request: &ClickRequest) -> Result<(ClickVector, Vec<Proposal>)> {
-        self.check_popularity_counts()?;
+    pub(super) fn propose(&self, search: &TableSearch, request: &ClickRequest) -> Result<(ClickVector, Vec<Proposal>)> {
         let filtered_sample = self.sample_narrow_tiers(search, request);
         let popularity = self.popularity();
         let clicks = popularity.click_index().ok_or_else(loading_counts_error)?;
-        let slot_count = usize::from(self.slots.end - self.slots.first);
+        let slot_count = search.slots.len();
         let proposer = Proposer {
             search,
             request,
@@ -64,7 +63,7 @@ impl ItemTable {
 
     /// Returns the fingerprints and ids of some random items of the tiers that are too small to be met in the lists of
     /// the [`ProposalIndex`].
-    fn sample_narrow_tiers(&self, search: &ShardSearch, request: &ClickRequest) -> Vec<(u64, ItemId)> {
+    fn sample_narrow_tiers(&self, search: &TableSearch, request: &ClickRequest) -> Vec<(u64, ItemId)> {
         if request.search.trial_count == 0 {
             return Vec::new();
         }
@@ -107,7 +106,7 @@ type Shortlist<'a> = Vec<(&'a ItemId, f32)>;
 
 /// Reads the [`ProposalIndex`] for one request.
 struct Proposer<'a> {
-    search: &'a ShardSearch,
+    search: &'a TableSearch,
     request: &'a ClickRequest,
     popularity: &'a PopularityIndex,
     index: &'a ProposalIndex,

@@ -1,6 +1,6 @@
 //! The first step of a search: finds the best candidates of each boost tier, with their base scores and model terms.
 
-use super::{Candidate, CandidateSet, ShardSearch};
+use super::{Candidate, CandidateSet, TableSearch};
 use crate::algorithm::RetrievalRequest;
 use crate::filter_evaluator::{EvaluatedFilter, check_deadline};
 use crate::item_table::ItemTable;
@@ -44,26 +44,26 @@ fn boost_tiers(filter: Option<&EvaluatedFilter>) -> impl Iterator<Item = BoostTi
     tiers.map(|(items, factor)| BoostTier { items: Some(items), factor: *factor }).chain(all_items)
 }
 
-impl ShardSearch {
+impl TableSearch {
     pub(super) fn tiers(&self) -> impl Iterator<Item = BoostTier<'_>> {
         boost_tiers(self.filter.as_deref())
     }
 
     /// Returns a filter that has only the search's exclusions.
     pub(super) fn popularity_filter(&self) -> PopularityFilter<'_> {
-        let seen_fingerprints = self.exclusions.seen.as_slice();
-        PopularityFilter { exclude: &self.exclusions.exclude, seen_fingerprints, ..Default::default() }
+        let seen_fingerprints = self.seen.as_slice();
+        PopularityFilter { exclude: &self.excluded_ids, seen_fingerprints, ..Default::default() }
     }
 
     fn model_request<'a>(&'a self, query: &'a EncodedQuery, tier: BoostTier<'a>) -> RetrievalRequest<'a> {
-        let seen_fingerprints = self.exclusions.seen.as_slice();
-        RetrievalRequest { query, exclude: &self.exclusions.exclude, seen_fingerprints, allowed_items: tier.items }
+        let seen_fingerprints = self.seen.as_slice();
+        RetrievalRequest { query, exclude: &self.excluded_ids, seen_fingerprints, allowed_items: tier.items }
     }
 }
 
 impl ItemTable {
     /// Returns true if the next round of a search would now scan no index, because all its results are cached.
-    pub fn is_search_cached(&self, search: &ShardSearch) -> bool {
+    pub fn is_search_cached(&self, search: &TableSearch) -> bool {
         let RetrievalSource::Model { version, query } = &search.request.source else { return false };
         let Ok(index) = self.caching_searcher(*version) else { return false };
         let filter = search.request.scan_filter.as_ref().and_then(|filter| self.cached_filter(filter));
@@ -75,7 +75,7 @@ impl ItemTable {
     }
 
     /// Returns the candidates of each search of a batch.
-    pub(super) fn retrieve(&self, searches: &[&mut ShardSearch]) -> Vec<Result<CandidateSet>> {
+    pub(super) fn retrieve(&self, searches: &[&mut TableSearch]) -> Vec<Result<CandidateSet>> {
         let Some(version) = searches.first().and_then(|search| search.request.scanned_version()) else {
             return searches.iter().map(|search| self.retrieve_unbatched(search)).collect();
         };
@@ -83,7 +83,7 @@ impl ItemTable {
     }
 
     /// Searches a model's index for all tiers of all `searches` together.
-    fn scan_index(&self, version: u64, searches: &[&mut ShardSearch]) -> Result<Vec<Result<CandidateSet>>> {
+    fn scan_index(&self, version: u64, searches: &[&mut TableSearch]) -> Result<Vec<Result<CandidateSet>>> {
         let index = self.caching_searcher(version)?;
         let mut requests = Vec::new();
         // The shared pass continues for as long as any of its callers is waiting.
@@ -100,8 +100,12 @@ impl ItemTable {
             tier_results.extend(index.search(pass, searches[0].retrieval_limit()));
         }
 
-        let item_count = index.retriever().len() as u64;
+        let searchable_count = index.retriever().len() as u64;
+        let visible_count = self.visible_count(self.indexed_slots(version));
         let sets = searches.iter().map(|search| {
+            // An index counts the items of all its shards together.
+            let item_count =
+                searchable_count.min(visible_count) * self.visible_count(search.slots) / visible_count.max(1);
             let mut set = CandidateSet { item_count, ..CandidateSet::default() };
             // Draining removes all tiers of a search even if one has failed, or the next search would receive the rest.
             for (tier, hits) in search.tiers().zip(tier_results.drain(..search.tiers().count())) {
@@ -114,7 +118,7 @@ impl ItemTable {
 
     /// A model of products retrieves one variant of a product from each tier. This adds the other eligible ones with the
     /// same score if there is a formula, which may prefer any of them.
-    pub(super) fn add_variants_for_formula(&self, search: &ShardSearch, set: &mut CandidateSet) -> Result<()> {
+    pub(super) fn add_variants_for_formula(&self, search: &TableSearch, set: &mut CandidateSet) -> Result<()> {
         let (Some(products), Some(_)) = (search.scored_products(), &search.request.formula) else { return Ok(()) };
         let mut added = Vec::new();
         for tier in search.tiers() {
@@ -131,8 +135,8 @@ impl ItemTable {
     }
 
     /// The lock on popularity is taken for each tier separately, so that applying writes is not delayed.
-    fn retrieve_unbatched(&self, search: &ShardSearch) -> Result<CandidateSet> {
-        let mut set = CandidateSet { item_count: self.visible_count(), ..CandidateSet::default() };
+    fn retrieve_unbatched(&self, search: &TableSearch) -> Result<CandidateSet> {
+        let mut set = CandidateSet { item_count: self.visible_count(search.slots), ..CandidateSet::default() };
         if let Some(clicks) = &search.request.clicks {
             let (weights, proposals) = self.propose(search, clicks)?;
             set.click_weights = Some(weights);
@@ -152,7 +156,7 @@ impl ItemTable {
     }
 
     /// Adds the source's candidates and the proposed items, each with the model's log odds or with 0.
-    fn add_click_candidates(&self, search: &ShardSearch, tier: BoostTier<'_>, set: &mut CandidateSet) -> Result<()> {
+    fn add_click_candidates(&self, search: &TableSearch, tier: BoostTier<'_>, set: &mut CandidateSet) -> Result<()> {
         check_deadline(search.request.deadline)?;
         let limit = search.retrieval_limit();
         let proposed = set.proposals.iter().map(|proposal| &proposal.id).filter(|id| tier.contains(id));
@@ -173,14 +177,13 @@ impl ItemTable {
 
     fn add_popular_items(
         &self,
-        search: &ShardSearch,
+        search: &TableSearch,
         tier: BoostTier<'_>,
         scope: &PopularitySearch,
         set: &mut CandidateSet,
     ) -> Result<()> {
-        self.check_popularity_counts()?;
         // The plain ranking costs next to nothing, and is the last resort of a query that has lost its time elsewhere.
-        if tier.items.is_some() || *scope != PopularitySearch::default() {
+        if search.request.scan_filter.is_some() || *scope != PopularitySearch::default() {
             check_deadline(search.request.deadline)?;
         }
         let category = scope.category.as_deref();
@@ -201,7 +204,7 @@ impl ItemTable {
     }
 
     /// Adds those of `items` that are in this shard and eligible.
-    fn add_given_items(&self, search: &ShardSearch, tier: BoostTier<'_>, items: &[ScoredItem], set: &mut CandidateSet) {
+    fn add_given_items(&self, search: &TableSearch, tier: BoostTier<'_>, items: &[ScoredItem], set: &mut CandidateSet) {
         let popularity = self.popularity();
         let filter = PopularityFilter { allowed_items: tier.items, ..search.popularity_filter() };
         let eligible = items.iter().filter(|item| popularity.is_eligible(&item.item_id, &filter));
@@ -211,18 +214,18 @@ impl ItemTable {
     /// Draws items whose popularity is 0, and counts those that it draws from. The search must have no boosts.
     fn add_unliked_sample(
         &self,
-        search: &ShardSearch,
+        search: &TableSearch,
         tier: BoostTier<'_>,
         seed: u64,
         set: &mut CandidateSet,
     ) -> Result<()> {
-        self.check_popularity_counts()?;
         self.update_unliked();
 
         let allowed = tier.items.map(ItemSubset::members);
-        let excluded_ids = search.exclusions.exclude.iter().map(|id| fingerprint(id.as_str()));
-        let excluded = excluded_ids.chain(search.exclusions.seen.as_slice().iter().copied());
-        let shard_seed = seed.wrapping_add(self.slots.first.into());
+        let excluded_ids = search.excluded_ids.iter().map(|id| fingerprint(id.as_str()));
+        let excluded = excluded_ids.chain(search.seen.as_slice().iter().copied());
+        let first_worker = search.slots.virtual_workers().next().unwrap_or(0);
+        let shard_seed = seed.wrapping_add(first_worker.into());
         let sample = self.unliked.read().sample(search.retrieval_limit(), allowed, excluded, shard_seed);
 
         set.item_count = sample.population as u64;

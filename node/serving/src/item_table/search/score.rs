@@ -1,6 +1,6 @@
 //! The second step of a search: reads what the live terms need to know about each candidate, and adds them.
 
-use super::{Candidate, CandidateSet, PreparedSearch, ShardSearch};
+use super::{Candidate, CandidateSet, PreparedSearch, TableSearch};
 use crate::filter_evaluator::check_deadline;
 use crate::item_table::ItemTable;
 use crate::scan_pool::ScanPriority;
@@ -31,7 +31,7 @@ const MAX_INLINE_FORMULA_ITEMS: usize = 400;
 
 impl ItemTable {
     /// Gives each candidate its final score. What the gateway should warn about goes into `result`.
-    pub(super) fn score(&self, search: &ShardSearch, set: &mut CandidateSet, result: &mut ShardHits) -> Result<()> {
+    pub(super) fn score(&self, search: &TableSearch, set: &mut CandidateSet, result: &mut ShardHits) -> Result<()> {
         let request = &search.request;
         if let Some(clicks) = &request.clicks {
             let popularity = self.popularity();
@@ -74,7 +74,7 @@ impl ItemTable {
     }
 }
 
-impl ShardSearch {
+impl TableSearch {
     /// Returns where this many candidates can be scored without delaying ordinary searches.
     pub fn scoring_priority(&self, candidate_count: usize) -> ScanPriority {
         let Some(FormulaEvaluator { formula, search, .. }) = &self.request.formula else { return ScanPriority::Inline };

@@ -1,7 +1,7 @@
 //! The last step of a search: chooses the hits, the variants of products and the candidates for trials.
 
 use super::proposals::ClickRequest;
-use super::{Candidate, CandidateSet, MAX_HITS_PER_SHARD, ShardSearch};
+use super::{Candidate, CandidateSet, MAX_HITS_PER_SHARD, TableSearch};
 use crate::item_table::ItemTable;
 use crate::products::ShardProductAssignments;
 use docent_proto::internal::clicks::{ClickResults, TrialCandidate};
@@ -29,7 +29,7 @@ pub(super) struct ProductSelection {
     found: Vec<VariantHit>,
 }
 
-impl ShardSearch {
+impl TableSearch {
     /// Makes the search return the best variants of its best products, which have about `variant_count` each.
     pub fn group_by_product(
         &mut self,
@@ -54,10 +54,10 @@ impl ShardSearch {
         let Some(selection) = &self.products else { return };
         let variants = selection.assignments.variants_of(products);
         // An item without a product has the fingerprint that stands for its product.
-        let mut excluded = [self.exclusions.seen.as_slice(), &variants, products].concat();
+        let mut excluded = [self.seen.as_slice(), &variants, products].concat();
         excluded.sort_unstable();
         excluded.dedup();
-        self.exclusions.seen = Fingerprints::new(excluded);
+        self.seen = Fingerprints::new(excluded);
     }
 
     /// Records the click features of a round's `hits`. The first round also chooses the candidates for trials.
@@ -86,7 +86,7 @@ impl ItemTable {
     /// must follow without those products.
     pub(super) fn select(
         &self,
-        search: &mut ShardSearch,
+        search: &mut TableSearch,
         mut set: CandidateSet,
         result: ShardHits,
     ) -> Result<Option<ShardHits>> {

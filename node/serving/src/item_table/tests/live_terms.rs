@@ -80,8 +80,8 @@ impl TestCase {
         if self.grouping == Grouping::ModelOfProducts { self.products[item] } else { item }
     }
 
-    fn build_shard(&self) -> TestShard {
-        let shard = TestShard::new();
+    fn build_shard(&self, disabled_terms: &[&str]) -> TestShard {
+        let shard = TestShard::without_terms(disabled_terms);
         let mut ranking = vec![Vec::new(); ITEM_COUNT];
         for (index, product) in self.products.iter().enumerate() {
             let id = ItemId::new(index.to_string()).unwrap();
@@ -89,7 +89,7 @@ impl TestCase {
             item.attributes.insert("product".to_owned(), product.to_string());
             item.attributes.insert("sale".to_owned(), u8::from(self.on_sale.contains(&index)).to_string());
             let items_upserted = vec![ItemState::new(item, false)];
-            shard.table.apply_effects(&[ApplyEffects { items_upserted, ..ApplyEffects::default() }]);
+            shard.replica.apply_effects(&[ApplyEffects { items_upserted, ..ApplyEffects::default() }]);
             shard.receive(index as u16, None, 1, &[(id.as_str(), (ITEM_COUNT - index) as i32)]);
             let model_index = self.model_index(index);
             ranking[model_index].push(ScoredItem { id: id.as_arc().clone(), score: self.scores[model_index] });
@@ -97,7 +97,7 @@ impl TestCase {
         ranking.retain(|variants| !variants.is_empty());
         ranking.sort_by(|a, b| b[0].score.total_cmp(&a[0].score));
         shard.install_model().lock().ranking = Some(ranking);
-        shard.table.record_count_fetch_round(true);
+        shard.replica.record_count_fetch_round(true);
         if self.click_seed.is_some() {
             add_exposure(&shard.table);
         }
@@ -128,7 +128,11 @@ impl TestCase {
         };
         let mut search = shard.start_search(request, Duration::from_secs(60));
         if self.grouping != Grouping::None {
-            search.group_by_product(shard.table.products("product"), self.grouping == Grouping::ModelOfProducts, 1);
+            search.group_by_product(
+                shard.replica.products("product").unwrap(),
+                self.grouping == Grouping::ModelOfProducts,
+                1,
+            );
         }
         shard.finish_search(search).unwrap()
     }
@@ -137,21 +141,21 @@ impl TestCase {
 proptest! {
     #[test]
     fn a_disabled_term_has_no_effect(case in test_case()) {
-        let mut shard = case.build_shard();
+        let shard = case.build_shard(&[]);
         let plain = case.search(&shard, &BusinessRules::default());
-        shard.table.disable_scoring(&["boost".to_owned()]);
+        let shard = case.build_shard(&["boost"]);
         for rules in [case.boost(), case.formula()] {
             prop_assert_eq!(&ShardHits { value_kinds: Vec::new(), ..case.search(&shard, &rules) }, &plain);
         }
 
-        shard.table.disable_scoring(&["clicks".to_owned()]);
-        let never_shown = TestCase { click_seed: None, ..case.clone() }.build_shard();
+        let shard = case.build_shard(&["clicks"]);
+        let never_shown = TestCase { click_seed: None, ..case.clone() }.build_shard(&[]);
         prop_assert_eq!(case.search(&shard, &case.boost()), case.search(&never_shown, &case.boost()));
     }
 
     #[test]
     fn a_boost_and_the_equivalent_formula_give_the_same_hits_variants_and_trials(case in test_case()) {
-        let shard = case.build_shard();
+        let shard = case.build_shard(&[]);
         let boosted = case.search(&shard, &case.boost());
         prop_assert_eq!(&case.search(&shard, &case.formula()), &boosted);
 
@@ -165,7 +169,7 @@ proptest! {
     #[test]
     fn the_explained_parts_and_the_boost_sum_to_the_served_score(case in test_case()) {
         let both = BusinessRules { boost_formula: case.formula().boost_formula, ..case.boost() };
-        let result = case.search(&case.build_shard(), &both);
+        let result = case.search(&case.build_shard(&[]), &both);
         let clicks = result.clicks.unwrap_or_default();
         prop_assert!(!result.hits.is_empty());
         for hit in result.hits.iter().chain(clicks.trials.iter().map(|trial| &trial.item)) {

@@ -20,7 +20,7 @@ const MAX_CONTEXT_ENTRY_BYTES: usize = 80;
 
 /// When a list is written to its user's shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ListStorage {
+enum ListWritePolicy {
     Never,
     /// The list is held in this node's memory until an event refers to it.
     OnFirstEvent,
@@ -38,21 +38,22 @@ pub(crate) fn record_recommendation(
     let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
     let is_shown_to_user = context.is_recommendation() && !context.is_preview && !items.is_empty();
-    let storage = if is_shown_to_user { choose_storage(context, query, report) } else { ListStorage::Never };
-    let is_held = storage == ListStorage::OnFirstEvent;
+    let write_policy =
+        if is_shown_to_user { choose_write_policy(context, query, report) } else { ListWritePolicy::Never };
+    let is_held = write_policy == ListWritePolicy::OnFirstEvent;
     let user_id = context.request.user_id();
     let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held);
-    if storage != ListStorage::Never {
+    if write_policy != ListWritePolicy::Never {
         store_or_hold(context, query, &recommendation_id, items, is_held, report);
     }
     recommendation_id
 }
 
-fn choose_storage(
+fn choose_write_policy(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     report: &QueryReport,
-) -> ListStorage {
+) -> ListWritePolicy {
     let stores_all_lists = context.schema().recommendations.is_some();
     let counts_as_exposure = report.exposure.is_requested();
     let is_wanted = stores_all_lists || (counts_as_exposure && report.exposure.wants_served_lists());
@@ -60,16 +61,16 @@ fn choose_storage(
         if is_wanted && report.coverage.is_user_shard_missing() {
             context.backend.count_dropped_recommendation("consent_unknown");
         }
-        return ListStorage::Never;
+        return ListWritePolicy::Never;
     };
     // Unless the schema asks for all lists, learning is the only purpose of storing one.
     let has_consent = user.consent.collect && user.consent.recommend && (user.consent.train || stores_all_lists);
     if has_consent && is_wanted && user.is_known {
-        ListStorage::Immediate
+        ListWritePolicy::Immediate
     } else if has_consent && counts_as_exposure {
-        ListStorage::OnFirstEvent
+        ListWritePolicy::OnFirstEvent
     } else {
-        ListStorage::Never
+        ListWritePolicy::Never
     }
 }
 

@@ -7,6 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`view`] | the interface to the store: [`StateView`], [`WriteBatch`], [`Transaction`], and an in-memory fake |
+//! | [`shard_wide_cache`] | a copy in memory of the records that nearly every command reads |
 //! | [`conformance`] | the tests that every [`StateView`] must pass |
 //! | [`key`] | the layout of keys, which never changes |
 //! | [`record`] | the layout of values, which is versioned |
@@ -88,6 +89,7 @@ pub mod purge;
 pub mod recommendation_store;
 pub mod record;
 pub mod restore;
+pub mod shard_wide_cache;
 pub mod split;
 pub mod training;
 mod training_exposure;

@@ -68,6 +68,15 @@ impl WriteBatch {
         self.writes.insert(key, None);
     }
 
+    /// Takes over the writes of `newer` to the keys that this batch already has, and ignores its other writes.
+    pub(crate) fn update_existing_keys(&mut self, newer: &WriteBatch) {
+        for (key, write) in &mut self.writes {
+            if let Some(newer_write) = newer.writes.get(key) {
+                write.clone_from(newer_write);
+            }
+        }
+    }
+
     /// Returns the number of keys that are written or deleted.
     pub fn len(&self) -> usize {
         self.writes.len()

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 use docent_shard::event_view::UserCommandView;
 use docent_shard::view::Transaction;
+use docent_shard::shard_wide_cache::ShardWideCache;
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::{ErrorKind, codec};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The state machine of one replica.
@@ -18,6 +20,9 @@ pub struct ShardStateMachine {
     store: ShardStore,
     replica_state: ReplicaState,
     split: Arc<ReplicaSplitState>,
+    /// It is `None` before the first batch, after one that failed, and after a snapshot was installed. The lock is held
+    /// while the store is written.
+    shard_wide_cache: Mutex<Option<ShardWideCache>>,
 }
 
 type StateMachineResult<T> = Result<T, StateMachineError>;
@@ -33,7 +38,7 @@ impl ShardStateMachine {
         split: Arc<ReplicaSplitState>,
     ) -> docent_types::Result<ShardStateMachine> {
         replica_state.changes().reset(applied_index(store.applied())?);
-        Ok(ShardStateMachine { store, replica_state, split })
+        Ok(ShardStateMachine { store, replica_state, split, shard_wide_cache: Mutex::new(None) })
     }
 
     /// Applies one command to the batch's transaction, and returns its encoded outcome.
@@ -210,8 +215,14 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> StateMachineResult<Vec<Bytes>> {
+        let mut cache_slot = self.shard_wide_cache.lock();
         let view = self.store.view().map_err(store_error)?;
-        let mut tx = Transaction::new(&view);
+        let mut cache = match cache_slot.take() {
+            Some(cache) => cache,
+            None => ShardWideCache::load(&view, self.store.id().keyspace).map_err(machine_error)?,
+        };
+        let cached_view = cache.overlay(&view);
+        let mut tx = Transaction::new(&cached_view);
         let mut effects = Vec::new();
         let mut responses = Vec::with_capacity(batch.len());
         for command in &batch {
@@ -221,7 +232,9 @@ impl StateMachine for ShardStateMachine {
         // Release the view before the commit, so that the store need not preserve the old state for it.
         drop(view);
         let changed_keys = self.split.keys_to_track(&writes);
+        cache.record_writes(&writes);
         self.store.commit(writes, &encode_applied_state(&applied)).map_err(store_error)?;
+        *cache_slot = Some(cache);
         self.split.record_changes(changed_keys);
         self.update_caches(&applied, &effects)?;
         if effects.iter().any(|effect| effect.is_split_step) {
@@ -244,6 +257,8 @@ impl StateMachine for ShardStateMachine {
         let chunks = chunks
             .map(|chunk| chunk.map_err(|error| docent_types::Error::new(ErrorKind::Unavailable, error.to_string())));
         self.split.stop_tracking_changes();
+        let mut cache_slot = self.shard_wide_cache.lock();
+        *cache_slot = None;
         self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
         self.reload_caches(&applied)?;
         self.reload_split_record()

@@ -10,7 +10,7 @@ mod user_exposure;
 pub use segment::{decode_segments, encode_segment};
 
 use crate::UserShard;
-use crate::exposure::ExposureCounts;
+use crate::exposure::{ExposureCounts, ExposureEvent, GoalEvent};
 use crate::feedback::{ListClickTimes, extent_in_time};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, check_stored_id, decode};
@@ -328,8 +328,9 @@ impl PopularityEvent {
 pub struct UserSignals {
     /// In ascending order of item number.
     pub items: Vec<(u32, UserItemSignal)>,
-    /// False if [`UserShard::exposure_counts`] would find nothing.
-    pub may_have_exposure: bool,
+    /// The impressions and likes, which save [`UserShard::exposure_counts`] a second scan of the events.
+    exposure_events: Vec<ExposureEvent>,
+    goals: Vec<GoalEvent>,
 }
 
 /// The result of [`scan_user_item_signals`].
@@ -342,8 +343,7 @@ pub struct ScannedUsers {
 }
 
 impl UserShard {
-    /// Returns one user's signals, by the number that `item_number` assigns to each item's id. Events before
-    /// `exposure_since_ms` are no sign of exposure.
+    /// Returns one user's signals, by the number that `item_number` assigns to each item's id.
     ///
     /// # Errors
     /// Fails if the store cannot be read, or with the first error from `item_number`.
@@ -353,22 +353,28 @@ impl UserShard {
         user_id: &UserId,
         schema: &Schema,
         roles: &EventTypeRoles,
-        exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
         let mut events: Vec<PopularityEvent> = Vec::new();
+        let mut exposure_events: Vec<ExposureEvent> = Vec::new();
+        let mut goals: Vec<GoalEvent> = Vec::new();
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            events.push(PopularityEvent::decode(value, schema, roles, item_number)?);
+            let event: EventRecord<'_> = decode("event", value)?;
+            let item = item_number(event.item_id)?;
+            events.push(PopularityEvent::new(&event, item, schema, roles));
+            // A goal needs no signed id, because it counts only after a click that has one.
+            goals.extend(GoalEvent::new(&event, item, schema, roles));
+            if event.counts_for_rates() {
+                exposure_events.extend(ExposureEvent::new(&event, item, schema));
+            }
             Ok(ControlFlow::Continue(()))
         })?;
-        let may_have_exposure = events.iter().any(|event| event.shows_exposure_since(exposure_since_ms))
-            || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?;
         let mut signals = Vec::new();
         flush_user_signals(&mut events, &mut |item, signal| {
             signals.push((item, signal));
             Ok(())
         })?;
-        Ok(UserSignals { items: signals, may_have_exposure })
+        Ok(UserSignals { items: signals, exposure_events, goals })
     }
 }
 

@@ -5,7 +5,7 @@ use super::products::CountedProducts;
 use docent_placement::SlotHasher;
 use docent_shard::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
 use docent_shard::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
+    BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, UserSignals, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
 use docent_types::goal::EventTypeRoles;
@@ -40,8 +40,11 @@ impl CountRules<'_> {
                 Ok(())
             },
         )?;
+        let machine = UserShard::new(self.hasher);
         for user_id in &scanned.with_exposure {
-            counts.add_exposure(&self.read_exposure(view, user_id, &mut numbering)?, 1);
+            let signals = machine
+                .item_signals(view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_item(id)))?;
+            counts.add_exposure(&self.read_exposure(view, user_id, signals, &mut numbering)?, 1);
         }
         let mut encoded = EncodedCounts::default();
         let catalog = counts.sum();
@@ -61,15 +64,12 @@ impl CountRules<'_> {
         let machine = UserShard::new(self.hasher);
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
-        let since_ms = window_start_ms(self.layout.day());
         let mut user_count_change = 0;
         for user_id in users {
-            let old = machine.item_signals(before, user_id, self.schema, self.roles, since_ms, &mut |id| {
-                Ok(numbering.number_event(id, -1))
-            })?;
-            let new = machine.item_signals(after, user_id, self.schema, self.roles, since_ms, &mut |id| {
-                Ok(numbering.number_event(id, 1))
-            })?;
+            let old = machine
+                .item_signals(before, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, -1)))?;
+            let new = machine
+                .item_signals(after, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, 1)))?;
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in signals_not_in(&old.items, &new.items) {
                 changes.of_item(number).subtract_signal(signal, self.layout);
@@ -77,12 +77,8 @@ impl CountRules<'_> {
             for (number, signal) in signals_not_in(&new.items, &old.items) {
                 changes.of_item(number).add_signal(signal, self.layout);
             }
-            if old.may_have_exposure {
-                changes.add_exposure(&self.read_exposure(before, user_id, &mut numbering)?, -1);
-            }
-            if new.may_have_exposure {
-                changes.add_exposure(&self.read_exposure(after, user_id, &mut numbering)?, 1);
-            }
+            changes.add_exposure(&self.read_exposure(before, user_id, old, &mut numbering)?, -1);
+            changes.add_exposure(&self.read_exposure(after, user_id, new, &mut numbering)?, 1);
         }
         let catalog = changes.sum();
         encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)?;
@@ -93,11 +89,12 @@ impl CountRules<'_> {
         &self,
         view: &dyn StateView,
         user_id: &UserId,
+        signals: UserSignals,
         numbering: &mut ItemNumbering<'_>,
     ) -> Result<UserExposureCounts> {
         let machine = UserShard::new(self.hasher);
         let today = self.layout.day();
-        machine.exposure_counts(view, user_id, self.schema, self.roles, today, &mut |id| numbering.number_item(id))
+        machine.exposure_counts(view, user_id, signals, today, &mut |id| numbering.number_item(id))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::*;
 use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::{decode_segments, encode_segment, sum_by_item};
+use docent_shard::view::ScanVisitor;
 use docent_shard::{InMemoryView, Transaction, UserShard};
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;
@@ -258,4 +259,39 @@ fn exposure_follows_impressions_lists_consent_and_days() {
     assert_eq!(shard.count_showings(CountMethod::FullScan), 0);
     shard.now_ms += 24 * HOUR_MS;
     assert_eq!(shard.count_showings(CountMethod::Update), 0);
+}
+
+/// A view that counts its range scans.
+struct ScanCountingView {
+    view: InMemoryView,
+    scan_count: Mutex<usize>,
+}
+
+impl StateView for ScanCountingView {
+    fn get(&self, key: &[u8]) -> Result<Option<bytes::Bytes>> {
+        self.view.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()> {
+        *self.scan_count.lock() += 1;
+        self.view.scan(from, to, visit)
+    }
+}
+
+#[test]
+fn an_update_counts_likes_and_exposure_from_one_scan_of_the_events() {
+    let mut shard = TestShard::counted();
+    let before = shard.view.clone();
+    shard.append([event(900, user(0), item(0), "impression", START_MS)]);
+    let after = ScanCountingView { view: shard.view.clone(), scan_count: Mutex::new(0) };
+    let rules = CountRules {
+        roles: &Default::default(),
+        hasher: TestShard::hasher(),
+        schema: &Schema::default(),
+        layout: shard.input().layout,
+        products: &CountedProducts::default(),
+    };
+    let (mut counts, _) = rules.count_all(&before, ALL_SLOTS).unwrap();
+    rules.update(&mut counts, &before, &after, &[user(0)]).unwrap();
+    assert_eq!(*after.scan_count.lock(), 1);
 }

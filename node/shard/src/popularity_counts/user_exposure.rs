@@ -1,19 +1,16 @@
 //! Reads what one user contributes to the counts of exposure.
 
-use super::{PopularityEvent, history_depth};
+use super::UserSignals;
 use crate::UserShard;
-use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, window_start_ms};
-use crate::key::RecordKind;
-use crate::record::{EventRecord, UserRecord, decode};
+use crate::exposure::{UserExposureCounts, window_start_ms};
+use crate::record::UserRecord;
 use crate::view::StateView;
 use docent_types::burst::HistoryDepth;
-use docent_types::goal::EventTypeRoles;
-use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
-use std::ops::ControlFlow;
 
 impl UserShard {
-    /// Counts a user's exposure on the day `today`. It is empty for an alias, and after any opt-out.
+    /// Counts a user's exposure on the day `today`. It is empty for an alias, and after any opt-out. `signals` must
+    /// have been read from the same view, with the same numbers of items.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -21,33 +18,22 @@ impl UserShard {
         &self,
         view: &dyn StateView,
         user_id: &UserId,
-        schema: &Schema,
-        roles: &EventTypeRoles,
+        signals: UserSignals,
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> Result<UserExposureCounts> {
-        if !self.user_record(view, user_id)?.as_ref().is_some_and(is_counted) {
+        let UserSignals { items, exposure_events, goals } = signals;
+        let since_ms = window_start_ms(today);
+        let lists = self.stored_recommendations(user_id).read_since(view, since_ms)?;
+        let mut recent_events = exposure_events.iter().filter(|event| event.time_ms >= since_ms);
+        let has_exposure =
+            !lists.is_empty() || recent_events.any(|event| event.is_impression || event.recommendation != 0);
+        if !has_exposure || !self.user_record(view, user_id)?.as_ref().is_some_and(is_counted) {
             return Ok(UserExposureCounts::default());
         }
 
-        let mut all_events: Vec<PopularityEvent> = Vec::new();
-        let mut exposure_events: Vec<ExposureEvent> = Vec::new();
-        let mut goals = Vec::new();
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            let item = item_number(event.item_id);
-            all_events.push(PopularityEvent::new(&event, item, schema, roles));
-            // A goal needs no signed id, because it counts only after a click that has one.
-            goals.extend(GoalEvent::new(&event, item, schema, roles));
-            if event.counts_for_rates() {
-                exposure_events.extend(ExposureEvent::new(&event, item, schema));
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        all_events.sort_unstable_by_key(|event| event.item);
-        let is_established = history_depth(&all_events) == HistoryDepth::Established;
-
-        let lists = self.stored_recommendations(user_id).read_since(view, window_start_ms(today))?;
+        // All signals of a user have the same depth.
+        let is_established = items.first().is_some_and(|(_, signal)| signal.depth == HistoryDepth::Established);
         Ok(UserExposureCounts::new(&exposure_events, goals, &lists, is_established, today, item_number))
     }
 }

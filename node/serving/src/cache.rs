@@ -1,20 +1,48 @@
 //! Caches values computed or read for a user or an item, until that user or item, the schema or the model version
 //! changes. The caches are derived state, and are neither replicated nor part of a snapshot.
 
+use crate::algorithm::UserFeedback;
 use crate::change_tracker::ChangeTracker;
 use docent_proto::internal::query::EncodedQuery;
+use docent_shard::Interaction;
 use docent_types::item::ItemState;
 use docent_types::{SLOTS, SlotRange};
 use parking_lot::Mutex;
 use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Cached retrieval queries by user; `None` records that the user has no query.
-pub type QueryCache = VersionedCache<Option<EncodedQuery>>;
+/// Cached retrieval queries by user.
+pub type QueryCache = VersionedCache<CachedQuery>;
 /// Cached item records; `None` records that the item does not exist.
 pub type ItemRecordCache = VersionedCache<Option<Arc<ItemState>>>;
+
+/// A user's retrieval query. It outlives new events, and is valid as long as they leave the user's feedback as it was.
+#[derive(Clone, Debug)]
+pub struct CachedQuery {
+    /// The result of [`hash_feedback`] for the feedback from which the query was built.
+    pub feedback_hash: u64,
+    /// `None` records that the user has no query.
+    pub query: Option<EncodedQuery>,
+}
+
+/// Hashes the parts of a user's feedback that events can change. The hash is valid only within this process.
+pub fn hash_feedback(feedback: &UserFeedback) -> u64 {
+    // The patterns name every field, so that a new one cannot be forgotten.
+    let UserFeedback { liked, disliked, attribute_features: _, user_vector: _ } = feedback;
+    let mut hasher = DefaultHasher::new();
+    liked.len().hash(&mut hasher);
+    for interaction in liked.iter().chain(disliked) {
+        let Interaction { item_id, confidence, last_ms, session, is_purchased, earlier_likes } = interaction;
+        (item_id.as_str(), confidence.to_bits(), last_ms, session, is_purchased, earlier_likes.len()).hash(&mut hasher);
+        for like in earlier_likes {
+            (like.time_ms, like.session).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
+}
 
 /// The schema revision and model version with which a value was computed. Each is 0 if the value does not depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +68,12 @@ impl<T: HeapSize> HeapSize for Arc<T> {
 impl HeapSize for Option<EncodedQuery> {
     fn heap_bytes(&self) -> usize {
         self.as_ref().map_or(0, EncodedQuery::size_bytes)
+    }
+}
+
+impl HeapSize for CachedQuery {
+    fn heap_bytes(&self) -> usize {
+        self.query.heap_bytes()
     }
 }
 
@@ -221,11 +255,14 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_shard::UserHistoryView;
+    use docent_types::ItemId;
+    use docent_types::query::EventSignal;
 
     const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
     const ONE: CacheVersion = CacheVersion { schema_revision: 1, model_version: 1 };
 
-    fn cache(max_bytes: u64) -> (Arc<ChangeTracker>, QueryCache) {
+    fn cache(max_bytes: u64) -> (Arc<ChangeTracker>, VersionedCache<Option<EncodedQuery>>) {
         let changes = Arc::new(ChangeTracker::new(10));
         (changes.clone(), CachePool::new(max_bytes).new_cache(ALL_SLOTS, changes))
     }
@@ -233,7 +270,7 @@ mod tests {
     #[test]
     fn the_caches_of_a_pool_share_its_memory_but_not_their_entries() {
         let (changes, busy) = cache(100_000);
-        let others: Vec<QueryCache> = (0..50).map(|_| busy.pool.new_cache(ALL_SLOTS, changes.clone())).collect();
+        let others: Vec<_> = (0..50).map(|_| busy.pool.new_cache(ALL_SLOTS, changes.clone())).collect();
         for other in &others {
             assert!(other.get(&"u".into(), ONE).is_none());
             other.put(other.start_read(), "u".into(), ONE, None);
@@ -245,6 +282,26 @@ mod tests {
         assert!((90_000..=100_000).contains(&pool.entries.weight()));
         drop(busy);
         assert!(pool.entries.len() <= others.len());
+    }
+
+    /// Hashes the feedback of events on one item, each a weight and a time.
+    fn hash_of_events(events: &[(f32, i64)]) -> u64 {
+        let mut signals = Vec::new();
+        for &(weight, timestamp_ms) in events {
+            let item_id = ItemId::new("lamp").unwrap();
+            signals.push(EventSignal { item_id, weight, timestamp_ms, is_purchase: false });
+        }
+        let history = UserHistoryView::from_signals(&signals).unwrap();
+        hash_feedback(&UserFeedback::from_newest(history.positives, history.negatives, 10))
+    }
+
+    #[test]
+    fn likes_and_dislikes_outdate_a_query_and_neutral_events_do_not() {
+        let like = (1.0, 5);
+        assert_eq!(hash_of_events(&[like, (0.0, 6)]), hash_of_events(&[like]));
+        for event in [(1.0, 4), (1.0, 6), (2.0, 5), (-1.0, 5)] {
+            assert_ne!(hash_of_events(&[like, event]), hash_of_events(&[like]), "{event:?}");
+        }
     }
 
     #[test]

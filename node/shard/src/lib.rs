@@ -117,6 +117,8 @@ use docent_types::{ItemId, UserId};
 pub struct ApplyEffects {
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
+    /// True if those users have only gained events, and nothing of theirs was removed or replaced.
+    pub has_only_added_events: bool,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
     pub users_with_changed_lists: Vec<UserId>,
     /// The number of events that were deleted to keep users within their [quota](browser_quota).

@@ -323,7 +323,9 @@ impl UserShard {
         }
         let changed_states = user_states.into_values().filter(|state| state.is_changed);
         let users_changed = changed_states.map(|state| state.user_id).collect();
-        let effects = ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::default() };
+        let has_only_added_events = policy != AppendPolicy::ReplaceChanged && evicted_event_count == 0;
+        let effects =
+            ApplyEffects { users_changed, has_only_added_events, evicted_event_count, ..ApplyEffects::default() };
         Ok((UserOutcome::Events(outcomes), effects))
     }
 

@@ -13,7 +13,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::UserFeedback;
-use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache};
+use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache, hash_feedback};
 use docent_shard::exposure::RecentExposureEvents;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
@@ -43,6 +43,8 @@ pub struct HistorySummary {
     pub earlier_purchases: Option<Fingerprints>,
     /// The user's likes and dislikes.
     pub feedback: UserFeedback,
+    /// The hash of `feedback`, which tells whether a cached query is still valid.
+    pub feedback_hash: u64,
     /// See [`UserHistoryView::ignored_items`].
     pub ignored_items: Option<IgnoredItems>,
     /// See [`UserHistoryView::exposure`].
@@ -298,6 +300,7 @@ impl HistoryReader {
             restrictions,
             hidden,
             hidden_until_ms,
+            feedback_hash: hash_feedback(&feedback),
             feedback,
             ignored_items: history.ignored_items,
             exposure: history.exposure,

@@ -15,7 +15,7 @@ use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions
 use docent_rpc::PeerClient;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
-use docent_serving::cache::{CacheVersion, QueryCache};
+use docent_serving::cache::{CacheVersion, CachedQuery, QueryCache};
 use docent_serving::models::LoadedModel;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::recommendation_store::UserRecommendationStore;
@@ -32,6 +32,9 @@ impl ServiceState for QueryCache {
     fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
         self.invalidate(user_ids.iter().map(UserId::as_arc));
     }
+
+    /// Only the schema tells an impression from a like, so the next query decides by [`CachedQuery::feedback_hash`].
+    fn on_events_added(&self, _log_index: u64, _user_ids: &[UserId]) {}
 
     fn on_state_replaced(&self, _log_index: u64) {
         self.clear();
@@ -181,8 +184,11 @@ impl UserQueryService {
         let cache_key = user_id.as_arc();
         let version = cache_version.model_version;
         let is_cacheable = request_vector.is_none();
-        if is_cacheable && let Some(query) = query_cache.get(cache_key, cache_version) {
-            return Ok(UserState { query, ..state });
+        if is_cacheable
+            && let Some(cached) = query_cache.get(cache_key, cache_version)
+            && cached.feedback_hash == history.feedback_hash
+        {
+            return Ok(UserState { query: cached.query, ..state });
         }
         let user_vector = match request_vector {
             Some(vector) => Some(vector),
@@ -194,7 +200,8 @@ impl UserQueryService {
         match self.build_query(&feedback, version, fold_in_deadline).await {
             Ok(query) => {
                 if is_cacheable {
-                    query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
+                    let cached = CachedQuery { feedback_hash: history.feedback_hash, query: query.clone() };
+                    query_cache.put(read_start, cache_key.clone(), cache_version, cached);
                 }
                 Ok(UserState { query, ..state })
             }

@@ -13,8 +13,13 @@ use std::fmt;
 /// `ChangeTracker`, and before the applied index advances or the write is acknowledged. A read behind the leader's
 /// barrier therefore finds a state that has seen every acknowledged write. The methods must not block for long.
 pub(crate) trait ServiceState: Any + Send + Sync {
-    /// Reports the users that a batch of entries changed, which may be none. `log_index` is that of its last entry.
+    /// Reports users that a batch of entries changed. `log_index` is that of its last entry.
     fn on_users_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
+
+    /// Reports users to whom an entry of that batch has only added events. By default this is a change like any other.
+    fn on_events_added(&self, log_index: u64, user_ids: &[UserId]) {
+        self.on_users_changed(log_index, user_ids);
+    }
 
     /// Reports users whose stored recommendations that batch changed. The `ChangeTracker` does not record them.
     fn on_lists_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
@@ -53,6 +58,12 @@ impl ServiceStates {
     pub(super) fn notify_users_changed(&self, log_index: u64, user_ids: &[UserId]) {
         for (_, state) in &self.0 {
             state.on_users_changed(log_index, user_ids);
+        }
+    }
+
+    pub(super) fn notify_events_added(&self, log_index: u64, user_ids: &[UserId]) {
+        for (_, state) in &self.0 {
+            state.on_events_added(log_index, user_ids);
         }
     }
 

@@ -156,9 +156,15 @@ fn apply_item_command(
 /// Records the changes before it notifies the services. Otherwise a cache could accept an outdated value just after its
 /// invalidation.
 fn publish_user_changes(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
-    let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
-    users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
-    users.services.notify_users_changed(log_index, &changed);
+    let changed = effects.iter().flat_map(|effect| &effect.users_changed);
+    users.changes.record(log_index, changed.map(|user| user.as_arc().clone()));
+    for effect in effects.iter().filter(|effect| !effect.users_changed.is_empty()) {
+        if effect.has_only_added_events {
+            users.services.notify_events_added(log_index, &effect.users_changed);
+        } else {
+            users.services.notify_users_changed(log_index, &effect.users_changed);
+        }
+    }
     for effect in effects.iter().filter(|effect| !effect.users_with_changed_lists.is_empty()) {
         users.services.notify_lists_changed(log_index, &effect.users_with_changed_lists);
     }

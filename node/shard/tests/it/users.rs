@@ -283,6 +283,18 @@ fn an_event_repeated_in_a_batch_or_later_counts_once() {
 }
 
 #[test]
+fn corrections_and_erasures_are_not_reported_as_added_events() {
+    let commands = [
+        append(vec![view(1, 1, 1)]),
+        UserCommand::ReplaceEvents { events: vec![view(1, 1, 1)] },
+        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 10 },
+    ];
+    let results = apply_users(&mut InMemoryView::default(), 1, &commands, 1);
+    let has_only_added: Vec<bool> = results.iter().map(|result| result.effects.has_only_added_events).collect();
+    assert_eq!(has_only_added, [true, false, false]);
+}
+
+#[test]
 fn after_an_opt_out_nothing_is_collected_and_earlier_events_stay() {
     let mut state = InMemoryView::default();
     let events = |id| append(vec![view(id, id, 1)]);

@@ -24,7 +24,7 @@ use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplic
 use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::stored_bytes::charge_growth;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
-use crate::training::item_copies::{ItemSource, download_items, read_item_page};
+use crate::training::item_copies::{PinnedItemsLocation, download_items, read_item_page};
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
@@ -358,7 +358,7 @@ impl ShardService {
                 Ok(ShardResponse::SnapshotPositions(pinned))
             }
             ShardRequest::CopyTrainingItems { job, epoch, virtual_worker, source } => {
-                let source = ItemSource { virtual_worker, node: source };
+                let source = PinnedItemsLocation { virtual_worker, node: source };
                 let copy =
                     Box::pin(download_items(&*self.user_queries.peer_client, job, epoch, source, deadline)).await?;
                 self.training_snapshots.add_copied_items(job, epoch, virtual_worker, copy)?;

@@ -1,7 +1,7 @@
 //! Plans the input of a training attempt: reuses or creates a training snapshot, and assigns the virtual workers to
 //! nodes. Users are trained where their events are. So are the items of a small job; a larger one spreads them.
 
-use super::item_copies::ItemSource;
+use super::item_copies::PinnedItemsLocation;
 use bytes::Bytes;
 use docent_gateway::data::snapshot::SnapshotAccess;
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
@@ -37,7 +37,7 @@ pub(super) struct PlannedInput {
     /// For each item virtual worker, a node that has pinned its items.
     pub(super) item_sources: Vec<u64>,
     /// The items that each owner has to copy.
-    pub(super) missing_items: BTreeMap<NodeId, Vec<ItemSource>>,
+    pub(super) missing_items: BTreeMap<NodeId, Vec<PinnedItemsLocation>>,
     /// For each virtual worker, another node that stores a copy of its checkpoints; the worker's own node if there is
     /// no other. For users, it is one that also stores their events.
     pub(super) checkpoint_replicas: WorkerAssignment,
@@ -58,7 +58,8 @@ impl PlannedInput {
             let next_worker = workers.partition_point(|worker| *worker <= owner.0) % workers.len();
             self.checkpoint_replicas.items[index] = workers[next_worker];
             if !holders[index].contains(owner) {
-                let source = ItemSource { virtual_worker: index as u16, node: NodeId(self.item_sources[index]) };
+                let source =
+                    PinnedItemsLocation { virtual_worker: index as u16, node: NodeId(self.item_sources[index]) };
                 self.missing_items.entry(*owner).or_default().push(source);
             }
         }

@@ -25,7 +25,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The items of a virtual worker, and a node that has pinned them.
 #[derive(Clone, Copy)]
-pub(crate) struct ItemSource {
+pub(crate) struct PinnedItemsLocation {
     pub(crate) virtual_worker: u16,
     pub(crate) node: NodeId,
 }
@@ -34,7 +34,7 @@ pub(crate) struct ItemSource {
 pub(super) async fn copy_items_to_owners(
     peer_client: &dyn PeerClient,
     job: &TrainingJob,
-    missing_items: &BTreeMap<NodeId, Vec<ItemSource>>,
+    missing_items: &BTreeMap<NodeId, Vec<PinnedItemsLocation>>,
 ) -> Result<()> {
     let mut copies = Vec::new();
     for (owner, sources) in missing_items {
@@ -48,9 +48,9 @@ async fn copy_items_to_owner(
     peer_client: &dyn PeerClient,
     job: &TrainingJob,
     owner: NodeId,
-    sources: &[ItemSource],
+    sources: &[PinnedItemsLocation],
 ) -> Result<()> {
-    for &ItemSource { virtual_worker, node } in sources {
+    for &PinnedItemsLocation { virtual_worker, node } in sources {
         let request = ShardRequest::CopyTrainingItems { job: job.id, epoch: job.epoch, virtual_worker, source: node };
         peer_client.call(owner, ServiceId::Shard, request.encode(), Deadline::after(COPY_TIMEOUT)).await?;
     }
@@ -62,7 +62,7 @@ pub(crate) async fn download_items(
     peer_client: &dyn PeerClient,
     job: u64,
     epoch: u64,
-    source: ItemSource,
+    source: PinnedItemsLocation,
     deadline: Deadline,
 ) -> Result<InMemoryView> {
     let mut copy = InMemoryView::default();

@@ -290,7 +290,7 @@ impl LivenessTracker {
         self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
         self.event_counts.retain(|shard, _| metadata.hosted_shard(*shard).is_some());
         for shard in metadata.shards() {
-            self.update_lagging_replicas(shard.id, now);
+            self.update_lagging_replicas(shard.id, &shard.serving_replicas, now);
         }
     }
 
@@ -335,24 +335,29 @@ impl LivenessTracker {
         self.catalog_empty_since.get(&collection).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
-    /// Records which voters of a shard are missing committed entries. A voter's timer restarts whenever it reaches the
-    /// index that it was missing.
-    fn update_lagging_replicas(&mut self, shard: ShardId, now: Duration) {
+    /// Records which voters and serving replicas of a shard are missing committed entries. A replica's timer restarts
+    /// whenever it reaches the index that it was missing.
+    fn update_lagging_replicas(&mut self, shard: ShardId, serving_replicas: &[ReplicaPlacement], now: Duration) {
         let Some(membership) = self.reported_membership(shard).cloned() else { return };
-        for voter in &membership.voters {
+        for member in membership.voters.iter().chain(serving_replicas) {
             let acknowledged =
-                membership.acknowledged.iter().find(|(replica, _)| *replica == voter.id).map(|(_, index)| *index);
+                membership.acknowledged.iter().find(|(replica, _)| *replica == member.id).map(|(_, index)| *index);
             if self
                 .lagging_replicas
-                .get(&voter.id)
+                .get(&member.id)
                 .is_some_and(|(missing_index, _)| acknowledged >= Some(*missing_index))
             {
-                self.lagging_replicas.remove(&voter.id);
+                self.lagging_replicas.remove(&member.id);
             }
             if acknowledged < Some(membership.commit_index) {
-                self.lagging_replicas.entry(voter.id).or_insert((membership.commit_index, now));
+                self.lagging_replicas.entry(member.id).or_insert((membership.commit_index, now));
             }
         }
+    }
+
+    /// Returns true if a shard's leader has reported that the replica has any of its log.
+    pub(crate) fn has_acknowledged_entries(&self, replica: ReplicaId) -> bool {
+        self.acknowledged_indexes.contains_key(&replica)
     }
 
     /// Returns how long a replica has been missing a committed entry, or `None` if it is not known to lag.

@@ -217,15 +217,21 @@ fn lagging_replica_problems<'a>(
     liveness: &'a LivenessTracker,
     now: Duration,
 ) -> impl Iterator<Item = HealthProblem> + 'a {
-    let on_alive_nodes = shard.replicas.iter().filter(move |replica| metadata.is_node_alive(replica.node));
+    let replicas = shard.replicas.iter().chain(&shard.serving_replicas);
+    let on_alive_nodes = replicas.filter(move |replica| metadata.is_node_alive(replica.node));
     on_alive_nodes.filter_map(move |replica| {
-        let lag = liveness.time_lagging(replica.id, now).filter(|lag| *lag > policy.node_timeout);
+        let is_voter = shard.has_replica(replica.id);
+        // A new serving replica first receives a copy of the whole shard, for which it gets as long as a move does.
+        let is_being_copied = !is_voter && !liveness.has_acknowledged_entries(replica.id);
+        let max_lag = if is_being_copied { policy.repair_after } else { policy.node_timeout };
+        let lag = liveness.time_lagging(replica.id, now).filter(|lag| *lag > max_lag);
         let condition = if liveness.is_lost(replica.id) {
             "is lost and is being rebuilt under a new id".to_owned()
         } else {
             format!("has been lagging behind its leader for {} s", lag?.as_secs())
         };
-        let message = format!("the replica of shard {} on node {} {condition}", shard.id, replica.node);
+        let role = if is_voter { "replica" } else { "serving replica" };
+        let message = format!("the {role} of shard {} on node {} {condition}", shard.id, replica.node);
         Some(HealthProblem {
             kind: HealthProblemKind::ReplicaLagging,
             shard: Some(shard.id),

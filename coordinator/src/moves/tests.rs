@@ -673,3 +673,27 @@ fn a_recovery_from_a_serving_replica_deletes_all_others() {
     assert_eq!(fixture.item_shard().all_replicas().collect::<Vec<_>>(), replicas);
     assert_eq!(fixture.metadata().pending_deletions.len(), 4);
 }
+
+#[test]
+fn a_stuck_serving_replica_is_reported_and_a_new_one_gets_time_for_its_copy() {
+    let mut fixture = MovesFixture::placed(6);
+    fixture.serve(1 << 30, &[]);
+    let shard = fixture.item_shard();
+    let [current, stuck, new] = shard.serving_replicas[..] else { panic!("{shard:?}") };
+    let mut reported = membership(shard.membership_index + 2, shard.replicas.clone());
+    reported.acknowledged.push((current.id, reported.commit_index));
+    reported.acknowledged.push((stuck.id, reported.commit_index - 1));
+    let leader = shard.replicas[0];
+    let report = ReplicaReport { shard: shard.id, replica: leader.id, condition: ReplicaCondition::Leader(reported) };
+    fixture.liveness.record_replica_reports(leader.node, vec![report]);
+    fixture.liveness.observe_metadata(fixture.log.state.metadata(), MS(fixture.now));
+
+    let nodes_reported_after = |time: Duration| -> BTreeSet<NodeId> {
+        let now = MS(fixture.now) + time;
+        let mut problems = crate::problems::detect(&policy(), &fixture.log.state, &fixture.liveness, now);
+        problems.retain(|problem| problem.shard == Some(shard.id) && problem.message.contains("serving replica"));
+        problems.iter().filter_map(|problem| problem.member).collect()
+    };
+    assert_eq!(nodes_reported_after(2 * policy().node_timeout), BTreeSet::from([stuck.node]));
+    assert_eq!(nodes_reported_after(2 * policy().repair_after), BTreeSet::from([stuck.node, new.node]));
+}

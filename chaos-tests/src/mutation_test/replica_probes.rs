@@ -30,7 +30,7 @@ fn find_divergences(cluster: &TestCluster) -> ProbeResult {
         let mut has_all_digests = !shards.is_empty();
         for shard in shards {
             for replica in shard["replicas"].as_array().into_iter().flatten() {
-                has_all_digests &= replica["error"].is_null();
+                has_all_digests &= replica["error"].is_null() || shard["is_consistent"] == true;
                 if replica["is_divergent"] == true {
                     let description =
                         format!("shard {}: the replica on node {} diverges", shard["shard"], replica["node"]);

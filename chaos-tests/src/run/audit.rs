@@ -79,6 +79,7 @@ struct VerifyShardEntry {
     shard: String,
     #[serde(default)]
     index: Option<u64>,
+    is_consistent: bool,
     error: Option<String>,
     replicas: Vec<VerifyReplicaEntry>,
 }
@@ -113,8 +114,9 @@ pub fn record_digests(
         }
         for replica in shard.replicas {
             let member = topology.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
+            let is_unverified_serving_replica = shard.is_consistent && replica.error.is_some();
             match (replica.state, shard.index) {
-                (Some(digest), Some(index)) => {
+                (Some(digest), Some(index)) if !is_unverified_serving_replica => {
                     let group = shard.shard.parse()?;
                     let replica = replica.replica;
                     history_writer.record_observation(Observation::Digest { group, member, replica, index, digest });

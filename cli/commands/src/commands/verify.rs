@@ -21,7 +21,7 @@ pub struct VerifyArgs {
     shard_timeout: u32,
 }
 
-/// Runs `docent verify`. It fails if a replica differs from the others or returned no digest.
+/// Runs `docent verify`. It fails if a replica differs from the others, or a voter returned no digest.
 pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
     if !(1..=3_600).contains(&args.shard_timeout) {
         return Err(CliError::usage(format!("--shard-timeout {}: must be 1 to 3600 seconds", args.shard_timeout)));
@@ -51,6 +51,7 @@ pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
     } else {
         // The status only supplies the names of collections, so the verdicts are printed even without it.
         print_verifications(&readiness::fetch_cluster_status(&cluster).await.unwrap_or_default(), &verdicts);
+        print_unverified_serving_replicas(&verdicts);
     }
     check_consistency(&verdicts)
 }
@@ -101,6 +102,20 @@ fn print_verifications(state: &v1::Cluster, verdicts: &[v1::ShardVerification]) 
     });
     let header = ["shard", "index", "replicas", "records", "digest", "states"];
     output::print_table(&header, &["index", "records"], rows);
+}
+
+/// In a consistent shard, only serving replicas can lack a digest. [`check_consistency`] reports on the other shards.
+fn print_unverified_serving_replicas(verdicts: &[v1::ShardVerification]) {
+    for verdict in verdicts.iter().filter(|verdict| verdict.is_consistent) {
+        for replica in &verdict.replicas {
+            if let Some(error) = &replica.error {
+                output::print_note(format!(
+                    "shard {}: the serving replica on node {} was not verified: {}",
+                    verdict.shard, replica.node, error.message
+                ));
+            }
+        }
+    }
 }
 
 pub fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {

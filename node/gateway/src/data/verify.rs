@@ -11,7 +11,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, StateDigest, un
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::{Error, Keyspace, Result, ShardId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 use std::time::Duration;
 
@@ -21,8 +21,11 @@ pub struct ShardVerification {
     pub shard: ShardId,
     /// The log index at which the digests were computed.
     pub log_index: u64,
-    /// Every replica of the shard, with its digest or the reason why it has none.
+    /// Every voter, with its digest or the reason why it has none, and the serving replicas that have a digest.
     pub replicas: Vec<(ReplicaPlacement, Result<StateDigest>)>,
+    /// The serving replicas without a digest. They do not affect the verdict, because one may be new or just deleted,
+    /// and no data depends on it.
+    pub unverified_serving_replicas: Vec<(ReplicaPlacement, Error)>,
 }
 
 /// Replicas whose state differs from the majority's, and which should be quarantined.
@@ -140,7 +143,14 @@ impl<'a> ShardVerifier<'a> {
         let view = self.gateway.metadata_view()?;
         let placement = view.collection.hosted_shard(shard).ok_or_else(|| Error::shard_retired(shard))?;
         let mut replicas = placement.replicas.clone();
-        replicas.extend(placement.serving_replicas.iter().filter(|replica| view.is_alive(replica.node)));
+        let mut unverified_serving_replicas = Vec::new();
+        for replica in &placement.serving_replicas {
+            if view.is_alive(replica.node) {
+                replicas.push(*replica);
+            } else {
+                unverified_serving_replicas.push((*replica, Error::new(ErrorKind::Unavailable, "the node is down")));
+            }
+        }
         let fetches = replicas.into_iter().map(|replica| async move {
             // A serving replica that hangs must leave time for another attempt.
             let deadline =
@@ -148,10 +158,14 @@ impl<'a> ShardVerifier<'a> {
             let digest = self.fetch_digest(shard, replica, index, deadline).await;
             (replica, digest)
         });
-        let mut digests = join_all(fetches).await;
-        // A serving replica may be new or just deleted, and no data depends on it.
-        digests.retain(|(replica, digest)| digest.is_ok() || placement.has_replica(replica.id));
-        Ok(ShardVerification { shard, log_index: index, replicas: digests })
+        let mut digests = Vec::new();
+        for (replica, digest) in join_all(fetches).await {
+            match digest {
+                Err(error) if !placement.has_replica(replica.id) => unverified_serving_replicas.push((replica, error)),
+                digest => digests.push((replica, digest)),
+            }
+        }
+        Ok(ShardVerification { shard, log_index: index, replicas: digests, unverified_serving_replicas })
     }
 
     async fn fetch_digest(
@@ -174,7 +188,7 @@ impl<'a> ShardVerifier<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_types::{ErrorKind, NodeId, ReplicaId};
+    use docent_types::{NodeId, ReplicaId};
 
     fn digest(byte: u8) -> Result<StateDigest> {
         Ok(StateDigest { records: 1, content: [byte; 32], state: [byte; 32] })
@@ -183,7 +197,12 @@ mod tests {
     fn verdict(digests: Vec<Result<StateDigest>>) -> ShardVerification {
         let replica = |node| ReplicaPlacement { id: ReplicaId(node + 10), node: NodeId(node) };
         let replicas = (1..).map(replica).zip(digests).collect();
-        ShardVerification { shard: ShardId::in_default_collection(Keyspace::Users, 0), log_index: 7, replicas }
+        ShardVerification {
+            shard: ShardId::in_default_collection(Keyspace::Users, 0),
+            log_index: 7,
+            replicas,
+            unverified_serving_replicas: Vec::new(),
+        }
     }
 
     fn unreachable_replica() -> Result<StateDigest> {

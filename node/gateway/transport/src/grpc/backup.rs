@@ -50,9 +50,11 @@ fn encode_verification(shard: ShardId, outcome: Result<ShardVerification>) -> v1
         Ok(verification) => {
             let divergent = verification.divergence().map(|divergence| divergence.replicas).unwrap_or_default();
             let is_consistent = verification.is_consistent();
+            let unverified = verification.unverified_serving_replicas.into_iter();
             let replicas = verification
                 .replicas
                 .into_iter()
+                .chain(unverified.map(|(replica, error)| (replica, Err(error))))
                 .map(|(replica, digest)| encode_replica_digest(replica, digest, divergent.contains(&replica)))
                 .collect();
             v1::ShardVerification {

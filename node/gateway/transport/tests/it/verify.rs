@@ -50,3 +50,22 @@ async fn an_unknown_shard_is_rejected_by_name() {
     let error = FakeCluster::new().gateway().cluster().verify_shards(vec![unknown], 0).await.err().unwrap();
     assert!(error.message.contains("users/99"), "{error}");
 }
+
+#[tokio::test]
+async fn an_unreachable_serving_replica_is_named_but_does_not_fail_the_shard() {
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Items, "lamp");
+    let mut placement = fake.state().metadata.collections.default_collection().shards[&shard].clone();
+    let node = (1..=5).map(NodeId).find(|node| !placement.is_on_node(*node)).unwrap();
+    let replica = docent_types::metadata::ReplicaPlacement { id: ReplicaId(1_000), node };
+    placement.serving_replicas.push(replica);
+    fake.state().metadata.collections.default_collection_mut().shards.insert(shard, placement);
+    fake.state().down.insert(node);
+
+    for is_believed_alive in [true, false] {
+        fake.state().metadata.nodes.get_mut(&node).unwrap().is_alive = is_believed_alive;
+        let verdict = ShardVerifier::new(&fake.gateway()).verify_shard(shard, deadline_in_a_minute()).await.unwrap();
+        assert!(verdict.is_consistent(), "{verdict:?}");
+        assert_eq!(verdict.unverified_serving_replicas[0].0, replica);
+    }
+}

@@ -202,6 +202,12 @@ async fn change_placement(
         output::print_suggestion(format!(
             "cancelling the split or move of {shard}; check the result with `docent shards list`"
         ));
+        if shard.contains("users/") {
+            output::print_note(
+                "an automatic split is queued again while the user shards are too large or too few; to prevent that, \
+                 restart the coordinators with `auto_balance = false`, and then cancel it",
+            );
+        }
         return Ok(());
     }
     // The status only supplies the names of collections, so the change is reported even without it.

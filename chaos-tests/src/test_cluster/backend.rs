@@ -37,8 +37,8 @@ use crate::test_cluster::{self, HostCapabilities, TestCluster, TestClusterOption
 use anyhow::{Context, Result};
 use docent_checker::scenario::ClusterRequirements;
 use docent_checker::{
-    BackendKind, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultTarget, FaultTrigger, InjectionResult,
-    MemberKind, MemberName,
+    BackendKind, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultTarget, FaultTrigger, GroupName,
+    InjectionResult, MemberKind, MemberName,
 };
 use move_trigger::MoveTriggerState;
 use observer::ClusterObserver;
@@ -52,6 +52,8 @@ pub struct LocalBackend {
     capabilities: HostCapabilities,
     /// The members that are paused with SIGSTOP.
     paused: BTreeSet<MemberName>,
+    /// The replicas that do not vote, as of the last poll that read the cluster's status.
+    serving_replicas: BTreeSet<(MemberName, GroupName)>,
     /// The members that will lose their unsynced writes when they are next killed.
     losing_unsynced_writes: BTreeSet<MemberName>,
     /// The members that will be left with a torn write when they are next killed.
@@ -75,6 +77,7 @@ impl LocalBackend {
             cluster,
             capabilities,
             paused: BTreeSet::new(),
+            serving_replicas: BTreeSet::new(),
             losing_unsynced_writes: BTreeSet::new(),
             tearing_writes: BTreeSet::new(),
             observer: ClusterObserver::default(),

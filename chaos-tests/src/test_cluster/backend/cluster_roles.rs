@@ -9,7 +9,7 @@ use docent_checker::target::MemberRole;
 use docent_checker::{ClusterRoles, FaultTrigger, GroupName, MemberKind, MemberName};
 use docent_types::ShardId;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The timeout of a poll. A node that does not respond in time is treated as having no role.
@@ -63,6 +63,11 @@ impl LocalBackend {
             let moving = moving.map(|replica_move| (name(&replica_move["from"]), name(&replica_move["to"])));
             roles.moving = self.observer.track_move(moving);
             roles.driver = self.running_job().and_then(|job| name(&job["driver"]));
+            self.serving_replicas = serving_replicas(shards, &ids);
+        }
+        // The gauges include serving replicas, but a fault on a follower or a majority must hit voters.
+        for role in &mut roles.members {
+            role.holds.retain(|group| !self.serving_replicas.contains(&(role.member, *group)));
         }
         roles
     }
@@ -153,6 +158,19 @@ fn member_with_id(node_ids: &BTreeMap<MemberName, u64>, id: &Value) -> Option<Me
     node_ids.iter().find(|(_, node_id)| **node_id == id).map(|(name, _)| *name)
 }
 
+/// Returns the default collection's serving replicas, given the shards of `GET /v1/cluster`.
+fn serving_replicas(shards: &[Value], node_ids: &BTreeMap<MemberName, u64>) -> BTreeSet<(MemberName, GroupName)> {
+    let mut replicas = BTreeSet::new();
+    for shard in shards {
+        let Ok(shard_id) = shard["id"].as_str().unwrap_or_default().parse::<ShardId>() else { continue };
+        let Some(group) = group_from_number(shard_id.group()) else { continue };
+        for id in shard["serving_nodes"].as_array().into_iter().flatten() {
+            replicas.extend(member_with_id(node_ids, id).map(|member| (member, group)));
+        }
+    }
+    replicas
+}
+
 /// Returns true if a job has completed at least `percent` of its epochs.
 fn has_trained(job: &Value, percent: u8) -> bool {
     let count = |key: &str| job["progress"][key].as_f64().unwrap_or(0.0);
@@ -192,6 +210,16 @@ mod tests {
             (group_from_number(65539), group_from_number(131072), group_from_number(7)),
             (Some(GroupName::Users(3)), Some(GroupName::Items(0)), None)
         );
+    }
+
+    #[test]
+    fn serving_replicas_are_told_from_voters() {
+        let node_ids = BTreeMap::from([(MemberName::node(1), 102), (MemberName::node(2), 101)]);
+        let shards = [
+            json!({ "id": "items/0", "nodes": [101], "serving_nodes": [102] }),
+            json!({ "id": "items/1", "nodes": [102] }),
+        ];
+        assert_eq!(serving_replicas(&shards, &node_ids), BTreeSet::from([(MemberName::node(1), GroupName::Items(0))]));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use docent_checker::names::MemberKind;
 use docent_checker::{ChaosScenario, FaultKind, MemberName};
 use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -23,7 +24,7 @@ const QUERY_PORT: u16 = 7500;
 const SHORT_REFUSE_AFTER_MS: u64 = 1_500;
 /// A snapshot interval so long that a short run never takes a second Raft snapshot, which could hide missing log
 /// entries.
-const PRODUCTION_SNAPSHOT_ENTRIES: u64 = 20_000;
+pub const PRODUCTION_SNAPSHOT_ENTRIES: u64 = 20_000;
 /// The bandwidth of the slow link: twice what a node receives under load, including profiles of 48 KB.
 const SLOW_LINK_KBIT: u32 = 2_000;
 
@@ -59,6 +60,8 @@ pub struct SimTopology {
     pub has_pause_client: bool,
     /// Whether the nodes have the memory for item replicas that do not vote.
     pub has_serving_replicas: bool,
+    /// The nodes on which that memory is limited, with their `serving.catalog_bytes_max`.
+    pub catalog_bytes_max: BTreeMap<MemberName, u64>,
 }
 
 impl Default for SimTopology {
@@ -81,6 +84,7 @@ impl Default for SimTopology {
             has_collections: false,
             has_pause_client: false,
             has_serving_replicas: true,
+            catalog_bytes_max: BTreeMap::new(),
         }
     }
 }
@@ -359,6 +363,8 @@ pub fn node_settings(
     });
     if !topology.has_serving_replicas {
         settings["serving"]["catalog_bytes_max"] = json!(1);
+    } else if let Some(bytes) = topology.catalog_bytes_max.get(&member) {
+        settings["serving"]["catalog_bytes_max"] = json!(bytes);
     }
     if topology.has_pause_client {
         settings["serving"]["refuse_after_ms"] = SHORT_REFUSE_AFTER_MS.into();

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod serving_groups;
+
 use docent_sim::batch::{check_determinism, run_batch, run_seed};
 use docent_sim::theme::{FaultTheme, nth_seed, nth_seed_with_collections};
 use std::path::Path;

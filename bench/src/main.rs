@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
+mod capacity_chart;
 mod cpu_usage;
 mod dataset_dir;
 mod datasets;
@@ -40,6 +41,8 @@ enum Benchmark {
     Failover(failover::FailoverArgs),
     /// Memory, file descriptors and disk use of every member under steady load
     Soak(soak::SoakArgs),
+    /// A chart of the figures that `bench/run scale-out --json` wrote
+    CapacityChart(capacity_chart::CapacityChartArgs),
 }
 
 fn main() -> Result<()> {
@@ -51,5 +54,6 @@ fn main() -> Result<()> {
         Benchmark::Scale(args) => scale::run_command(args),
         Benchmark::Failover(args) => failover::run_command(args),
         Benchmark::Soak(args) => soak::run_command(args),
+        Benchmark::CapacityChart(args) => capacity_chart::run_command(args),
     }
 }

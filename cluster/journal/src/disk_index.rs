@@ -7,11 +7,11 @@
 //! record is deleted, the records that it cancelled are gone too.
 
 use std::collections::BTreeMap;
-use std::ops::RangeBounds;
 
 use bytes::Bytes;
 
 use crate::GroupId;
+use crate::chunked_map::ChunkedMap;
 use crate::record::{JournalRecordKind, RecordHeader, RecordOffset};
 
 /// The position and size of a record on disk.
@@ -47,7 +47,7 @@ pub(crate) struct GroupDiskIndex {
     pub(crate) vote: Option<LatestValue>,
     pub(crate) committed: Option<LatestValue>,
     pub(crate) purge: Option<LatestValue>,
-    pub(crate) entries: BTreeMap<u64, DiskEntry>,
+    pub(crate) entries: ChunkedMap<DiskEntry>,
 }
 
 impl GroupDiskIndex {
@@ -65,7 +65,7 @@ impl GroupDiskIndex {
         let values = latest_values.into_iter().filter_map(move |(kind, latest)| {
             latest.map(|latest| LiveRecord { group, kind, index: latest.index, location: latest.location })
         });
-        let entries = self.entries.iter().map(move |(&index, entry)| LiveRecord {
+        let entries = self.entries.iter().map(move |(index, entry)| LiveRecord {
             group,
             kind: JournalRecordKind::RelocatedEntry,
             index,
@@ -76,10 +76,10 @@ impl GroupDiskIndex {
 
     /// Returns the index of the first gap in the log, which must be contiguous from the purge point onwards.
     pub(crate) fn first_missing_index(&self) -> Option<u64> {
-        let first = self.entries.keys().next().copied()?;
+        let first = self.entries.first_index()?;
         let start = self.purge.as_ref().map_or(first, |purge| purge.index.saturating_add(1));
         // No entry on disk has the index `u64::MAX`, so the upper bound excludes nothing.
-        for (&index, expected) in self.entries.keys().zip(start..u64::MAX) {
+        for ((index, _), expected) in self.entries.iter().zip(start..u64::MAX) {
             if index != expected {
                 return Some(expected);
             }
@@ -132,16 +132,18 @@ impl DiskIndex {
             JournalRecordKind::Vote => replace_latest_value(&mut group.vote, new_value, &mut dead_records),
             JournalRecordKind::Committed => replace_latest_value(&mut group.committed, new_value, &mut dead_records),
             JournalRecordKind::Purge => {
-                dead_records.extend(remove_entries(&mut group.entries, ..=header.index));
+                let purged = group.entries.remove_range(0..=header.index);
+                dead_records.extend(purged.iter().map(|entry| entry.location));
                 replace_latest_value(&mut group.purge, new_value, &mut dead_records)
             }
             JournalRecordKind::Truncate => {
-                dead_records.extend(remove_entries(&mut group.entries, header.index..));
+                let truncated = group.entries.remove_range(header.index..=u64::MAX);
+                dead_records.extend(truncated.iter().map(|entry| entry.location));
                 false
             }
             JournalRecordKind::Remove => {
                 dead_records.extend(group.latest_values().map(|latest| latest.location));
-                dead_records.extend(group.entries.values().map(|entry| entry.location));
+                dead_records.extend(group.entries.iter().map(|(_, entry)| entry.location));
                 self.groups.remove(&header.group);
                 false
             }
@@ -188,7 +190,7 @@ impl DiskIndex {
             JournalRecordKind::Vote => group.vote.as_ref().map(|latest| latest.location),
             JournalRecordKind::Committed => group.committed.as_ref().map(|latest| latest.location),
             JournalRecordKind::Purge => group.purge.as_ref().map(|latest| latest.location),
-            _ => group.entries.get(&record.index).map(|entry| entry.location),
+            _ => group.entries.get(record.index).map(|entry| entry.location),
         };
         current_location == Some(record.location)
     }
@@ -204,12 +206,6 @@ fn replace_latest_value(
     let Some(new) = new else { return false };
     dead_records.extend(slot.replace(new).map(|old| old.location));
     true
-}
-
-/// Removes the entries in `range` and returns their locations.
-fn remove_entries(entries: &mut BTreeMap<u64, DiskEntry>, range: impl RangeBounds<u64>) -> Vec<RecordLocation> {
-    let indexes: Vec<u64> = entries.range(range).map(|(&index, _)| index).collect();
-    indexes.iter().filter_map(|index| entries.remove(index)).map(|entry| entry.location).collect()
 }
 
 #[cfg(test)]

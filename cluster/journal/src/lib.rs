@@ -14,10 +14,12 @@
 //! | `record` | the encoding of records |
 //! | `segment` | segment files: names, headers, preallocation and verified reads |
 //! | `disk_index` | the location of every live record, shared by the writer and recovery |
+//! | `chunked_map` | the compact map in which the disk index keeps a group's entries |
 //! | `recovery` | rebuilding the disk index at startup, and distinguishing a torn tail from corruption |
 //! | `gc` | deleting old segments and relocating their live records |
 //! | `compaction` | removing all obsolete records on request |
 
+mod chunked_map;
 mod compaction;
 mod disk_index;
 mod error;

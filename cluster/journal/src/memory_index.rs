@@ -23,24 +23,33 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// A log entry's term, and where to find its payload.
 struct IndexedEntry {
     term: u64,
-    /// A unique number that distinguishes this entry from a truncated one with the same index. It is 0 for recovered
-    /// entries.
-    ticket: u64,
-    cached_payload: Option<Bytes>,
+    /// It is boxed because most entries of a long log are not cached.
+    cached_payload: Option<Box<CachedPayload>>,
     /// The location on disk; `None` until written.
     location: Option<RecordLocation>,
 }
 
+/// The payload of an entry that has not been written yet, or is still in the cache.
+struct CachedPayload {
+    /// A unique number that distinguishes this entry from a truncated one with the same index.
+    ticket: u64,
+    bytes: Bytes,
+}
+
 impl IndexedEntry {
     fn from_disk(entry: &DiskEntry) -> Self {
-        IndexedEntry { term: entry.term, ticket: 0, cached_payload: None, location: Some(entry.location) }
+        IndexedEntry { term: entry.term, cached_payload: None, location: Some(entry.location) }
+    }
+
+    fn has_ticket(&self, ticket: u64) -> bool {
+        self.cached_payload.as_ref().is_some_and(|payload| payload.ticket == ticket)
     }
 
     /// Returns the entry's size on disk, whether or not it has been written yet.
     fn disk_bytes(&self) -> u64 {
         let size_bytes = match self.location {
             Some(location) => location.size_bytes,
-            None => record_size(self.cached_payload.as_ref().map_or(0, Bytes::len)),
+            None => record_size(self.cached_payload.as_ref().map_or(0, |payload| payload.bytes.len())),
         };
         size_bytes as u64
     }
@@ -166,12 +175,12 @@ impl GroupMemoryIndex {
     fn from_disk(group: &GroupDiskIndex) -> Self {
         // Entries are looked up by position, so they must be consecutive. A log with a gap is quarantined anyway.
         let entries = if group.first_missing_index().is_none() {
-            group.entries.values().map(IndexedEntry::from_disk).collect()
+            group.entries.iter().map(|(_, entry)| IndexedEntry::from_disk(&entry)).collect()
         } else {
             VecDeque::new()
         };
         GroupMemoryIndex {
-            first_index: group.entries.keys().next().copied().unwrap_or(0),
+            first_index: group.entries.first_index().unwrap_or(0),
             entries,
             vote: group.vote.as_ref().map(|vote| vote.value.clone()),
             committed: group.committed.as_ref().map(|committed| committed.value.clone()),
@@ -286,8 +295,8 @@ impl MemoryIndexState {
             self.cache_queue.push_back(CachedEntry { group: id, index: entry.index, ticket, cost_bytes });
             self.cache_bytes += cost_bytes;
             if let Some(group) = self.groups.get_mut(&id) {
-                let cached_payload = Some(entry.payload.clone());
-                group.entries.push_back(IndexedEntry { term: entry.term, ticket, cached_payload, location: None });
+                let cached_payload = Some(Box::new(CachedPayload { ticket, bytes: entry.payload.clone() }));
+                group.entries.push_back(IndexedEntry { term: entry.term, cached_payload, location: None });
             }
             ticketed.push(TicketedEntry { entry, ticket });
         }
@@ -329,7 +338,7 @@ impl MemoryIndexState {
             let entry = self.groups.get_mut(&written.group).and_then(|group| group.entry_mut(written.index));
             let Some(entry) = entry else { continue };
             let is_same_entry = match written.key {
-                EntryKey::Ticket(ticket) => entry.ticket == ticket && entry.location.is_none(),
+                EntryKey::Ticket(ticket) => entry.has_ticket(ticket) && entry.location.is_none(),
                 EntryKey::RelocatedFrom(old_location) => entry.location == Some(old_location),
             };
             if is_same_entry {
@@ -346,7 +355,7 @@ impl MemoryIndexState {
         while self.cache_bytes > self.cache_bytes_max {
             let Some(oldest) = self.cache_queue.front() else { return };
             let entry = self.groups.get_mut(&oldest.group).and_then(|group| group.entry_mut(oldest.index));
-            match entry.filter(|entry| entry.ticket == oldest.ticket) {
+            match entry.filter(|entry| entry.has_ticket(oldest.ticket)) {
                 Some(entry) if entry.location.is_none() => return,
                 Some(entry) => entry.cached_payload = None,
                 None => {}
@@ -390,7 +399,7 @@ impl MemoryIndexState {
         for index in range {
             let entry = group.entry(index).ok_or_else(|| missing_entry_error(index))?;
             let source = match (&entry.cached_payload, entry.location) {
-                (Some(payload), _) => PayloadSource::Memory(payload.clone()),
+                (Some(payload), _) => PayloadSource::Memory(payload.bytes.clone()),
                 (None, Some(location)) => {
                     let segment = self.segment(location.start.segment).ok_or_else(|| missing_entry_error(index))?;
                     PayloadSource::Disk(segment, location)

@@ -1,20 +1,25 @@
-//! `docent-bench soak` (`make soak`): tracks every member's resource usage under a steady load of events, queries with
-//! stored recommendations, merges and training of the default model.
+//! `docent-bench soak` (`make soak`): tracks every member's resource usage under a steady load of page views, a
+//! backend's events and queries, merges and training of the default model.
 //!
-//! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if a node uses more
-//! memory than the reference documentation promises, if a query or a merge fails, or if an acknowledged event is lost.
+//! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if memory still rises
+//! in the last ten minutes, if a node uses more memory than the reference documentation promises, if a request fails,
+//! or if an acknowledged event is lost.
 
+mod page_views;
 pub(crate) mod resource_usage;
 mod visitors;
 
-use crate::cpu_usage::load_average;
+use crate::cpu_usage::{CpuUsage, load_average};
+use crate::soak::page_views::PageViewLoad;
 use crate::soak::visitors::VisitorLoad;
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use docent_chaos::client::NodeClient;
 use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::jobs;
+use docent_chaos::load::LoadResult;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
-use resource_usage::{GrowthTrend, ResourceChart, UsageHistory};
+use resource_usage::{GrowthTrend, ResourceChart, ResourceUsage, UsageHistory};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -22,21 +27,28 @@ use std::time::{Duration, Instant};
 
 /// The timeout for one training job, allowing for a busy machine.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
+/// The length of a full run. In a shorter one, caches are still filling at the end, so memory need not be level.
+const FULL_RUN_MINUTES: f64 = 30.0;
+/// Memory is level if it rises by at most this many MiB a minute.
+const MAX_FINAL_MIB_PER_MINUTE: f64 = 1.0;
 
 /// Runs a soak test on a local cluster of three coordinators and three nodes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SoakArgs {
     /// Duration of the load
-    #[arg(long, default_value_t = 30.0)]
+    #[arg(long, default_value_t = FULL_RUN_MINUTES)]
     minutes: f64,
-    /// Events per second
-    #[arg(long, default_value_t = 500.0)]
+    /// Page views per second, each with a list and about eleven events
+    #[arg(long, default_value_t = 60.0)]
+    page_views: f64,
+    /// Further events per second, which are likes sent over gRPC
+    #[arg(long, default_value_t = 50.0)]
     events: f64,
     /// Events per request, all for the same user
     #[arg(long, default_value_t = 10)]
     batch: usize,
-    /// Queries per second
-    #[arg(long, default_value_t = 70.0)]
+    /// Further queries per second, over gRPC
+    #[arg(long, default_value_t = 10.0)]
     queries: f64,
     /// Visitors merged into users per second
     #[arg(long, default_value_t = 5.0)]
@@ -67,7 +79,7 @@ pub(crate) struct SoakArgs {
 /// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
-    ensure!(args.merges > 0.0, "--merges must be above 0");
+    ensure!(args.page_views > 0.0 && args.merges > 0.0, "--page-views and --merges must be above 0");
     let mut cluster = TestCluster::start(&TestClusterOptions {
         collection: args.collection.clone(),
         node_settings: args.set.join("\n"),
@@ -84,60 +96,93 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     };
     let traffic = TrafficGenerator::new("soak", &gateways, load);
     let visitors = VisitorLoad::new(&gateways, load);
-    let like = json!({ "meaning": "positive", "weight": 1, "hides": "always" });
-    let schema = json!({ "types": { "like": like }, "recommendations": { "keep_days": 30 } });
-    let (status, body) = cluster.client(0).put("/v1/schema", &schema)?;
-    ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
+    let page_views = PageViewLoad::new(&gateways, load);
+    apply_schema(&cluster.client(0))?;
+    page_views.put_items(&cluster.client(0))?;
     traffic.seed_histories(&cluster.client(0), 10)?;
     println!(
-        "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job every {} minutes; load average {}",
+        "{} minutes: {} page views/s, {} events/s, {} queries/s, {} merges/s, a training job every {} minutes; \
+         load average {}",
         args.minutes,
+        args.page_views,
         args.events,
         args.queries,
         args.merges,
         args.train_every,
         load_average()
     );
-    let (report, visits, usage_history) = std::thread::scope(|scope| {
+    let cpu_before = CpuUsage::measure(&cluster)?;
+    let (report, pages, visits, usage_history) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| traffic.run());
+        let pages = scope.spawn(|| page_views.run(args.page_views));
         let visits = scope.spawn(|| visitors.run(args.merges));
         let (stop_sender, stop_receiver) = sync_channel::<()>(0);
         let trainings = scope.spawn(|| train_periodically(&cluster, &args, stop_receiver));
-        let usage_history = sample_usage(&cluster, &traffic, &args, stop_sender);
+        let usage_history = sample_usage(&cluster, &traffic, &page_views, &args, stop_sender);
         traffic.stop();
         visitors.stop();
+        page_views.stop();
+        let pages = pages.join().map_err(|_| anyhow!("the page views panicked"))??;
         let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
         let report = clients.join().map_err(|_| anyhow!("the clients panicked"))??;
         let jobs = trainings.join().map_err(|_| anyhow!("the trainer panicked"))??;
         println!("{jobs} training jobs");
-        anyhow::Ok((report, visits, usage_history?))
+        anyhow::Ok((report, pages, visits, usage_history?))
     })?;
     report.print();
-    println!(
-        "visitors: {} merged, {} failed; a visit of four requests took p50 {:.1} ms, p99 {:.1} ms",
-        visits.latencies.len(),
-        visits.failures.len(),
-        visits.percentile_ms(0.5),
-        visits.percentile_ms(0.99),
-    );
+    print_load("page views", &pages);
+    print_load("visits with a merge", &visits);
+    println!("CPU seconds: {}", CpuUsage::measure(&cluster)?.since(&cpu_before).format_by_process());
     let charts = usage_history.charts();
     std::fs::write(&args.out, resource_usage::render_page(&charts)?)
         .with_context(|| format!("cannot write {}", args.out.display()))?;
     let mut problems = report.violations();
+    problems.extend(pages.failures.first().map(|failure| format!("a page view failed: {failure}")));
     problems.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
     problems.extend(check_store_and_model(&cluster)?);
     for chart in &charts {
         problems.extend(print_and_check_growth(chart));
     }
     problems.extend(charts[0].limit_violations(args.memory_max));
+    if args.minutes >= FULL_RUN_MINUTES {
+        problems.extend(print_and_check_final_growth(&charts[0], args.train_every));
+    }
     println!("charts written to {}", args.out.display());
     cluster.wait_ready(Duration::from_secs(90))?;
     traffic.acked_events().audit_with_prefix(&cluster, "soak")?;
+    page_views.audit(&cluster)?;
     visitors.audit(&cluster)?;
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
     }
     Ok(())
+}
+
+/// Turns on the recommendation store, and declares the event types and the attribute that the load uses.
+fn apply_schema(client: &NodeClient) -> Result<()> {
+    let schema = json!({
+        "types": {
+            "like": { "meaning": "positive", "weight": 1, "hides": "always" },
+            "view": { "meaning": "positive" },
+            "click": { "meaning": "positive" },
+            "impression": { "meaning": "impression" },
+        },
+        "item_attributes": { "bucket": "number" },
+        "recommendations": { "keep_days": 30 },
+    });
+    let (status, body) = client.put("/v1/schema", &schema)?;
+    ensure!(status == 200, "the schema cannot be applied: {body}");
+    Ok(())
+}
+
+fn print_load(name: &str, result: &LoadResult) {
+    println!(
+        "{name}: {} succeeded, {} failed; all requests of one took p50 {:.1} ms, p99 {:.1} ms",
+        result.latencies.len(),
+        result.failures.len(),
+        result.percentile_ms(0.5),
+        result.percentile_ms(0.99),
+    );
 }
 
 /// Prints the number of stored recommendations and the live model version. Returns a violation if either is missing,
@@ -164,6 +209,7 @@ fn check_store_and_model(test_cluster: &TestCluster) -> Result<Vec<String>> {
 fn sample_usage(
     cluster: &TestCluster,
     traffic: &TrafficGenerator<'_>,
+    page_views: &PageViewLoad<'_>,
     args: &SoakArgs,
     _stop_sender: SyncSender<()>,
 ) -> Result<UsageHistory> {
@@ -171,7 +217,7 @@ fn sample_usage(
     let length = Duration::from_secs_f64(args.minutes * 60.0);
     let mut usage_history = UsageHistory::default();
     while start.elapsed() < length {
-        let events = traffic.acked_events().acked_count() as u64;
+        let events = (traffic.acked_events().acked_count() + page_views.acked_count()) as u64;
         usage_history.sample(cluster, start.elapsed().as_secs_f64(), events)?;
         std::thread::sleep((length / 180).min(Duration::from_secs(10)));
     }
@@ -189,6 +235,7 @@ fn train_periodically(
     let mut job_count = 0;
     loop {
         let start = Instant::now();
+        print_memory_of_first_node(cluster)?;
         let id = jobs::start(&client, &json!({}))?;
         let job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
         println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
@@ -197,6 +244,35 @@ fn train_periodically(
             return Ok(job_count);
         }
     }
+}
+
+/// Prints a node's memory with the parts of it that the node reports, which tells a filling cache from a leak.
+fn print_memory_of_first_node(cluster: &TestCluster) -> Result<()> {
+    let node = &cluster.nodes[0];
+    let mut parts = vec![format!("resident {:.0}", ResourceUsage::sample(node)?.memory_mib)];
+    for part in ["store_memtable", "store_cache", "journal_cache"] {
+        let bytes = cluster.client(0).metric(&format!("docent_{part}_bytes"))?;
+        parts.push(format!("{part} {:.0}", bytes / f64::from(1 << 20)));
+    }
+    println!("MiB of {}: {}", node.name, parts.join(", "));
+    Ok(())
+}
+
+/// Prints how fast each member's memory rose at the end, and returns a violation for each where it was not level.
+fn print_and_check_final_growth(memory: &ResourceChart, minutes_between_jobs: f64) -> Vec<String> {
+    println!("\n{}: growth per minute in the last ten minutes", memory.name);
+    let mut violations = Vec::new();
+    for (member, curve) in &memory.curves {
+        let Some(growth) = resource_usage::final_growth_per_minute(curve, minutes_between_jobs * 60.0) else {
+            violations.push(format!("{member}: too few samples in the last ten minutes"));
+            continue;
+        };
+        println!("  {member:<14}{growth:>8.1}");
+        if growth > MAX_FINAL_MIB_PER_MINUTE {
+            violations.push(format!("{member}: memory still rises by {growth:.1} MiB a minute"));
+        }
+    }
+    violations
 }
 
 /// Prints each member's trend for one metric, and returns a violation for each that does not level off.

@@ -11,6 +11,8 @@ const WARM_UP_FRACTION: f64 = 1.0 / 3.0;
 const NOISE_FRACTION: f64 = 0.10;
 /// A series is leveling off when its latest growth is less than this fraction of its earlier growth.
 const LEVELING_OFF_RATIO: f64 = 0.6;
+/// The time at the end of a run in which memory must be level.
+const FINAL_PERIOD_S: f64 = 600.0;
 const CHART_SIZE: (u32, u32) = (960, 260);
 const COLORS: [RGBColor; 6] = [
     RGBColor(0x09, 0x69, 0xda),
@@ -162,12 +164,7 @@ impl GrowthTrend {
         for (index, median) in medians.iter_mut().enumerate() {
             let start_s = warm_up_end_s + window_s * index as f64;
             let end_s = warm_up_end_s + window_s * (index + 1) as f64;
-            let points = curve.iter().filter(|(at_s, _)| (start_s..=end_s).contains(at_s));
-            let values: Vec<f64> = points.map(|(_, value)| *value).collect();
-            if values.len() < 3 {
-                return None;
-            }
-            *median = crate::cpu_usage::median(&values);
+            *median = median_between(curve, start_s, end_s)?;
         }
         Some(GrowthTrend { medians })
     }
@@ -178,6 +175,27 @@ impl GrowthTrend {
         let is_rising = first < second && second < third && third < fourth;
         is_rising && fourth - first > first * NOISE_FRACTION && fourth - third > (second - first) * LEVELING_OFF_RATIO
     }
+}
+
+/// Returns the median of the values in a window, or `None` if it has fewer than three.
+fn median_between(curve: &TimeSeries, start_s: f64, end_s: f64) -> Option<f64> {
+    let points = curve.iter().filter(|(at_s, _)| (start_s..=end_s).contains(at_s));
+    let values: Vec<f64> = points.map(|(_, value)| *value).collect();
+    (values.len() >= 3).then(|| crate::cpu_usage::median(&values))
+}
+
+/// Returns a curve's growth per minute in its last ten minutes, or `None` if it has too few points there.
+///
+/// It compares the medians of a window at each end of that time. Where they fit, the windows are whole cycles of
+/// `cycle_s`, so that both have the same share of training. A fitted line would tilt towards the jobs' peaks.
+pub(crate) fn final_growth_per_minute(curve: &TimeSeries, cycle_s: f64) -> Option<f64> {
+    let (end_s, _) = *curve.last()?;
+    let start_s = end_s - FINAL_PERIOD_S;
+    let half_s = FINAL_PERIOD_S / 2.0;
+    let window_s = if cycle_s < half_s { half_s - half_s % cycle_s } else { half_s };
+    let early = median_between(curve, start_s, start_s + window_s)?;
+    let late = median_between(curve, end_s - window_s, end_s)?;
+    Some((late - early) * 60.0 / (FINAL_PERIOD_S - window_s))
 }
 
 /// Renders the charts as an HTML page.
@@ -257,6 +275,19 @@ mod tests {
         );
         assert!(!is_unbounded(|t| 300.0 + 10.0 * t), "growth within the noise should not count as unbounded");
         assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
+    }
+
+    #[test]
+    fn final_growth_shows_a_slowed_rise_but_neither_the_warm_up_nor_training_jobs() {
+        let growth = |mib_at_minute: fn(f64) -> f64| {
+            let seconds = (0..=180_u32).map(|sample| f64::from(sample) * 10.0);
+            let curve: TimeSeries = seconds.map(|at_s| (at_s, mib_at_minute(at_s / 60.0))).collect();
+            final_growth_per_minute(&curve, 240.0).unwrap()
+        };
+        assert_eq!(growth(|minute| 9.0 * minute.min(15.0) + 6.0 * minute), 6.0);
+        assert_eq!(growth(|minute| 15.0 * minute.min(20.0)), 0.0);
+        assert_eq!(growth(|minute| if minute % 4.0 < 1.0 { 550.0 } else { 400.0 }), 0.0);
+        assert_eq!(final_growth_per_minute(&vec![(0.0, 1.0)], 240.0), None);
     }
 
     #[test]

@@ -143,33 +143,59 @@ impl PostingLists {
     #[must_use]
     pub fn score_history(&self, history: SourceItems<'_>) -> SparseScores {
         let liked: Vec<(u64, f32)> = distinct(history.liked).into_iter().map(|source| (source, 1.0)).collect();
-        self.score_weighted_history(&liked, history.disliked)
+        let mut scores = self.score_weighted_sources(&liked);
+        self.subtract_dislikes(&mut scores, history.disliked);
+        scores
     }
 
-    /// Scores the targets of the `liked` (fingerprint, factor) pairs, and lowers those of the `disliked` fingerprints.
-    #[must_use]
-    pub fn score_weighted_history(&self, liked: &[(u64, f32)], disliked: &[u64]) -> SparseScores {
-        let mut scores = self.score_weighted_sources(liked);
+    /// Lowers the scores of the targets of the `disliked` fingerprints.
+    pub fn subtract_dislikes(&self, scores: &mut SparseScores, disliked: &[u64]) {
         for source in distinct(disliked) {
             for (target, weight) in self.postings_for(source).iter() {
                 scores.subtract_down_to_zero(*target, DISLIKE_WEIGHT * weight);
             }
         }
-        scores
     }
 
     /// Scores the targets of (fingerprint, factor) pairs, whose weighted edges are added in the given order. A pair
     /// whose factor is not positive is ignored.
     #[must_use]
     pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> SparseScores {
+        let [scores] = self.score_each([sources]);
+        scores
+    }
+
+    /// Returns [`Self::score_weighted_sources`] for each of several queries, and reads a list that they share only once.
+    #[must_use]
+    pub fn score_each<const N: usize>(&self, queries: [&[(u64, f32)]; N]) -> [SparseScores; N] {
+        let weighted = queries.into_iter().flatten().filter(|(_, factor)| *factor > 0.0);
+        let mut sources: Vec<u64> = weighted.map(|(source, _)| *source).collect();
+        sources.sort_unstable();
+        sources.dedup();
+        let lists = self.read_lists(&sources);
+        queries.map(|query| {
+            let mut weighted_lists = Vec::with_capacity(query.len());
+            for (source, factor) in query.iter().filter(|(_, factor)| *factor > 0.0) {
+                weighted_lists.push((&lists[sources.partition_point(|other| other < source)], *factor));
+            }
+            let posting_count = weighted_lists.iter().map(|(postings, _)| postings.len()).sum();
+            let mut scores = SparseScores::new(posting_count, self.target_count);
+            for (postings, factor) in weighted_lists {
+                scores.add_all(postings, factor);
+            }
+            scores
+        })
+    }
+
+    /// Returns the postings of each source.
+    fn read_lists(&self, sources: &[u64]) -> Vec<Cow<'_, [(u32, f32)]>> {
         // Reading a list takes three dependent accesses to memory. Each is started for all sources before the next, so
         // that the waits overlap.
-        let weighted = sources.iter().filter(|(_, factor)| *factor > 0.0);
         if self.external.is_none() {
-            for (source, _) in weighted.clone() {
+            for source in sources {
                 prefetch(&self.buckets[self.bucket(*source)]);
             }
-            for (source, _) in weighted.clone() {
+            for source in sources {
                 let bucket_start = self.buckets[self.bucket(*source)] as usize;
                 prefetch(&self.starts[bucket_start]);
                 if let Some(first_source) = self.sources.get(bucket_start) {
@@ -177,17 +203,11 @@ impl PostingLists {
                 }
             }
         }
-        let lists: Vec<_> = weighted.map(|(source, factor)| (self.postings_for(*source), *factor)).collect();
-        for (postings, _) in &lists {
+        let lists: Vec<_> = sources.iter().map(|source| self.postings_for(*source)).collect();
+        for postings in &lists {
             prefetch(&postings[..]);
         }
-
-        let posting_count = lists.iter().map(|(postings, _)| postings.len()).sum();
-        let mut scores = SparseScores::new(posting_count, self.target_count);
-        for (postings, factor) in lists {
-            scores.add_all(&postings, factor);
-        }
-        scores
+        lists
     }
 
     /// Returns the weight of each of `sources` for `target`, or 0 where there is no edge.

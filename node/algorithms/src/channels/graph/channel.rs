@@ -85,14 +85,11 @@ struct GraphIndex(PostingLists);
 impl ChannelIndex for GraphIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
         let sources = query.history.sources();
-        let history = if query.history_weights.is_empty() {
-            self.0.score_history(sources)
-        } else {
-            let liked: Vec<(u64, f32)> =
-                sources.liked.iter().copied().zip(query.history_weights.iter().copied()).collect();
-            self.0.score_weighted_history(&liked, sources.disliked)
-        };
-        Box::new(GraphSearch { history, recent: self.0.score_weighted_sources(&query.recent[SHORT_TERM]) })
+        let weights = query.history_weights.iter().copied().chain(std::iter::repeat(1.0));
+        let liked: Vec<(u64, f32)> = sources.liked.iter().copied().zip(weights).collect();
+        let [mut history, recent] = self.0.score_each([&liked, &query.recent[SHORT_TERM]]);
+        self.0.subtract_dislikes(&mut history, sources.disliked);
+        Box::new(GraphSearch { history, recent })
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {

@@ -80,7 +80,7 @@ struct TransitionsIndex(PostingLists);
 
 impl ChannelIndex for TransitionsIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(TransitionsSearch(query.recent.each_ref().map(|likes| self.0.score_weighted_sources(likes))))
+        Box::new(TransitionsSearch(self.0.score_each(query.recent.each_ref().map(Vec::as_slice))))
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {

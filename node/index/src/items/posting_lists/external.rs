@@ -90,6 +90,8 @@ impl PostingLists {
 mod tests {
     use super::*;
     use crate::NeighbourEdge;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn fingerprint(number: u32) -> u64 {
         u64::from(number * number).wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -120,5 +122,22 @@ mod tests {
             assert_eq!(spilled.postings_for(source), resident.postings_for(source));
         }
         assert_eq!(spilled.score_weighted_sources(&[(fingerprint(3), 2.0)]).get(1), 8.0);
+    }
+
+    #[test]
+    fn queries_that_share_a_source_read_its_list_once() {
+        let mut lists = PostingLists::new(vec![NeighbourEdge { source: 7, target: 0, weight: 1.0 }]);
+        let read_count = Arc::new(AtomicUsize::new(0));
+        let counter = read_count.clone();
+        lists.spill(|_, chunks| {
+            let bytes: Vec<u8> = chunks.flatten().collect();
+            Some(Box::new(move |buffer, _| {
+                counter.fetch_add(1, Ordering::Relaxed);
+                buffer.copy_from_slice(&bytes);
+                Ok(())
+            }))
+        });
+        assert_eq!(lists.score_each([&[(7, 2.0)], &[(7, 3.0)]]).map(|scores| scores.get(0)), [2.0, 3.0]);
+        assert_eq!(read_count.load(Ordering::Relaxed), 1);
     }
 }

@@ -285,6 +285,11 @@ impl RaftGroup {
         self.inner.status.borrow().is_leader()
     }
 
+    /// Returns true if this replica's own log makes it a voter. It is cheaper than [`RaftGroup::status`].
+    pub fn is_voter(&self) -> bool {
+        self.inner.status.borrow().voters.contains(&self.replica_id())
+    }
+
     /// Returns the applied index, or 0 if nothing has been applied. It is cheaper than [`RaftGroup::status`].
     pub fn applied_index(&self) -> u64 {
         self.inner.status.borrow().applied_index.unwrap_or(0)

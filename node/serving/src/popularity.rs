@@ -50,7 +50,7 @@ const MAX_WINDOW_RANKING_ITEMS: usize = if cfg!(test) { 8 } else { 50_000 };
 #[derive(Debug, Default)]
 pub struct PopularityIndex {
     /// A hash map, because every count looks up its item, and a tree of a million items has a cache miss at each level.
-    items: HashMap<PrefixedItemId, PopularityEntry>,
+    items: HashMap<PrefixedItemId, PopularityEntry, foldhash::fast::RandomState>,
     /// The keys of `items` in id order, which is the order of the items without a score.
     ids: BTreeSet<PrefixedItemId>,
     /// The visible items with a score other than 0, best first.

@@ -169,15 +169,17 @@ impl LocalReplica {
 
     /// Returns true if this replica's own log makes it a voter.
     pub(crate) fn is_voter(&self) -> bool {
-        self.group.status().voters.contains(&self.replica_id.0)
+        self.group.is_voter()
     }
 
     /// Returns true for an item replica that does not vote, and has not yet received its log and its popularity counts
     /// since it was opened. The voters respond in its place.
     pub(crate) fn is_being_filled(&self) -> bool {
         let ReplicaState::Items(items) = &self.state else { return false };
-        let has_caught_up = self.group.staleness_ms().is_some() && items.serving.has_popularity_counts();
-        !has_caught_up && !self.is_voter()
+        if self.is_voter() {
+            return false;
+        }
+        self.group.staleness_ms().is_none() || !items.serving.has_popularity_counts()
     }
 
     /// Returns the nodes that may be serving this shard's items: the group's members and those recently removed.

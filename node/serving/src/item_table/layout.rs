@@ -4,9 +4,9 @@
 //! and only a source may change the table or be searched.
 
 use crate::slot_set::SlotSet;
-use docent_placement::initial::{VIRTUAL_WORKERS, SLOTS_PER_VIRTUAL_WORKER};
+use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
 use docent_shard::split::SplitRecord;
-use docent_types::{SlotRange, };
+use docent_types::SlotRange;
 
 /// Identifies a shard for as long as it is a source without interruption. The default identifies none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

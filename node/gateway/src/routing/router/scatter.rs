@@ -259,16 +259,26 @@ impl ScatterState<'_> {
         true
     }
 
+    /// Chooses a node for each of `shards` that still has an untried replica.
+    fn plan_calls(&self, shards: Vec<ShardId>) -> BTreeMap<NodeId, Vec<ShardId>> {
+        let local_node = self.router.local_node_id;
+        let is_served_locally = |shard: &ShardId| {
+            let placement = self.view.collection.hosted_shard(*shard);
+            let mut replicas =
+                placement.iter().flat_map(|placement| placement.replicas.iter().chain(&placement.serving_replicas));
+            replicas.any(|replica| replica.node == local_node) && self.read.is_preferred(*shard, local_node)
+        };
+        // Most reads stay on this node, and ranking all replicas of many shards would cost more than some of them do.
+        if self.calls.is_empty() && !shards.is_empty() && shards.iter().all(is_served_locally) {
+            return BTreeMap::from([(local_node, shards)]);
+        }
+        let candidates = shards.into_iter().map(|shard| (shard, self.candidate_replicas(shard))).collect();
+        plan::assign_shards_to_nodes(&candidates, local_node, &self.router.peer_health.in_flight_counts(), self.salt)
+    }
+
     /// Sends calls for those of `shards` that still have an untried replica.
     fn send_calls(&mut self, shards: Vec<ShardId>) {
-        let candidates: BTreeMap<ShardId, Vec<NodeId>> =
-            shards.into_iter().map(|shard| (shard, self.candidate_replicas(shard))).collect();
-        for (node, shards) in plan::assign_shards_to_nodes(
-            &candidates,
-            self.router.local_node_id,
-            &self.router.peer_health.in_flight_counts(),
-            self.salt,
-        ) {
+        for (node, shards) in self.plan_calls(shards) {
             let request = self.read.build_request(&shards);
             let body = request.encode();
             let call = self.calls.len();

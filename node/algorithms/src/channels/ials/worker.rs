@@ -124,8 +124,8 @@ trait HalfPassInput {
     fn adjacency(&self) -> &AdjacencyMatrix;
 }
 
-/// All of a worker's rows of one side, with each virtual worker's range of them.
-trait WorkerRows: HalfPassInput {
+/// The positives of all of a worker's users, or of all its items, with each virtual worker's range of rows.
+trait PositivesByVirtualWorker: HalfPassInput {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)];
 
     /// Returns the rows of a virtual worker, or `None` if it is not on this worker.
@@ -140,7 +140,7 @@ impl HalfPassInput for WorkerUsers {
     }
 }
 
-impl WorkerRows for WorkerUsers {
+impl PositivesByVirtualWorker for WorkerUsers {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)] {
         &self.side.virtual_workers
     }
@@ -152,7 +152,7 @@ impl HalfPassInput for ItemSide {
     }
 }
 
-impl WorkerRows for ItemSide {
+impl PositivesByVirtualWorker for ItemSide {
     fn virtual_workers(&self) -> &[(u16, Range<usize>)] {
         &self.virtual_workers
     }
@@ -516,7 +516,7 @@ impl IalsWorker {
     }
 
     /// Returns this worker's new rows of `side` with the partial sums of their Gramian and loss.
-    async fn sum_rows<T: WorkerRows + Send + Sync + 'static>(
+    async fn sum_rows<T: PositivesByVirtualWorker + Send + Sync + 'static>(
         &self,
         data: Arc<T>,
         side: MatrixSide,
@@ -580,7 +580,7 @@ fn partial_sums(
     kernel: TrainingKernel,
     threads: usize,
     dim: usize,
-    input: &impl WorkerRows,
+    input: &impl PositivesByVirtualWorker,
     rows: &[f32],
     popularity_exponent: f32,
     objectives: &[RowObjective],

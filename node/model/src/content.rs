@@ -25,6 +25,7 @@ use crate::arithmetic::{add_scaled, dot, inverse_norm, ln, power, with_norm};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 /// The vocabulary keeps this many terms, or as many as there are items if that is more.
 const MIN_TERM_LIMIT: usize = 1 << 18;
@@ -151,6 +152,40 @@ pub struct Vocabulary {
     /// `None` in a model of 0.1.0. The layout of this struct is released, so the caller stores the extension separately.
     #[serde(skip)]
     pub extension: Option<VocabularyExtension>,
+    #[serde(skip)]
+    buckets: TermBuckets,
+}
+
+/// The position in a vocabulary's terms at which each range of hashes starts, and then the end of the last. Every node
+/// looks up every term of its items for each version, and a search of all terms would miss the cache many times.
+#[derive(Clone, Debug, Default)]
+struct TermBuckets(OnceLock<Vec<u32>>);
+
+impl TermBuckets {
+    /// Returns the few positions at which `hash` can be. The hashes of `terms` must not change after the first call.
+    fn positions(&self, terms: &[(u64, u32, f32)], hash: u64) -> Range<usize> {
+        let bits = terms.len().max(2).ilog2();
+        let bucket_of = |hash: u64| (hash >> (u64::BITS - bits)) as usize;
+        let starts = self.0.get_or_init(|| {
+            let mut starts = vec![0u32; (1 << bits) + 1];
+            for (hash, ..) in terms {
+                starts[bucket_of(*hash) + 1] += 1;
+            }
+            for bucket in 1..starts.len() {
+                starts[bucket] += starts[bucket - 1];
+            }
+            starts
+        });
+        let bucket = bucket_of(hash);
+        starts[bucket] as usize..starts[bucket + 1] as usize
+    }
+}
+
+/// The buckets follow from the terms, so vocabularies are equal whether or not they have computed theirs yet.
+impl PartialEq for TermBuckets {
+    fn eq(&self, _: &TermBuckets) -> bool {
+        true
+    }
 }
 
 /// An item's TF-IDF weights before normalization.
@@ -281,7 +316,8 @@ impl Vocabulary {
 
     /// Returns a term's number and inverse document frequency.
     fn look_up(&self, hash: u64) -> Option<(u32, f32)> {
-        let (_, number, idf) = self.terms[self.terms.binary_search_by_key(&hash, |(hash, ..)| *hash).ok()?];
+        let bucket = &self.terms[self.buckets.positions(&self.terms, hash)];
+        let (_, number, idf) = bucket[bucket.binary_search_by_key(&hash, |(hash, ..)| *hash).ok()?];
         Some((number, idf))
     }
 
@@ -314,7 +350,7 @@ impl Vocabulary {
     }
 
     fn tf_idf(&self, terms: &TermFrequencies) -> ItemWeights {
-        let mut known = SparseVector::new();
+        let mut known = SparseVector::with_capacity(terms.len());
         let mut unknown = SparseVector::new();
         for &(hash, frequency) in terms {
             if let Some((number, idf)) = self.look_up(hash) {
@@ -540,5 +576,18 @@ mod tests {
             "a term that only one item has should not be in the vocabulary"
         );
         assert!(vocabulary.is_valid(2) && fit(&[], u32::MAX).is_valid(2));
+    }
+
+    #[test]
+    fn terms_are_found_in_every_range_of_hashes() {
+        for count in [0u64, 1, 2, 3, 100] {
+            let terms: TermFrequencies = (0..count).map(|index| (u64::MAX - u64::MAX / count * index, 1.0)).collect();
+            let vocabulary = fit(&[terms.clone(), terms.clone()], u32::MAX);
+            assert!(!vocabulary.contains(0));
+            for (hash, _) in terms {
+                assert!(vocabulary.contains(hash));
+                assert!(!vocabulary.contains(hash - 1));
+            }
+        }
     }
 }

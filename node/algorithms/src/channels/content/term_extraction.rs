@@ -32,14 +32,15 @@ const NUMBER_WEIGHT: f32 = 0.06;
 
 /// Returns the hash of a word or a label of some `kind`.
 fn whole_term(kind: &str, text: &str, analysis: TextAnalysis) -> u64 {
+    let kind = fingerprint(kind);
     match analysis {
-        TextAnalysis::FirstRelease => term_hash(kind, text),
-        TextAnalysis::Subwords => term_hash(kind, &fold(text)) & !FRAGMENT_BIT,
+        TextAnalysis::FirstRelease => term_hash(kind, fingerprint(text)),
+        TextAnalysis::Subwords => term_hash(kind, fingerprint(&fold(text))) & !FRAGMENT_BIT,
     }
 }
 
-fn term_hash(kind: &str, text: &str) -> u64 {
-    fingerprint(kind).rotate_left(1) ^ fingerprint(text)
+fn term_hash(kind_fingerprint: u64, text_fingerprint: u64) -> u64 {
+    kind_fingerprint.rotate_left(1) ^ text_fingerprint
 }
 
 /// Returns the term of the item's own id as a tag, which relates it to the items whose tags refer to it.
@@ -72,9 +73,10 @@ impl TermBag {
     }
 
     fn add_fragments(&mut self, word: &str) {
+        let kind = fingerprint("#fragment");
         let fragments = fragments(word);
         for fragment in fragments.iter().take(MAX_FRAGMENTS_PER_ITEM - self.fragment_count) {
-            self.add(term_hash("#fragment", fragment) | FRAGMENT_BIT, FRAGMENTS_WEIGHT / fragments.len() as f32);
+            self.add(term_hash(kind, *fragment) | FRAGMENT_BIT, FRAGMENTS_WEIGHT / fragments.len() as f32);
             self.fragment_count += 1;
         }
     }

@@ -4,6 +4,7 @@
 //! decompounder without knowing the language (McNamee and Mayfield, *Character n-gram tokenization for European
 //! language text retrieval*, 2004). Models store hashes of the results, so a change needs a new [`TextAnalysis`].
 
+use docent_placement::hash::fingerprint;
 use std::ops::RangeInclusive;
 
 const FRAGMENT_CHARS: usize = 4;
@@ -19,13 +20,17 @@ pub(crate) enum TextAnalysis {
     Subwords,
 }
 
-/// Returns the 4-grams of a word with a space at each end. A code with digits has none.
-pub(super) fn fragments(word: &str) -> Vec<String> {
+/// Returns the fingerprints of the 4-grams of a word with a space at each end. A code with digits has none.
+pub(super) fn fragments(word: &str) -> Vec<u64> {
     if !FRAGMENTED_WORD_CHARS.contains(&word.chars().count()) || word.chars().any(char::is_numeric) {
         return Vec::new();
     }
-    let padded: Vec<char> = [' '].into_iter().chain(word.chars()).chain([' ']).collect();
-    padded.windows(FRAGMENT_CHARS).map(|window| window.iter().collect()).collect()
+    let padded: String = [" ", word, " "].concat();
+    let starts = padded.char_indices().map(|(start, _)| start);
+    let ends = starts.clone().skip(FRAGMENT_CHARS).chain([padded.len()]);
+    let mut fingerprints = Vec::with_capacity(word.len());
+    fingerprints.extend(starts.zip(ends).map(|(start, end)| fingerprint(&padded[start..end])));
+    fingerprints
 }
 
 #[cfg(test)]
@@ -42,5 +47,11 @@ mod tests {
             assert!(fragments(&fold(a)).iter().any(|fragment| others.contains(fragment)), "{a} and {b}");
         }
         assert!(fragments("sku12345").is_empty());
+    }
+
+    #[test]
+    fn fragments_have_four_characters_of_any_width() {
+        assert_eq!(fragments("tea"), [" tea", "tea "].map(fingerprint));
+        assert_eq!(fragments("стол"), [" сто", "стол", "тол "].map(fingerprint));
     }
 }

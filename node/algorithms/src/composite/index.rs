@@ -139,12 +139,14 @@ impl CompositeIndex {
     ) -> Result<CompositeIndex> {
         let is_in_training = replayed_fresh_items.is_some();
         let mut vector_parts = Vec::with_capacity(parts.len());
-        for part in &parts {
+        // The parts of a large model take much of a node's memory, so each piece is freed after its last use.
+        for part in &mut parts {
             let vector_part = VectorPart::decode(part.channels.require(VectorChannel.name())?)?;
             if vector_part.items.len() != part.activity.len() {
                 return Err(PartFormatError::Corrupt("its channels have different items").into());
             }
             vector_parts.push(vector_part);
+            part.channels.release(VectorChannel.name());
         }
 
         // Without spare room, the first untrained item would double the table.
@@ -165,6 +167,9 @@ impl CompositeIndex {
         let head_size = model.search_limits.vector_head_size();
         let vectors =
             Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, &items, head_size)?);
+        for vector_part in &mut vector_parts {
+            vector_part.vectors = Vec::new();
+        }
         let imported = match &model.imported {
             Some(imported) => Some(imported.build_retriever(&parts, shard, is_in_training)?),
             None => None,
@@ -200,6 +205,9 @@ impl CompositeIndex {
                 scratch: shard.scratch,
             };
             channels.push(channel.build_index(&input)?);
+            for part in &mut parts {
+                part.channels.release(channel.name());
+            }
         }
         drop(parts);
         drop(vector_parts);

@@ -162,7 +162,9 @@ impl ServingModel for CompositeModel {
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         let mut decoded = Vec::with_capacity(parts.len());
         for PartBytes { name, bytes } in parts {
-            decoded.push(CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?);
+            let mut part = CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?;
+            part.channels.unshare();
+            decoded.push(part);
         }
         Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, None)?))
     }

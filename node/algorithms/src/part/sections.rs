@@ -41,6 +41,20 @@ impl ChannelSections {
         }
     }
 
+    /// Copies each section out of the buffer that they share, so that each can be freed without the others.
+    pub(crate) fn unshare(&mut self) {
+        for section in &mut self.0 {
+            section.bytes = Bytes::copy_from_slice(&section.bytes);
+        }
+    }
+
+    /// Empties a channel's section, if there is one.
+    pub(crate) fn release(&mut self, channel: &str) {
+        if let Some(section) = self.0.iter_mut().find(|section| section.name == channel) {
+            section.bytes = Bytes::new();
+        }
+    }
+
     /// Replaces the sections that `newer` has too. It adds no channel.
     pub(crate) fn update(&mut self, newer: &ChannelSections) {
         for section in &mut self.0 {
@@ -58,5 +72,23 @@ impl ChannelSections {
     /// Iterates over the channels' names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.iter().map(|(name, _)| name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unshared_sections_are_freed_one_at_a_time() {
+        let buffer = Bytes::from(vec![1u8, 2]);
+        let mut sections = ChannelSections::default();
+        sections.insert("first", buffer.slice(..1));
+        sections.insert("second", buffer.slice(1..));
+        sections.unshare();
+        assert!(buffer.is_unique());
+        sections.release("first");
+        assert_eq!(sections.non_empty("first"), None);
+        assert_eq!(sections.non_empty("second"), Some(&buffer[1..]));
     }
 }

@@ -86,14 +86,19 @@ fn draw_chart(file: &Path, curves: &[(&str, CapacityCurve)]) -> Result<()> {
 
         let mut builder = ChartBuilder::on(panel);
         builder.margin(12).x_label_area_size(40).y_label_area_size(72);
-        let mut chart = builder.build_cartesian_2d(0_u32..max_nodes + 1, 0.0_f64..top)?;
+        let mut chart = builder.build_cartesian_2d(0.0..f64::from(max_nodes + 1), 0.0_f64..top)?;
         let whole_number = |value: &f64| format!("{value:.0}");
         let mut mesh = chart.configure_mesh();
-        mesh.disable_x_mesh().max_light_lines(0).x_labels(16).y_labels(6).label_style(("sans-serif", 15));
-        mesh.x_desc("nodes").y_desc(*label).y_label_formatter(&whole_number).draw()?;
-        let proportional = [curve[0], (max_nodes, proportional_capacity)];
+        mesh.disable_x_mesh()
+            .max_light_lines(0)
+            .x_labels(max_nodes.min(12) as usize + 2)
+            .y_labels(6)
+            .label_style(("sans-serif", 15));
+        mesh.x_desc("nodes").y_desc(*label).x_label_formatter(&whole_number).y_label_formatter(&whole_number).draw()?;
+        let proportional = [(f64::from(min_nodes), base_capacity), (f64::from(max_nodes), proportional_capacity)];
+        let measured = curve.iter().map(|(nodes, capacity)| (f64::from(*nodes), *capacity));
         chart.draw_series(LineSeries::new(proportional, PROPORTIONAL_COLOR.stroke_width(1)))?;
-        chart.draw_series(LineSeries::new(curve.iter().copied(), MEASURED_COLOR.stroke_width(2)).point_size(3))?;
+        chart.draw_series(LineSeries::new(measured, MEASURED_COLOR.stroke_width(2)).point_size(3))?;
     }
     Ok(area.present()?)
 }

@@ -146,7 +146,7 @@ test-clients: typescript-examples
 .PHONY: test-web test-console test-console-code test-typescript
 test-web: test-console test-typescript test-console-code ## A part of `make test`: the TypeScript client, and the console in Chromium
 
-test-console: node/console/e2e/$(NPM_PACKAGES) test-binary
+test-console: node/console/e2e/$(NPM_PACKAGES) typescript-examples test-binary
 	(cd node/console/e2e && npm test)
 
 test-typescript: typescript-examples test-binary

@@ -18,8 +18,10 @@ use crate::log_store::estimated_entry_bytes;
 use crate::type_config::{EntryPayload, LogId};
 use crate::wire::AppendRequest;
 
-/// Messages wait only after a window with this many entries. With fewer, there is little to merge.
+/// Messages wait only after a window that ends with this many recent entries. With fewer, there is little to merge.
 const MIN_BUSY_ENTRIES: usize = 4;
+/// The most recent entries that outlast a window, so that a group is quiet again ten windows after any burst.
+const MAX_RECENT_ENTRIES: usize = 12;
 /// This many entries are flushed early, so that a standby still counts as caught up for a leadership transfer.
 const MAX_UNFLUSHED_ENTRIES: usize = 48;
 /// Entries of this total size are flushed early. They cost much more than their message does.
@@ -53,7 +55,7 @@ impl AppendPacing {
             requests,
             has_ended: false,
             window_end: self.window_end(Instant::now()),
-            window_entry_count: 0,
+            recent_entry_count: 0,
             is_busy: false,
             unflushed: UnflushedEntries::default(),
         };
@@ -86,7 +88,9 @@ struct AppendPacer {
     requests: BoxStream<'static, AppendRequest>,
     has_ended: bool,
     window_end: Instant,
-    window_entry_count: usize,
+    /// A leaky bucket that loses one entry in each window. A group thus stays busy while it averages more than that,
+    /// although entries arrive at random and some windows have none.
+    recent_entry_count: usize,
     is_busy: bool,
     unflushed: UnflushedEntries,
 }
@@ -146,7 +150,7 @@ impl AppendPacer {
     }
 
     fn count_entries(&mut self, request: &AppendRequest) {
-        self.window_entry_count += request.entries.len();
+        self.recent_entry_count += request.entries.len();
         self.unflushed.count += request.entries.len();
         for entry in &request.entries {
             self.unflushed.bytes += estimated_entry_bytes(entry);
@@ -159,9 +163,10 @@ impl AppendPacer {
         if now < self.window_end {
             return false;
         }
-        let has_skipped_window = now >= self.window_end + self.pacing.window;
-        self.is_busy = self.window_entry_count >= MIN_BUSY_ENTRIES && !has_skipped_window;
-        self.window_entry_count = 0;
+        let skipped_window_count = ((now - self.window_end).as_nanos() / self.pacing.window.as_nanos()) as usize;
+        let entry_count = self.recent_entry_count.min(MAX_RECENT_ENTRIES).saturating_sub(skipped_window_count);
+        self.is_busy = entry_count >= MIN_BUSY_ENTRIES;
+        self.recent_entry_count = entry_count.saturating_sub(1);
         self.window_end = self.pacing.window_end(now);
         true
     }
@@ -265,9 +270,20 @@ mod tests {
         }
         assert_eq!(link.sent(), Some((10..20, Some(18))));
 
-        advance(2 * WINDOW).await;
+        advance(10 * WINDOW).await;
         assert_eq!(link.offer(request(20..21, 19)), Some((20..21, Some(19))));
         assert_eq!(link.offer(request(21..21, 20)), Some((21..21, Some(20))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_stays_busy_with_two_entries_in_a_window() {
+        let mut link = PacedLink::busy(vec![TARGET]).await;
+        for index in (10..50).step_by(2) {
+            assert_eq!(link.offer(request(index..index + 1, index)), None);
+            assert_eq!(link.offer(request(index + 1..index + 2, index + 1)), None);
+            advance(WINDOW).await;
+            assert_eq!(link.sent(), Some((index..index + 2, Some(index + 1))));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,6 +15,8 @@ const EVENTS_PER_REQUEST: usize = 1_000;
 /// The time that live counts get to follow a day's events in a night without training.
 const PAUSE_WITHOUT_TRAINING: Duration = Duration::from_secs(20);
 const PAUSE_AFTER_TRAINING: Duration = Duration::from_secs(1);
+/// The time within which a node stores the day's last lists, from which the job should learn too.
+const PAUSE_BEFORE_TRAINING: Duration = Duration::from_secs(1);
 const CONFINED_SCENARIO: &str = "confined";
 const CONFINED_ITEM_COUNT: usize = 30;
 
@@ -154,6 +156,7 @@ impl FeedPolicy for DocentPolicy<'_> {
             return Ok(());
         }
         if next_day < DAYS && (next_day - EDITOR_DAYS).is_multiple_of(self.args.closed_loop.nights as usize) {
+            std::thread::sleep(PAUSE_BEFORE_TRAINING);
             let job = self.train()?;
             self.jobs.push(job);
             std::thread::sleep(PAUSE_AFTER_TRAINING);

@@ -6,6 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The most items in one collection's lists that are queued or being written: about 30 MB with the longest ids.
 const MAX_QUEUED_ITEMS: usize = 100_000;
@@ -13,8 +14,12 @@ const MAX_QUEUED_ITEMS: usize = 100_000;
 const MAX_QUEUED_ITEMS_PER_NODE: usize = 2 * MAX_QUEUED_ITEMS;
 /// The limit for one shard, so that a shard without a leader cannot fill the whole queue.
 const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
-/// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
+/// How long to wait for a batch to fill.
 pub(super) const LINGER: Duration = Duration::from_millis(100);
+/// The longest wait for the batches of many shards. It bounds the lists that a node loses when it stops.
+const MAX_LINGER: Duration = Duration::from_secs(1);
+/// With this many items, batches wait only for [`LINGER`], so that waiting takes little of the queue's capacity.
+const MAX_LINGERING_ITEMS: usize = MAX_QUEUED_ITEMS_PER_SHARD / 10;
 
 /// The largest stored context takes about as much memory as this many items.
 const ITEMS_PER_CONTEXT: usize = 10;
@@ -42,6 +47,15 @@ struct OutboxState {
 }
 
 impl OutboxState {
+    /// Returns how long the queued batches should wait in all. Each becomes a log entry, which costs far more than a
+    /// list in it does. With a fixed wait, the same lists would make more entries the more shards there are.
+    fn linger(&self) -> Duration {
+        if self.item_counts.values().sum::<usize>() >= MAX_LINGERING_ITEMS {
+            return LINGER;
+        }
+        (LINGER * self.queued.len() as u32).min(MAX_LINGER)
+    }
+
     /// Returns the used and the maximum number of items for each limit that applies to a shard.
     fn usage_of_limits(&self, shard: ShardId) -> [(usize, usize); 3] {
         let of_collection = self.item_counts.iter().filter(|(other, _)| other.collection == shard.collection);
@@ -79,7 +93,10 @@ impl RecommendationOutbox {
 
     pub(crate) async fn take_batches(&self) -> BTreeMap<ShardId, RecommendationBatch> {
         self.not_empty.notified().await;
-        tokio::time::sleep(LINGER).await; // Lets the batches fill.
+        let started_at = Instant::now();
+        while started_at.elapsed() < self.lock().linger() {
+            tokio::time::sleep(LINGER).await; // Lets the batches fill.
+        }
         std::mem::take(&mut self.lock().queued)
     }
 
@@ -97,10 +114,9 @@ mod tests {
     use docent_types::recommendation_store::Impression;
     use docent_types::{CollectionId, ItemId, Keyspace};
 
-    #[tokio::test]
-    async fn the_outbox_is_bounded_in_total_and_per_shard_until_batches_are_written() {
+    fn list_of_100_items() -> StoredRecommendation {
         let items = vec![Impression { item_id: ItemId::new("i").unwrap(), position: 1, probability: None }; 100];
-        let answer = StoredRecommendation {
+        StoredRecommendation {
             recommendation_id: "r".into(),
             timestamp_ms: 0,
             version: 1,
@@ -109,7 +125,37 @@ mod tests {
             is_shown: true,
             prediction: None,
             context: Default::default(),
+        }
+    }
+
+    /// Serves a list in each `interval` of paused time, to each shard in turn. Returns the number that are taken first.
+    async fn count_lists_taken_together(shard_count: usize, interval: Duration) -> usize {
+        let outbox = RecommendationOutbox::default();
+        let serve = async {
+            for index in (0..).take(shard_count).cycle() {
+                let shard = ShardId::in_default_collection(Keyspace::Users, index);
+                assert!(outbox.push(shard, UserId::new("u").unwrap(), list_of_100_items()));
+                tokio::time::sleep(interval).await; // Between two requests.
+            }
         };
+        tokio::select! {
+            batches = outbox.take_batches() => batches.values().map(Vec::len).sum(),
+            () = serve => unreachable!("lists are served forever"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lists_for_more_shards_wait_longer_unless_they_are_many() {
+        let interval = Duration::from_millis(70);
+        assert_eq!(count_lists_taken_together(1, interval).await, 2);
+        assert_eq!(count_lists_taken_together(8, interval).await, 12);
+        assert_eq!(count_lists_taken_together(64, interval).await, 15);
+        assert!(count_lists_taken_together(64, Duration::from_millis(2)).await < 60);
+    }
+
+    #[tokio::test]
+    async fn the_outbox_is_bounded_in_total_and_per_shard_until_batches_are_written() {
+        let answer = list_of_100_items();
         let outbox = RecommendationOutbox::default();
         let to = |index| ShardId::in_default_collection(Keyspace::Users, index);
         let push = |shard| outbox.push(to(shard), UserId::new("u").unwrap(), answer.clone());

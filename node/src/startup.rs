@@ -484,6 +484,7 @@ impl NodeDependencies {
             self.recent_alerts.clone(),
         );
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
+        gateway.set_local_items(&shared.replicas);
 
         // The internal port.
         let user_queries = self.build_user_query_service(&shared);

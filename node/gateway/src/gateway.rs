@@ -23,7 +23,7 @@ use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
 use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, SampledWrite};
 use crate::state::held_lists::HeldLists;
-use crate::state::known_items::KnownItems;
+use crate::state::known_items::{KnownItems, LocalItems};
 use crate::state::list_references::ListReferenceQueue;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
@@ -51,7 +51,7 @@ use parking_lot::Mutex;
 use pool::{AdmissionPool, CallerClass};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -125,6 +125,8 @@ struct GatewayInner {
     data_key: DataKey,
     /// The cache that the collections share.
     known_items: KnownItems,
+    /// It is weak, so that a handle which outlives its node does not keep the node's store open.
+    local_items: OnceLock<Weak<dyn LocalItems>>,
     public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
     list_references: ListReferenceQueue,
@@ -188,6 +190,7 @@ impl Gateway {
             id_generator: IdGenerator::new(&*clock),
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
+            local_items: OnceLock::new(),
             public_items: Mutex::default(),
             recommendation_outbox: RecommendationOutbox::default(),
             list_references: ListReferenceQueue::default(),
@@ -265,6 +268,16 @@ impl Gateway {
 
     pub fn known_items(&self) -> &KnownItems {
         &self.context.known_items
+    }
+
+    /// Connects the gateway to its node's item replicas. Only the first call has an effect.
+    pub fn set_local_items(&self, items: &Arc<impl LocalItems + 'static>) {
+        let items: Arc<dyn LocalItems> = items.clone();
+        self.inner.local_items.get_or_init(|| Arc::downgrade(&items));
+    }
+
+    pub(crate) fn local_items(&self) -> Option<Arc<dyn LocalItems>> {
+        self.inner.local_items.get()?.upgrade()
     }
 
     pub(crate) fn public_items(&self) -> &Mutex<PublicItems> {

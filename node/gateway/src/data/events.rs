@@ -22,6 +22,7 @@ use crate::routing::router::RetryPolicy;
 use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::WrittenProposal;
 use crate::state::freshness::SampledWrite;
+use crate::state::known_items::LocalItems;
 use docent_api::operations::Operation;
 use docent_proto::convert::absent_if_empty;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -425,7 +426,8 @@ impl<'a> EventIngester<'a> {
             self.gateway.record_undeclared_type(event_type);
         }
 
-        if let Some(import) = valid_events.first().and_then(|(_, event)| event.import) {
+        let import = valid_events.first().and_then(|(_, event)| event.import);
+        if let Some(import) = import {
             self.gateway.known_items().clear_for_new_import(import);
         }
         let unknown_items = self.find_new_items(&valid_events);
@@ -434,7 +436,7 @@ impl<'a> EventIngester<'a> {
             // must be written first, or counting these events would recreate it as a stub.
             let item_ids = unknown_items.values().cloned().collect();
             let create_tombstones = |item_ids| ItemCommand::CreateTombstones { item_ids };
-            self.register_items(item_ids, deadline, create_tombstones).await?;
+            self.register_items(item_ids, None, deadline, create_tombstones).await?;
         }
 
         let freshness_sample = valid_events.last().map(|(batch_index, event)| (*batch_index, event.user_id.clone()));
@@ -447,7 +449,7 @@ impl<'a> EventIngester<'a> {
             results[batch_index] = Some(result);
         }
         if !new_items.is_empty() {
-            self.create_stubs(new_items, deadline.at_most(MAX_STUB_CREATION_WAIT)).await;
+            self.create_stubs(new_items, import.is_some(), deadline.at_most(MAX_STUB_CREATION_WAIT)).await;
         }
 
         let Some(results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
@@ -486,23 +488,30 @@ impl<'a> EventIngester<'a> {
     ///
     /// A failure is only logged, because events must not fail when an item shard has no leader. The item then gets its
     /// stub when its events are first counted.
-    async fn create_stubs(self, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
+    async fn create_stubs(self, item_ids: BTreeSet<ItemId>, is_import: bool, deadline: Deadline) {
+        // An import may follow the undo of another, and only the leaders are sure to know which stubs that released.
+        let local_items = if is_import { None } else { self.gateway.local_items() };
         let create_stubs = |item_ids| ItemCommand::CreateStubs { item_ids };
-        if let Err(error) = self.register_items(item_ids, deadline, create_stubs).await {
+        if let Err(error) = self.register_items(item_ids, local_items.as_deref(), deadline, create_stubs).await {
             tracing::debug!(%error, "could not create stubs for new items; they will be created when their events are counted");
         }
     }
 
-    /// Sends each item shard the command that `build_command` makes for its items, and caches the items as known.
+    /// Sends each item shard the command that `build_command` makes for its items, unless `local_items` knows them
+    /// all, and caches the items as known.
     async fn register_items(
         self,
         item_ids: BTreeSet<ItemId>,
+        local_items: Option<&dyn LocalItems>,
         deadline: Deadline,
         build_command: fn(Vec<ItemId>) -> ItemCommand,
     ) -> Result<()> {
         let write = |shard, item_ids: Vec<ItemId>| async move {
-            let request = ShardRequest::WriteItems { shard, command: build_command(item_ids.clone()) };
-            self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+            let are_known = local_items.is_some_and(|items| items.knows_all(shard, &item_ids));
+            if !are_known {
+                let request = ShardRequest::WriteItems { shard, command: build_command(item_ids.clone()) };
+                self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+            }
             self.gateway.known_items().insert(&item_ids);
             Ok(WrittenProposal::whole(()))
         };

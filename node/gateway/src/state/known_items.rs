@@ -6,7 +6,7 @@
 //! An evicted entry only costs a redundant
 //! command, but every replica performs a read for that, so the cache should be large enough for the whole catalog.
 
-use docent_types::{CollectionId, ItemId};
+use docent_types::{CollectionId, ItemId, ShardId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
@@ -17,6 +17,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
 /// entries, a new item collides once in 10^13. It then gets its stub later, when its events are first counted.
 type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
+
+/// The item replicas on the gateway's own node, which are asked about the items that the cache lacks. Otherwise each
+/// gateway would call a leader once for every item of the catalog.
+pub trait LocalItems: Send + Sync {
+    /// Returns true if this node has a replica of `shard`, and that knows that none of `item_ids` needs a stub.
+    fn knows_all(&self, shard: ShardId, item_ids: &[ItemId]) -> bool;
+}
 
 /// A set of item ids in two generations. When the young generation is full, it replaces the old one.
 ///

@@ -3,10 +3,12 @@
 use crate::fake_cluster::*;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
+use docent_gateway::state::known_items::LocalItems;
 use docent_proto::internal::shard::ShardRequest;
 use docent_transport::HandlerGroups;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::*;
+use std::sync::Arc;
 
 fn event(user: &str, item: &str, id: &str) -> EventInput {
     EventInput {
@@ -79,6 +81,26 @@ async fn a_full_batch_takes_one_proposal_per_shard_and_known_items_get_no_second
     let results = ingest(&gateway, batch()).await;
     assert!(results.iter().all(|result| result.outcome.name() == "duplicate"));
     assert_eq!(requested_stub_count(&fake), 90);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_stub_is_requested_for_an_item_that_a_local_replica_knows() {
+    struct ReplicasWithLamp;
+
+    impl LocalItems for ReplicasWithLamp {
+        fn knows_all(&self, _: ShardId, item_ids: &[ItemId]) -> bool {
+            item_ids.iter().all(|item_id| item_id.as_str() == "lamp")
+        }
+    }
+
+    let fake = FakeCluster::new();
+    let gateway = fake.gateway();
+    let replicas = Arc::new(ReplicasWithLamp);
+    gateway.set_local_items(&replicas);
+    ingest(&gateway, vec![event("ann", "lamp", "a")]).await;
+    assert_eq!(requested_stub_count(&fake), 0);
+    ingest(&gateway, vec![event("ann", "desk", "b")]).await;
+    assert_eq!(requested_stub_count(&fake), 1);
 }
 
 #[tokio::test]

@@ -3,7 +3,8 @@
 //! Events and stored recommendations are the only source of truth. A leader first scans all of them, at about half a
 //! microsecond per event. It then keeps the state of the store that it counted, the *baseline*, and notes which users
 //! change. The next count reads only those users, in the baseline and in the current state, and adds the difference.
-//! The result is exactly that of a full scan, so repeats, erasures and merges need no treatment of their own.
+//! The result is exactly that of a full scan, so repeats, erasures and merges need no treatment of their own. A user
+//! who has only gained events needs one scan, because the old events are among the current ones.
 
 mod chunks;
 mod count;
@@ -34,7 +35,7 @@ const BULK_SCAN_CPU_DIVISOR: u32 = 16;
 /// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
 /// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
 const IDLE_COUNT_DURATIONS: u32 = 4;
-/// An update reads each changed user twice and has to seek, so it costs about this many times as much for each user as
+/// An update counts each changed user twice and has to seek, so it costs about this many times as much for each user as
 /// a full scan.
 const UPDATE_COST_FACTOR: u64 = 3;
 /// The number of changed users that are remembered. With more, the next count is a full scan.
@@ -98,7 +99,7 @@ impl LatestCounts {
             // Exposure decays by whole days.
             && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
             && baseline.applied_index >= changed.incomplete_through
-            && changed.last_change.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
+            && changed.by_user.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
     }
 
     /// Returns the monotonic time from which to count if only stored recommendations have changed.
@@ -154,6 +155,8 @@ pub struct CountInput {
 pub struct CountBaseline {
     pub view: Box<dyn StateView>,
     pub applied_index: u64,
+    /// The highest sequence number that an event of this state can have. Later events have higher ones.
+    pub max_sequence: u64,
     /// The monotonic time at which the state was current.
     pub taken_at: Duration,
 }
@@ -164,29 +167,38 @@ impl fmt::Debug for CountBaseline {
     }
 }
 
+/// What has happened to one user since the baseline.
+#[derive(Clone, Copy, Debug, Default)]
+struct UserChange {
+    /// The log index of the last change.
+    log_index: u64,
+    has_changed_lists: bool,
+    /// False if the user has only gained events, or gained or lost stored recommendations.
+    has_other_changes: bool,
+}
+
 #[derive(Debug, Default)]
 struct ChangedUsers {
     /// False on a replica that is not asked for counts, which saves it the work.
     is_tracking: bool,
-    /// Changes up to this log index may be missing from `last_change`.
+    /// Changes up to this log index may be missing from `by_user`.
     incomplete_through: u64,
-    /// The log index of each user's last change.
-    last_change: BTreeMap<UserId, u64>,
+    by_user: BTreeMap<UserId, UserChange>,
     /// The number of changes to users since the replica was opened, whether or not they were tracked.
     total_changes: u64,
 }
 
 impl ChangedUsers {
     fn forget(&mut self) {
-        for index in std::mem::take(&mut self.last_change).into_values() {
-            self.incomplete_through = self.incomplete_through.max(index);
+        for change in std::mem::take(&mut self.by_user).into_values() {
+            self.incomplete_through = self.incomplete_through.max(change.log_index);
         }
     }
 
     /// Returns the changed users, and forgets the changes up to `log_index`, which must have been recorded.
-    fn take_through(&mut self, log_index: u64) -> Vec<UserId> {
-        let users = self.last_change.keys().cloned().collect();
-        self.last_change.retain(|_, index| *index > log_index);
+    fn take_through(&mut self, log_index: u64) -> Vec<(UserId, UserChange)> {
+        let users = self.by_user.iter().map(|(user_id, change)| (user_id.clone(), *change)).collect();
+        self.by_user.retain(|_, change| change.log_index > log_index);
         self.incomplete_through = self.incomplete_through.max(log_index);
         users
     }
@@ -226,9 +238,23 @@ impl ShardPopularity {
         counts.changed_chunks(known_digests)
     }
 
-    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users or
-    /// their stored recommendations.
+    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users in
+    /// any way.
     pub fn record_changes(&self, log_index: u64, users: &[UserId]) {
+        self.record(log_index, users, |change| change.has_other_changes = true);
+    }
+
+    /// Like [`Self::record_changes`] for users who have only gained events.
+    pub fn record_added_events(&self, log_index: u64, users: &[UserId]) {
+        self.record(log_index, users, |_| {});
+    }
+
+    /// Like [`Self::record_changes`] if only the users' stored recommendations have changed.
+    pub fn record_changed_lists(&self, log_index: u64, users: &[UserId]) {
+        self.record(log_index, users, |change| change.has_changed_lists = true);
+    }
+
+    fn record(&self, log_index: u64, users: &[UserId], update: fn(&mut UserChange)) {
         if users.is_empty() {
             return;
         }
@@ -238,8 +264,12 @@ impl ShardPopularity {
             changed.incomplete_through = log_index;
             return;
         }
-        changed.last_change.extend(users.iter().map(|user| (user.clone(), log_index)));
-        if changed.last_change.len() > MAX_CHANGED_USERS {
+        for user_id in users {
+            let change = changed.by_user.entry(user_id.clone()).or_default();
+            change.log_index = log_index;
+            update(change);
+        }
+        if changed.by_user.len() > MAX_CHANGED_USERS {
             changed.forget();
         }
     }
@@ -274,7 +304,7 @@ impl ShardPopularity {
     ) -> bool {
         let mut latest = self.latest.lock();
         let changed = self.changed_users.lock();
-        let has_changes = !changed.last_change.is_empty() || changed.incomplete_through > latest.counted_index;
+        let has_changes = !changed.by_user.is_empty() || changed.incomplete_through > latest.counted_index;
         drop(changed);
         if has_changes || latest.input != Some(input) {
             return false;
@@ -304,7 +334,7 @@ impl ShardPopularity {
         }
         if latest.input == Some(input) {
             let changed = self.changed_users.lock();
-            if !changed.last_change.is_empty() || changed.incomplete_through > latest.counted_index {
+            if !changed.by_user.is_empty() || changed.incomplete_through > latest.counted_index {
                 let due_at = latest.lists_due_at(latest.can_update(input, &changed));
                 return (polled_at >= due_at).then_some(CountReason::ListsChanged);
             }
@@ -352,7 +382,7 @@ impl ShardPopularity {
             counts.coarsen(input.layout)?;
         }
         if !users.is_empty() {
-            let user_count_change = rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
+            let user_count_change = rules.update(&mut counts, &baseline, &*current.view, &users)?;
             user_count = user_count.saturating_add_signed(user_count_change);
             metrics::counter!("docent_popularity_updates_total").increment(1);
         }

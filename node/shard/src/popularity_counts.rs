@@ -333,6 +333,49 @@ pub struct UserSignals {
     goals: Vec<GoalEvent>,
 }
 
+impl UserSignals {
+    fn new(events: &[CountedEvent]) -> Result<UserSignals> {
+        let mut popularity_events: Vec<PopularityEvent> = events.iter().map(|event| event.popularity).collect();
+        let mut items = Vec::new();
+        flush_user_signals(&mut popularity_events, &mut |item, signal| {
+            items.push((item, signal));
+            Ok(())
+        })?;
+        Ok(UserSignals {
+            items,
+            exposure_events: events.iter().filter_map(|event| event.exposure).collect(),
+            goals: events.iter().filter_map(|event| event.goal).collect(),
+        })
+    }
+}
+
+/// What one event means for the counts of likes and of exposure.
+struct CountedEvent {
+    sequence: u64,
+    popularity: PopularityEvent,
+    exposure: Option<ExposureEvent>,
+    goal: Option<GoalEvent>,
+}
+
+impl CountedEvent {
+    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> CountedEvent {
+        CountedEvent {
+            sequence: event.sequence.log_index,
+            popularity: PopularityEvent::new(event, item, schema, roles),
+            exposure: if event.counts_for_rates() { ExposureEvent::new(event, item, schema) } else { None },
+            // A goal needs no signed id, because it counts only after a click that has one.
+            goal: GoalEvent::new(event, item, schema, roles),
+        }
+    }
+}
+
+/// The result of [`UserShard::signal_change`].
+#[derive(Debug)]
+pub struct SignalChange {
+    pub old: UserSignals,
+    pub new: UserSignals,
+}
+
 /// The result of [`scan_user_item_signals`].
 #[derive(Debug)]
 pub struct ScannedUsers {
@@ -355,26 +398,39 @@ impl UserShard {
         roles: &EventTypeRoles,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
     ) -> Result<UserSignals> {
-        let mut events: Vec<PopularityEvent> = Vec::new();
-        let mut exposure_events: Vec<ExposureEvent> = Vec::new();
-        let mut goals: Vec<GoalEvent> = Vec::new();
+        let mut events = Vec::new();
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             let event: EventRecord<'_> = decode("event", value)?;
-            let item = item_number(event.item_id)?;
-            events.push(PopularityEvent::new(&event, item, schema, roles));
-            // A goal needs no signed id, because it counts only after a click that has one.
-            goals.extend(GoalEvent::new(&event, item, schema, roles));
-            if event.counts_for_rates() {
-                exposure_events.extend(ExposureEvent::new(&event, item, schema));
-            }
+            events.push(CountedEvent::new(&event, item_number(event.item_id)?, schema, roles));
             Ok(ControlFlow::Continue(()))
         })?;
-        let mut signals = Vec::new();
-        flush_user_signals(&mut events, &mut |item, signal| {
-            signals.push((item, signal));
-            Ok(())
+        UserSignals::new(&events)
+    }
+
+    /// Returns one user's signals without and with the events whose sequence numbers exceed `old_sequence`, from
+    /// a single scan. `item_number` is also told whether the event is one of those.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn signal_change(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        old_sequence: u64,
+        schema: &Schema,
+        roles: &EventTypeRoles,
+        item_number: &mut dyn FnMut(&str, bool) -> u32,
+    ) -> Result<SignalChange> {
+        let mut events: Vec<CountedEvent> = Vec::new();
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            let item = item_number(event.item_id, event.sequence.log_index > old_sequence);
+            events.push(CountedEvent::new(&event, item, schema, roles));
+            Ok(ControlFlow::Continue(()))
         })?;
-        Ok(UserSignals { items: signals, exposure_events, goals })
+        let new = UserSignals::new(&events)?;
+        events.retain(|event| event.sequence <= old_sequence);
+        Ok(SignalChange { old: UserSignals::new(&events)?, new })
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The counting itself is in [`docent_serving::shard_popularity`]. This module runs it within a budget of CPU time.
 
+use crate::replicas::backup::max_sequence;
 use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
@@ -30,8 +31,12 @@ impl ServiceState for ShardPopularity {
         self.record_changes(log_index, user_ids);
     }
 
+    fn on_events_added(&self, log_index: u64, user_ids: &[UserId]) {
+        self.record_added_events(log_index, user_ids);
+    }
+
     fn on_lists_changed(&self, log_index: u64, user_ids: &[UserId]) {
-        self.record_changes(log_index, user_ids);
+        self.record_changed_lists(log_index, user_ids);
     }
 
     fn on_state_replaced(&self, log_index: u64) {
@@ -193,7 +198,8 @@ impl PopularityCounter {
     fn pin_state(&self, replica: &LocalReplica) -> Result<CountBaseline> {
         let view = replica.store.view()?;
         let applied_index = applied_index(view.applied()?)?;
-        Ok(CountBaseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() })
+        let max_sequence = max_sequence(&view, replica.shard_id)?;
+        Ok(CountBaseline { view: Box::new(view.pin()), applied_index, max_sequence, taken_at: self.clock.monotonic() })
     }
 
     /// Pins the replica's state, and waits until the changes that led to it have been recorded.

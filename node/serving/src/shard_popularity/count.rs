@@ -2,13 +2,15 @@
 
 use super::chunks::EncodedCounts;
 use super::products::CountedProducts;
+use super::{CountBaseline, UserChange};
 use docent_placement::SlotHasher;
 use docent_shard::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
 use docent_shard::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, UserSignals, scan_user_item_signals,
+    BucketLayout, ItemCounts, PopularityCounts, SignalChange, UserSignals, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
 use docent_types::goal::EventTypeRoles;
+use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use std::collections::HashMap;
@@ -44,7 +46,9 @@ impl CountRules<'_> {
         for user_id in &scanned.with_exposure {
             let signals = machine
                 .item_signals(view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_item(id)))?;
-            counts.add_exposure(&self.read_exposure(view, user_id, signals, &mut numbering)?, 1);
+            let lists = self.read_lists(view, user_id)?;
+            let exposure = self.read_exposure(view, user_id, signals, &lists, &mut numbering)?;
+            counts.replace_exposure(&UserExposureCounts::default(), &exposure);
         }
         let mut encoded = EncodedCounts::default();
         let catalog = counts.sum();
@@ -57,32 +61,68 @@ impl CountRules<'_> {
     pub(super) fn update(
         &self,
         encoded: &mut EncodedCounts,
-        before: &dyn StateView,
+        before: &CountBaseline,
         after: &dyn StateView,
-        users: &[UserId],
+        users: &[(UserId, UserChange)],
     ) -> Result<i64> {
         let machine = UserShard::new(self.hasher);
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
         let mut user_count_change = 0;
-        for user_id in users {
-            let old = machine
-                .item_signals(before, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, -1)))?;
-            let new = machine
-                .item_signals(after, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, 1)))?;
+        for (user_id, change) in users {
+            let SignalChange { old, new } = if change.has_other_changes {
+                SignalChange {
+                    old: self.read_signals(&*before.view, user_id, -1, &mut numbering)?,
+                    new: self.read_signals(after, user_id, 1, &mut numbering)?,
+                }
+            } else {
+                machine.signal_change(
+                    after,
+                    user_id,
+                    before.max_sequence,
+                    self.schema,
+                    self.roles,
+                    &mut |id, is_new| {
+                        if is_new { numbering.number_event(id, 1) } else { numbering.number_item(id) }
+                    },
+                )?
+            };
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
-            for (number, signal) in signals_not_in(&old.items, &new.items) {
-                changes.of_item(number).subtract_signal(signal, self.layout);
+            for (number, signal) in entries_not_in(&old.items, &new.items) {
+                changes.of_item(*number).subtract_signal(*signal, self.layout);
             }
-            for (number, signal) in signals_not_in(&new.items, &old.items) {
-                changes.of_item(number).add_signal(signal, self.layout);
+            for (number, signal) in entries_not_in(&new.items, &old.items) {
+                changes.of_item(*number).add_signal(*signal, self.layout);
             }
-            changes.add_exposure(&self.read_exposure(before, user_id, old, &mut numbering)?, -1);
-            changes.add_exposure(&self.read_exposure(after, user_id, new, &mut numbering)?, 1);
+
+            let mut lists = self.read_lists(&*before.view, user_id)?;
+            let old_exposure = self.read_exposure(&*before.view, user_id, old, &lists, &mut numbering)?;
+            if change.has_changed_lists || change.has_other_changes {
+                lists = self.read_lists(after, user_id)?;
+            }
+            let new_exposure = self.read_exposure(after, user_id, new, &lists, &mut numbering)?;
+            changes.replace_exposure(&old_exposure, &new_exposure);
         }
         let catalog = changes.sum();
         encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok(user_count_change)
+    }
+
+    /// Reads a user's signals, and adds `sign` to the numbers of events for each one that is read.
+    fn read_signals(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        sign: i64,
+        numbering: &mut ItemNumbering<'_>,
+    ) -> Result<UserSignals> {
+        let machine = UserShard::new(self.hasher);
+        machine.item_signals(view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, sign)))
+    }
+
+    fn read_lists(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<StoredRecommendation>> {
+        let machine = UserShard::new(self.hasher);
+        machine.stored_recommendations(user_id).read_since(view, window_start_ms(self.layout.day()))
     }
 
     fn read_exposure(
@@ -90,21 +130,22 @@ impl CountRules<'_> {
         view: &dyn StateView,
         user_id: &UserId,
         signals: UserSignals,
+        lists: &[StoredRecommendation],
         numbering: &mut ItemNumbering<'_>,
     ) -> Result<UserExposureCounts> {
         let machine = UserShard::new(self.hasher);
         let today = self.layout.day();
-        machine.exposure_counts(view, user_id, signals, today, &mut |id| numbering.number_item(id))
+        machine.exposure_counts(view, user_id, signals, lists, today, &mut |id| numbering.number_item(id))
     }
 }
 
-/// Returns those of `signals` that `others` lacks. `others` must be sorted by item number.
-fn signals_not_in(
-    signals: &[(u32, UserItemSignal)],
-    others: &[(u32, UserItemSignal)],
-) -> impl Iterator<Item = (u32, UserItemSignal)> {
-    signals.iter().copied().filter(|(number, signal)| match others.binary_search_by_key(number, |(other, _)| *other) {
-        Ok(index) => others[index].1 != *signal,
+/// Returns those of `entries` that `others` lacks. `others` must be sorted by item number.
+fn entries_not_in<'a, T: PartialEq>(
+    entries: &'a [(u32, T)],
+    others: &'a [(u32, T)],
+) -> impl Iterator<Item = &'a (u32, T)> {
+    entries.iter().filter(move |(number, value)| match others.binary_search_by_key(number, |(other, _)| *other) {
+        Ok(index) => others[index].1 != *value,
         Err(_) => true,
     })
 }
@@ -171,11 +212,18 @@ impl CountsByNumber {
         &mut self.items[index]
     }
 
-    fn add_exposure(&mut self, user: &UserExposureCounts, factor: i64) {
-        for (number, exposure) in &user.items {
-            self.of_item(*number).add_exposure(exposure, factor);
+    /// Replaces one user's contribution. Most items of a long history are the same in both, and are skipped.
+    fn replace_exposure(&mut self, old: &UserExposureCounts, new: &UserExposureCounts) {
+        for (number, exposure) in entries_not_in(&old.items, &new.items) {
+            self.of_item(*number).add_exposure(exposure, -1);
         }
-        self.catalog_only.add_exposure(&user.catalog, factor);
+        for (number, exposure) in entries_not_in(&new.items, &old.items) {
+            self.of_item(*number).add_exposure(exposure, 1);
+        }
+        if old.catalog != new.catalog {
+            self.catalog_only.add_exposure(&old.catalog, -1);
+            self.catalog_only.add_exposure(&new.catalog, 1);
+        }
     }
 
     fn sum(&self) -> PopularityCounts {

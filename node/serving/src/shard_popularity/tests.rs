@@ -45,13 +45,20 @@ struct TestShard {
     log_index: u64,
     now_ms: i64,
     popularity: ShardPopularity,
+    /// The range scans of all counts, in any state.
+    scan_count: Arc<Mutex<usize>>,
 }
 
 impl TestShard {
     /// Returns a shard that has counted 30 users with 20 likes each.
     fn counted() -> TestShard {
-        let mut shard =
-            TestShard { view: InMemoryView::default(), log_index: 0, now_ms: START_MS, popularity: Default::default() };
+        let mut shard = TestShard {
+            view: InMemoryView::default(),
+            log_index: 0,
+            now_ms: START_MS,
+            popularity: Default::default(),
+            scan_count: Arc::default(),
+        };
         shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
         assert_eq!(shard.count(), CountMethod::FullScan);
         shard
@@ -67,8 +74,12 @@ impl TestShard {
         let (_, effects) = UserShard::new(Self::hasher()).apply(&mut tx, self.log_index, command).unwrap();
         let batch = tx.into_batch();
         self.view.commit(batch);
-        self.popularity.record_changes(self.log_index, &effects.users_changed);
-        self.popularity.record_changes(self.log_index, &effects.users_with_changed_lists);
+        if effects.has_only_added_events {
+            self.popularity.record_added_events(self.log_index, &effects.users_changed);
+        } else {
+            self.popularity.record_changes(self.log_index, &effects.users_changed);
+        }
+        self.popularity.record_changed_lists(self.log_index, &effects.users_with_changed_lists);
     }
 
     fn append(&mut self, events: impl IntoIterator<Item = Event>) {
@@ -122,8 +133,9 @@ impl TestShard {
     fn count(&self) -> CountMethod {
         self.popularity.start_tracking_changes();
         let current = CountBaseline {
-            view: Box::new(self.view.clone()),
+            view: Box::new(ScanCountingView { view: self.view.clone(), scan_count: self.scan_count.clone() }),
             applied_index: self.log_index,
+            max_sequence: self.log_index,
             taken_at: Duration::ZERO,
         };
         let rules = CountRules {
@@ -264,7 +276,7 @@ fn exposure_follows_impressions_lists_consent_and_days() {
 /// A view that counts its range scans.
 struct ScanCountingView {
     view: InMemoryView,
-    scan_count: Mutex<usize>,
+    scan_count: Arc<Mutex<usize>>,
 }
 
 impl StateView for ScanCountingView {
@@ -279,19 +291,13 @@ impl StateView for ScanCountingView {
 }
 
 #[test]
-fn an_update_counts_likes_and_exposure_from_one_scan_of_the_events() {
+fn an_update_after_new_events_reads_the_events_and_the_lists_once() {
     let mut shard = TestShard::counted();
-    let before = shard.view.clone();
-    shard.append([event(900, user(0), item(0), "impression", START_MS)]);
-    let after = ScanCountingView { view: shard.view.clone(), scan_count: Mutex::new(0) };
-    let rules = CountRules {
-        roles: &Default::default(),
-        hasher: TestShard::hasher(),
-        schema: &Schema::default(),
-        layout: shard.input().layout,
-        products: &CountedProducts::default(),
-    };
-    let (mut counts, _) = rules.count_all(&before, ALL_SLOTS).unwrap();
-    rules.update(&mut counts, &before, &after, &[user(0)]).unwrap();
-    assert_eq!(*after.scan_count.lock(), 1);
+    shard.serve(user(0));
+    shard.count();
+    shard.append([900, 901, 901].map(|id| event(id, user(0), item(0), "impression", START_MS)));
+    shard.like(user(0));
+    *shard.scan_count.lock() = 0;
+    assert_eq!(shard.count(), CountMethod::Update);
+    assert_eq!(*shard.scan_count.lock(), 2);
 }

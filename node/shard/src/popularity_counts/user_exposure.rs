@@ -6,11 +6,12 @@ use crate::exposure::{UserExposureCounts, window_start_ms};
 use crate::record::UserRecord;
 use crate::view::StateView;
 use docent_types::burst::HistoryDepth;
+use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::{Result, UserId};
 
 impl UserShard {
     /// Counts a user's exposure on the day `today`. It is empty for an alias, and after any opt-out. `signals` must
-    /// have been read from the same view, with the same numbers of items.
+    /// be those of `view`, with the same numbers of items, and `lists` its stored ones since [`window_start_ms`].
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -19,12 +20,12 @@ impl UserShard {
         view: &dyn StateView,
         user_id: &UserId,
         signals: UserSignals,
+        lists: &[StoredRecommendation],
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> Result<UserExposureCounts> {
         let UserSignals { items, exposure_events, goals } = signals;
         let since_ms = window_start_ms(today);
-        let lists = self.stored_recommendations(user_id).read_since(view, since_ms)?;
         let mut recent_events = exposure_events.iter().filter(|event| event.time_ms >= since_ms);
         let has_exposure =
             !lists.is_empty() || recent_events.any(|event| event.is_impression || event.recommendation != 0);
@@ -34,7 +35,7 @@ impl UserShard {
 
         // All signals of a user have the same depth.
         let is_established = items.first().is_some_and(|(_, signal)| signal.depth == HistoryDepth::Established);
-        Ok(UserExposureCounts::new(&exposure_events, goals, &lists, is_established, today, item_number))
+        Ok(UserExposureCounts::new(&exposure_events, goals, lists, is_established, today, item_number))
     }
 }
 

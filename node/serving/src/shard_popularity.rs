@@ -10,6 +10,7 @@ mod chunks;
 mod count;
 mod products;
 
+pub use chunks::may_be_truncated;
 pub use count::CountRules;
 pub use products::CountedProducts;
 

@@ -66,7 +66,7 @@ impl PopularityCounter {
     /// user shards that this node leads.
     ///
     /// `known_digests` holds a virtual worker and the digest of the caller's chunk for it. A large result is truncated,
-    /// so the caller repeats the request until it is empty.
+    /// so the caller repeats the request until it gets a small one.
     ///
     /// # Errors
     /// Returns `NotLeader` on a follower, and `DeadlineExceeded` if this or another shard's count takes too long. Also

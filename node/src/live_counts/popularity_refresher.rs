@@ -9,7 +9,7 @@ use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline};
 use docent_serving::item_table::ItemTable;
-use docent_serving::shard_popularity::ShardPopularity;
+use docent_serving::shard_popularity::{ShardPopularity, may_be_truncated};
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
 use docent_types::{Keyspace, Result, ShardId, codec};
@@ -225,16 +225,18 @@ impl PopularityRefresher {
         let deadline = Deadline::after(REQUEST_TIMEOUT);
         loop {
             let known_digests = table.received_count_digests(user_shard);
-            let result =
-                match ItemAccess::new(&self.gateway).fetch_popularity_counts(user_shard, known_digests, deadline).await
-                {
-                    Ok(chunks) if chunks.is_empty() => return Ok(()),
-                    Ok(chunks) => merge_chunks(user_shard, &chunks, table),
-                    Err(error) => Err(error),
-                };
-            if let Err(error) = result {
-                tracing::debug!(shard = %user_shard, %error, "could not fetch popularity counts; retrying");
-                return Err(error);
+            let has_more = ItemAccess::new(&self.gateway)
+                .fetch_popularity_counts(user_shard, known_digests, deadline)
+                .await
+                .and_then(|chunks| merge_chunks(user_shard, &chunks, table).map(|()| may_be_truncated(&chunks)));
+            match has_more {
+                Ok(true) => {}
+                // While events arrive, each further request would cause another count and find new changes.
+                Ok(false) => return Ok(()),
+                Err(error) => {
+                    tracing::debug!(shard = %user_shard, %error, "could not fetch popularity counts; retrying");
+                    return Err(error);
+                }
             }
         }
     }

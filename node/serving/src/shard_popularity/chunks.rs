@@ -14,7 +14,8 @@ use docent_shard::popularity_counts::{
 use docent_types::Result;
 use std::collections::BTreeMap;
 
-/// The approximate size of one response. The caller requests the remaining chunks separately.
+/// The approximate size of one response. The caller requests the remaining chunks separately. It must not
+/// shrink, or a caller of the previous release would take a truncated response for a complete one.
 const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 /// The memory of a segment apart from its contents.
 const SEGMENT_OVERHEAD_BYTES: usize = 64;
@@ -115,6 +116,12 @@ impl EncodedCounts {
     }
 }
 
+/// Returns true if a response is so large that further chunks may have been left out of it.
+pub fn may_be_truncated(chunks: &[PopularityCountsChunk]) -> bool {
+    let response_bytes: usize = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::len).sum();
+    response_bytes >= TARGET_RESPONSE_BYTES
+}
+
 /// Appends the sum of `entries` as a segment, unless it is 0.
 fn push_segment(segments: &mut Vec<Segment>, entries: ItemCounts<'_>) {
     let entries = sum_by_item(entries);
@@ -138,4 +145,19 @@ fn merge_segments(segments: &[Segment], layout: BucketLayout) -> Result<Vec<Segm
     let mut merged = Vec::new();
     push_segment(&mut merged, entries);
     Ok(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_can_tell_whether_to_ask_for_more_chunks() {
+        let segment = Segment { digest: 1, bytes: Bytes::from(vec![0_u8; TARGET_RESPONSE_BYTES / 2]) };
+        let counts = EncodedCounts((0..3).map(|virtual_worker| (virtual_worker, vec![segment.clone()])).collect());
+        let first = counts.changed_chunks(&[(0, 0), (1, 0), (2, 0)]);
+        assert_eq!((first.len(), may_be_truncated(&first)), (2, true));
+        let rest = counts.changed_chunks(&[(0, 1), (1, 1), (2, 0)]);
+        assert_eq!((rest.len(), may_be_truncated(&rest)), (1, false));
+    }
 }

@@ -108,7 +108,7 @@ impl ItemTable {
             settings,
             engine,
             disabled_scoring,
-            popularity: Arc::default(),
+            popularity: Arc::new(RwLock::new(PopularityIndex::new(hasher))),
             filter_evaluator: FilterEvaluator::default(),
             search_cache: SearchCache::new(),
             unliked: RwLock::default(),
@@ -155,9 +155,8 @@ impl ItemTable {
         let mut last_id = None;
         loop {
             let popularity = self.popularity();
-            let mut ids = popularity.ids_after(last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
-            let in_slots = ids.iter().filter(|id| slots.contains(self.slot(id)));
-            recorded.extend(in_slots.filter(|id| popularity.status(id) != ItemStatus::Unknown).cloned());
+            let mut ids = popularity.ids_after(slots, last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
+            recorded.extend(ids.iter().filter(|id| popularity.status(id) != ItemStatus::Unknown).cloned());
             if ids.len() < LIVE_COUNTS_BATCH_ITEMS {
                 return recorded;
             }
@@ -350,7 +349,7 @@ impl ItemTable {
         }
         let mut last_id = None;
         loop {
-            let mut ids = self.popularity().ids_after(last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
+            let mut ids = self.popularity().ids_after(SlotSet::ALL, last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
             self.publish_live_counts(indexes, &self.with_feedback(ids.iter()));
             if ids.len() < LIVE_COUNTS_BATCH_ITEMS {
                 return;

@@ -17,17 +17,19 @@ pub(crate) use clicks::RatedItem;
 use crate::algorithm::LikeBucket;
 use crate::bursts;
 use crate::click_rates::{CategoryHash, category_hash};
+use crate::slot_set::SlotSet;
 use crate::window_score::{at_least_threshold, score_in_window};
 use clicks::ClickIndex;
 use decline::{MIN_BASELINE_LIKES, TrafficRatios};
 use docent_index::ItemSubset;
+use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
-use docent_types::ItemId;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::burst::{BurstRule, SuspectedBurst};
 use docent_types::item::Item;
 use docent_types::query::{ScoredItem, WindowScore};
+use docent_types::{ItemId, Slot};
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
@@ -51,8 +53,11 @@ const MAX_WINDOW_RANKING_ITEMS: usize = if cfg!(test) { 8 } else { 50_000 };
 pub struct PopularityIndex {
     /// A hash map, because every count looks up its item, and a tree of a million items has a cache miss at each level.
     items: HashMap<PrefixedItemId, PopularityEntry, foldhash::fast::RandomState>,
-    /// The keys of `items` in id order, which is the order of the items without a score.
-    ids: BTreeSet<PrefixedItemId>,
+    /// The keys of `items` in id order, which is the order of the items without a score. With their slots, a pass
+    /// over one shard skips the items of the others without reading or hashing their ids.
+    ids: BTreeMap<PrefixedItemId, Slot>,
+    /// Without a hasher, all items are in the first slot.
+    hasher: Option<SlotHasher>,
     /// The visible items with a score other than 0, best first.
     ranked: BTreeSet<(Reverse<i64>, PrefixedItemId)>,
     /// Items that have events but no record. The gateway that received the first event may have died before creating
@@ -294,6 +299,11 @@ fn like_buckets(buckets: &[BucketCounts], anonymity_threshold: u32) -> Vec<LikeB
 }
 
 impl PopularityIndex {
+    /// Creates an empty index for the items of several shards.
+    pub(crate) fn new(hasher: SlotHasher) -> PopularityIndex {
+        PopularityIndex { hasher: Some(hasher), ..PopularityIndex::default() }
+    }
+
     /// Adds an item, or updates its categories, date and visibility.
     pub fn upsert_item(&mut self, item: &Item, is_visible: bool) {
         let category_numbers: Vec<u32> =
@@ -414,10 +424,11 @@ impl PopularityIndex {
         self.items.get(&id.into()).is_some_and(|entry| !entry.counts.buckets.is_empty())
     }
 
-    /// Returns the first `n` ids after `after`, or from the start, in ascending order.
-    pub(crate) fn ids_after(&self, after: Option<&ItemId>, n: usize) -> Vec<ItemId> {
+    /// Returns the first `n` ids in `slots` after `after`, or from the start, in ascending order.
+    pub(crate) fn ids_after(&self, slots: SlotSet, after: Option<&ItemId>, n: usize) -> Vec<ItemId> {
         let start = after.map_or(Bound::Unbounded, |id| Bound::Excluded(PrefixedItemId::from(id)));
-        self.ids.range((start, Bound::Unbounded)).take(n).map(|key| key.id.clone()).collect()
+        let in_slots = self.ids.range((start, Bound::Unbounded)).filter(|(_, slot)| slots.contains(**slot));
+        in_slots.take(n).map(|(key, _)| key.id.clone()).collect()
     }
 
     /// Sets the time, in milliseconds since the Unix epoch, at which windows end and by which likes decay.
@@ -464,7 +475,8 @@ impl PopularityIndex {
         let mut occupied = match self.items.entry(id.into()) {
             hash_map::Entry::Occupied(occupied) => occupied,
             hash_map::Entry::Vacant(vacant) => {
-                self.ids.insert(vacant.key().clone());
+                let slot = self.hasher.map_or(Slot(0), |hasher| hasher.slot(id.as_str()));
+                self.ids.insert(vacant.key().clone(), slot);
                 vacant.insert_entry(PopularityEntry::default())
             }
         };
@@ -588,7 +600,7 @@ impl PopularityIndex {
         // contains the ranked items, so each item is accepted only where it appears with its true score.
         let ranked = self.ranked.iter().map(|(Reverse(score), key)| (key, *score));
         let positive = ranked.clone().take_while(|(_, score)| *score > 0);
-        let zero = self.ids.iter().map(|key| (key, 0));
+        let zero = self.ids.keys().map(|key| (key, 0));
         let negative = ranked.skip_while(|(_, score)| *score > 0);
         positive
             .chain(zero)

@@ -227,7 +227,7 @@ impl TableShard {
     /// `Unavailable` until this replica has received the popularity counts.
     pub fn scan_exposure(&self, products: Option<Arc<ProductDirectory>>) -> Result<ExposureScan> {
         self.check_popularity_counts()?;
-        Ok(ExposureScan::new(self.table.popularity.clone(), products, self.slots(), self.table.hasher))
+        Ok(ExposureScan::new(self.table.popularity.clone(), products, self.slots()))
     }
 
     /// Returns up to `n` items that have events but no record.

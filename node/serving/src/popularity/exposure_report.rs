@@ -3,7 +3,6 @@
 use super::{PopularityEntry, PopularityIndex, day_number};
 use crate::products::ProductDirectory;
 use crate::slot_set::SlotSet;
-use docent_placement::SlotHasher;
 use docent_proto::internal::exposure::{DaySummary, ExposureSummary, ListOutcomes, VersionSummary};
 use docent_shard::exposure::DailyExposure;
 use docent_shard::popularity_counts::PopularityCounts;
@@ -24,7 +23,6 @@ pub struct ExposureScan {
     products: Option<Arc<ProductDirectory>>,
     /// The shard's slots. The index also has the items of other shards.
     slots: SlotSet,
-    hasher: SlotHasher,
     /// The number of variants of each product that was met.
     variant_counts: HashMap<ItemId, usize>,
     last_id: Option<ItemId>,
@@ -37,7 +35,6 @@ impl ExposureScan {
         popularity: Arc<RwLock<PopularityIndex>>,
         products: Option<Arc<ProductDirectory>>,
         slots: SlotSet,
-        hasher: SlotHasher,
     ) -> Self {
         let index = popularity.read();
         let days = daily_exposure(&index.catalog_counts).iter().map(|(day, _)| (*day, DaySummary::default())).collect();
@@ -53,7 +50,6 @@ impl ExposureScan {
             popularity,
             products,
             slots,
-            hasher,
             variant_counts: HashMap::new(),
             last_id: None,
             is_finished,
@@ -68,10 +64,9 @@ impl ExposureScan {
 
     /// Reads the next batch of items.
     pub fn advance(&mut self) {
-        let mut ids = self.popularity.read().ids_after(self.last_id.as_ref(), BATCH_ITEMS);
+        let ids = self.popularity.read().ids_after(self.slots, self.last_id.as_ref(), BATCH_ITEMS);
         self.is_finished = ids.len() < BATCH_ITEMS;
         self.last_id = ids.last().cloned();
-        ids.retain(|id| self.slots.contains(self.hasher.slot(id.as_str())));
         let product_shares: Vec<f64> = ids.iter().map(|id| self.product_share(id)).collect();
         let index = self.popularity.read();
         for (id, product_share) in ids.iter().zip(product_shares) {
@@ -160,7 +155,9 @@ fn arrival_day(entry: &PopularityEntry, first_reported_day: i32) -> Option<i32> 
 mod tests {
     use super::*;
     use crate::popularity::ItemStatus;
+    use docent_placement::SlotHasher;
     use docent_shard::exposure::ExposureCounts;
+    use docent_types::{SLOTS, SlotRange};
 
     fn add(index: &mut PopularityIndex, name: &str, status: ItemStatus, published: Option<i32>, days: &[(i32, i64)]) {
         let id = ItemId::new(name).unwrap();
@@ -178,6 +175,26 @@ mod tests {
     }
 
     #[test]
+    fn a_scan_spends_its_batches_only_on_the_items_of_its_shard() {
+        let hasher = SlotHasher::new(&[0; 16]);
+        let slots = SlotRange { first: 0, end: SLOTS / 4 };
+        let mut index = PopularityIndex::new(hasher);
+        let mut own_item_count = 0;
+        for number in 0..40 {
+            let name = format!("i{number}");
+            add(&mut index, &name, ItemStatus::Visible, None, &[(100, 1)]);
+            own_item_count += usize::from(slots.contains(hasher.slot(&name)));
+        }
+
+        let mut scan = ExposureScan::new(Arc::new(RwLock::new(index)), None, slots.into());
+        for _ in 0..=own_item_count / BATCH_ITEMS {
+            scan.advance();
+        }
+        assert!(scan.is_finished());
+        assert_eq!(scan.into_summary().days[&100].clicks, own_item_count as u64);
+    }
+
+    #[test]
     fn each_day_has_its_own_catalog_and_its_own_new_items() {
         let mut index = PopularityIndex::default();
         add(&mut index, "ageing", ItemStatus::Visible, Some(94), &[(100, 5), (101, 5)]);
@@ -186,7 +203,7 @@ mod tests {
         add(&mut index, "undated, late", ItemStatus::Visible, None, &[(101, 2)]);
         add(&mut index, "undated, early", ItemStatus::Visible, None, &[(100, 9)]);
 
-        let mut scan = ExposureScan::new(Arc::new(RwLock::new(index)), None, SlotSet::ALL, SlotHasher::new(&[0; 16]));
+        let mut scan = ExposureScan::new(Arc::new(RwLock::new(index)), None, SlotSet::ALL);
         while !scan.is_finished() {
             scan.advance();
         }

@@ -16,6 +16,8 @@ use std::borrow::Cow;
 const DISLIKE_WEIGHT: f32 = 0.25;
 /// The approximate number of edges that are sorted at a time while lists are merged. They fit in a processor's cache.
 const EDGES_PER_MERGE_STEP: usize = 8_192;
+/// Those edges are first grouped by this many further bits of their sources, which leaves most groups with one source.
+const RADIX_BITS: u32 = 10;
 
 /// The weight of one source item for one target item.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,7 +54,7 @@ pub struct PostingLists {
     shift: u32,
     /// One more than the largest target.
     target_count: usize,
-    /// Replaces the four arrays after [`Self::spill`].
+    /// Replaces the four arrays in the result of [`Self::spill_sorted_runs`].
     external: Option<ExternalPostingLists>,
 }
 
@@ -76,23 +78,13 @@ impl PostingLists {
     /// Each run must be sorted by source and then by target, and its targets must be larger than those of all earlier
     /// runs. `edge_count` is an upper bound on the number of edges.
     pub fn from_sorted_runs(runs: Vec<impl Iterator<Item = NeighbourEdge>>, edge_count: usize) -> Self {
-        let mut runs: Vec<_> = runs.into_iter().map(Iterator::peekable).collect();
         let mut sources = Vec::new();
         let mut starts = Vec::new();
         let mut postings = Vec::with_capacity(edge_count);
         let mut target_count = 0;
 
-        // Each step merges the edges whose sources start with the same bits.
-        let step_bits = (edge_count / EDGES_PER_MERGE_STEP).max(2).ilog2();
-        let mut edges = Vec::new();
-        for step in 0..1u64 << step_bits {
-            for run in &mut runs {
-                while let Some(edge) = run.next_if(|edge| edge.source >> (u64::BITS - step_bits) == step) {
-                    edges.push(edge);
-                }
-            }
-            edges.sort_by_key(|edge| edge.source);
-            for NeighbourEdge { source, target, weight } in edges.drain(..) {
+        for edges in merge_runs(runs, edge_count) {
+            for NeighbourEdge { source, target, weight } in edges {
                 if sources.last() != Some(&source) {
                     sources.push(source);
                     starts.push(postings.len());
@@ -106,15 +98,7 @@ impl PostingLists {
         starts.shrink_to_fit();
         postings.shrink_to_fit();
 
-        let bits = (sources.len().max(2) as u64).ilog2();
-        let shift = u64::BITS - bits;
-        let mut buckets = vec![0; (1 << bits) + 1];
-        for source in &sources {
-            buckets[(source >> shift) as usize + 1] += 1;
-        }
-        for bucket in 1..buckets.len() {
-            buckets[bucket] += buckets[bucket - 1];
-        }
+        let (buckets, shift) = bucket_sources(&sources);
         Self { sources, starts, postings, buckets, shift, target_count, external: None }
     }
 
@@ -232,6 +216,63 @@ impl std::fmt::Debug for PostingLists {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PostingLists").field("edges", &self.postings.len()).finish_non_exhaustive()
     }
+}
+
+/// Merges sorted runs into ascending batches, each of which has all edges whose sources start with the same bits.
+fn merge_runs(
+    runs: Vec<impl Iterator<Item = NeighbourEdge>>,
+    edge_count: usize,
+) -> impl Iterator<Item = Vec<NeighbourEdge>> {
+    let mut runs: Vec<_> = runs.into_iter().map(Iterator::peekable).collect();
+    let step_bits = (edge_count / EDGES_PER_MERGE_STEP).max(2).ilog2();
+    let mut edges: Vec<NeighbourEdge> = Vec::new();
+    (0..1u64 << step_bits).map(move |step| {
+        edges.clear();
+        for run in &mut runs {
+            while let Some(edge) = run.next_if(|edge| edge.source >> (u64::BITS - step_bits) == step) {
+                edges.push(edge);
+            }
+        }
+        sorted_by_source(&edges, step_bits)
+    })
+}
+
+/// Sorts edges whose sources have the same first `shared_bits`. The edges of one source keep their order.
+fn sorted_by_source(edges: &[NeighbourEdge], shared_bits: u32) -> Vec<NeighbourEdge> {
+    let group_of = |source: u64| ((source << shared_bits) >> (u64::BITS - RADIX_BITS)) as usize;
+    let mut next_free = vec![0_usize; (1 << RADIX_BITS) + 1];
+    for edge in edges {
+        next_free[group_of(edge.source) + 1] += 1;
+    }
+    for group in 1..next_free.len() {
+        next_free[group] += next_free[group - 1];
+    }
+    let mut sorted = edges.to_vec();
+    for edge in edges {
+        let index = &mut next_free[group_of(edge.source)];
+        sorted[*index] = *edge;
+        *index += 1;
+    }
+    let mut group_start = 0;
+    for group_end in next_free {
+        sorted[group_start..group_end].sort_by_key(|edge| edge.source);
+        group_start = group_end;
+    }
+    sorted
+}
+
+/// Returns the `buckets` and the `shift` of [`PostingLists`] with these ascending sources.
+fn bucket_sources(sources: &[u64]) -> (Vec<u32>, u32) {
+    let bits = (sources.len().max(2) as u64).ilog2();
+    let shift = u64::BITS - bits;
+    let mut buckets = vec![0_u32; (1 << bits) + 1];
+    for source in sources {
+        buckets[(source >> shift) as usize + 1] += 1;
+    }
+    for bucket in 1..buckets.len() {
+        buckets[bucket] += buckets[bucket - 1];
+    }
+    (buckets, shift)
 }
 
 /// Returns the distinct fingerprints in ascending order.

@@ -54,7 +54,7 @@ impl ChannelTrainer for GraphChannel {
 }
 
 /// Merges the edges of some neighbour parts into one list per source. The parts are read in place, because their edges
-/// are most of a model's bytes. For the same reason, the lists of a large model move to a scratch file.
+/// are most of a model's bytes. For the same reason, the lists of a large model go straight to a scratch file.
 pub(crate) fn merge_neighbour_parts(input: &ChannelInput<'_>) -> Result<PostingLists> {
     let parts = input.parts;
     let mut runs = Vec::with_capacity(parts.len());
@@ -68,15 +68,18 @@ pub(crate) fn merge_neighbour_parts(input: &ChannelInput<'_>) -> Result<PostingL
             Some(NeighbourEdge { source: edge.source, target, weight: edge.weight })
         }));
     }
-    let mut lists = PostingLists::from_sorted_runs(runs, edge_count);
-    lists.spill(|size_bytes, chunks| {
-        let catalog_bytes = size_bytes * u64::from(VIRTUAL_WORKERS) / parts.len().max(1) as u64;
-        let access = ScratchAccess::Random { catalog_bytes };
-        let file = input.scratch?.store(access, size_bytes, &mut chunks.map(Bytes::from))?;
-        let read: ReadPostings = Box::new(move |buffer, offset| file.read_exact_at(buffer, offset));
-        Some(read)
-    });
-    Ok(lists)
+    // Any item of the catalog can be a source.
+    let item_count: usize = parts.iter().map(|part| part.items.len()).sum();
+    let catalog_item_count = item_count * usize::from(VIRTUAL_WORKERS) / parts.len().max(1);
+    let spilled =
+        PostingLists::spill_sorted_runs(runs.clone(), edge_count, catalog_item_count, |size_bytes, chunks| {
+            let catalog_bytes = size_bytes * u64::from(VIRTUAL_WORKERS) / parts.len().max(1) as u64;
+            let access = ScratchAccess::Random { catalog_bytes };
+            let file = input.scratch?.store(access, size_bytes, &mut chunks.map(Bytes::from))?;
+            let read: ReadPostings = Box::new(move |buffer, offset| file.read_exact_at(buffer, offset));
+            Some(read)
+        });
+    Ok(spilled.unwrap_or_else(|| PostingLists::from_sorted_runs(runs, edge_count)))
 }
 
 #[derive(Debug)]

@@ -206,9 +206,9 @@ pub struct ChannelInput<'a> {
     pub items: &'a IndexedItems,
     /// The channel's own model parts, in the order of the items. Empty for a channel without a trainer.
     pub parts: &'a [PartRange<'a>],
-    /// The items' vectors, which queries are built from as well.
-    pub vectors: &'a Arc<ItemVectors>,
-    /// The same for the imported vectors, if the version has any.
+    /// Returns the items' vectors, which queries are built from as well. The first call indexes them.
+    pub vectors: &'a dyn Fn() -> Result<Arc<ItemVectors>>,
+    /// The imported vectors, if the version has any.
     pub(crate) imported: Option<&'a Arc<VectorRetriever>>,
     /// The shard's fraction of the catalog, from 0 to 1.
     pub catalog_share: f64,

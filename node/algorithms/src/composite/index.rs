@@ -38,6 +38,7 @@ use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
 use docent_types::{Result, Slot};
 use parking_lot::{RwLock, RwLockReadGuard};
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -165,11 +166,14 @@ impl CompositeIndex {
             }
         }
         let head_size = model.search_limits.vector_head_size();
-        let vectors =
-            Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, &items, head_size)?);
-        for vector_part in &mut vector_parts {
-            vector_part.vectors = Vec::new();
-        }
+        // The vectors are indexed as late as possible, in the memory that the earlier channels' sections have left.
+        let built_vectors: OnceCell<Result<Arc<ItemVectors>>> = OnceCell::new();
+        let get_vectors = || {
+            let built = built_vectors.get_or_init(|| {
+                ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, &items, head_size).map(Arc::new)
+            });
+            built.clone()
+        };
         let imported = match &model.imported {
             Some(imported) => Some(imported.build_retriever(&parts, shard, is_in_training)?),
             None => None,
@@ -199,7 +203,7 @@ impl CompositeIndex {
                 sequence: model.sequence.as_ref(),
                 items: &items,
                 parts: &ranges,
-                vectors: &vectors,
+                vectors: &get_vectors,
                 imported: imported.as_ref(),
                 catalog_share,
                 scratch: shard.scratch,
@@ -210,6 +214,7 @@ impl CompositeIndex {
             }
         }
         drop(parts);
+        let vectors = get_vectors()?;
         drop(vector_parts);
 
         let state = RwLock::new(IndexState { items, channels, deleted_count: 0 });

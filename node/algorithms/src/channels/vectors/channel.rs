@@ -86,7 +86,7 @@ impl Channel for VectorChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(VectorIndex { vectors: input.vectors.clone() }))
+        Ok(Box::new(VectorIndex { vectors: (input.vectors)()? }))
     }
 }
 

@@ -108,6 +108,9 @@ impl QuantizedRows {
         let mut by_norm: Vec<(f64, u32)> =
             (0..row_count).map(|row_index| (norm(quantized.scaled_row(rows, row_index)), row_index)).collect();
         by_norm.sort_unstable_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+        let block_count = by_norm.len().div_ceil(LANES);
+        quantized.codes.reserve_exact(block_count * dim.div_ceil(4));
+        quantized.block_stats.reserve_exact(block_count);
         for block in by_norm.chunks(LANES) {
             quantized.push_block(rows, block.iter().map(|(_, row_index)| *row_index));
         }

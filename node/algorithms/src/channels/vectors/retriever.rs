@@ -70,7 +70,7 @@ impl VectorRetriever {
         items: &ShardItems<'_>,
     ) -> Result<VectorRetriever> {
         let mut trained = trained_rows(parts, items.slots)?;
-        let mut visible = Vec::new();
+        let mut visible = Vec::with_capacity(trained.len());
         let mut hidden = Vec::new();
         let mut untrained_items = BTreeSet::new();
         (items.for_each_item)(&mut |state| {

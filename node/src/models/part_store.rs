@@ -302,7 +302,7 @@ impl PartStore {
 
         let body = codec::encode(&FetchPartRequest { hash: *hash, offset: 0 });
         let mut chunks = peer_client.fetch(node, ServiceId::Parts, body, Deadline::after(STALL_TIMEOUT)).await?;
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(size_bytes as usize);
         loop {
             let Ok(chunk) = tokio::time::timeout(STALL_TIMEOUT, chunks.next()).await else {
                 let message = format!("node {node} stalled while sending a model part");
@@ -321,8 +321,8 @@ impl PartStore {
         }
 
         let store = self.clone();
-        self.threads.run_blocking(move || store.put(&bytes)).await.map_err(internal_error)??;
-        Ok(())
+        let hash = *hash;
+        self.threads.run_blocking(move || store.put_all([(hash, bytes)])).await.map_err(internal_error)?
     }
 }
 

@@ -80,15 +80,20 @@ impl DiskScratchSpace {
         let path = self.dir.join(format!("{number}.scratch"));
         let handle = self.disk.create(&path)?;
         // If a write fails, dropping this deletes the file.
-        let mut file =
-            DiskScratchFile { disk: self.disk.clone(), path, handle: None, read_failure: self.read_failure.clone() };
+        let file = DiskScratchFile {
+            disk: self.disk.clone(),
+            path,
+            access,
+            handle: OnceLock::new(),
+            read_failure: self.read_failure.clone(),
+        };
         let mut offset = 0;
         for chunk in chunks {
             handle.write_at(&chunk, offset)?;
             offset += chunk.len() as u64;
         }
         if access != ScratchAccess::Job {
-            file.handle = Some(handle);
+            file.handle.get_or_init(|| handle);
         }
         Ok(file)
     }
@@ -125,8 +130,9 @@ impl ScratchSpace for DiskScratchSpace {
 struct DiskScratchFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Only the files that queries read stay open, because a job has hundreds of others.
-    handle: Option<Arc<dyn DiskFile>>,
+    access: ScratchAccess,
+    /// Only the files that are read in pieces stay open, because a job has hundreds of others.
+    handle: OnceLock<Arc<dyn DiskFile>>,
     read_failure: Arc<OnceLock<String>>,
 }
 
@@ -139,11 +145,17 @@ fn fill_buffer(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> io::Resul
 
 impl ScratchFile for DiskScratchFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let Some(handle) = &self.handle else {
-            return fill_buffer(&*self.disk.open(&self.path)?, buffer, offset);
+        let Some(handle) = self.handle.get() else {
+            let handle = self.disk.open(&self.path)?;
+            if offset > 0 {
+                self.handle.get_or_init(|| handle.clone());
+            }
+            return fill_buffer(&*handle, buffer, offset);
         };
         let result = fill_buffer(&**handle, buffer, offset);
-        if let Err(error) = &result {
+        if self.access != ScratchAccess::Job
+            && let Err(error) = &result
+        {
             let path = self.path.display();
             self.read_failure.get_or_init(|| format!("cannot read {path}: {error}; check the disk and restart"));
         }

@@ -39,3 +39,17 @@ fn scratch_files_hold_large_data_until_they_are_dropped_and_never_fill_the_disk(
     disk.set_capacity(Some(500_000));
     assert!(store(&space, ScratchAccess::Job, 200_000).is_none());
 }
+
+#[test]
+fn a_file_of_a_job_stays_open_only_if_it_is_read_in_pieces() {
+    for (offset, stays_open) in [(0, false), (8, true)] {
+        let disk = MemDisk::new();
+        disk.set_capacity(Some(8 << 30));
+        let dir = Path::new("/scratch");
+        let space = DiskScratchSpace::open(Arc::new(disk.clone()), dir, 0).unwrap();
+        let file = store(&space, ScratchAccess::Job, 200_000).unwrap();
+        file.read_exact_at(&mut [0; 8], offset).unwrap();
+        disk.rename(&dir.join("0.scratch"), &dir.join("moved")).unwrap();
+        assert_eq!(file.read_exact_at(&mut [0; 8], offset).is_ok(), stays_open);
+    }
+}

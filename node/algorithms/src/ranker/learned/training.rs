@@ -108,10 +108,12 @@ fn select_ranker(
         return Err(TrainError::Internal("the ranker was not fitted on two halves".into()));
     };
     let mut fitted = [first.clone()?, second.clone()?];
+    let mut losses = loss_by_user(&users, &fitted);
     let trees = if has_examples_of_both_kinds(all_users) {
-        [false, true].map(|kind| if keep_trees_if_useful(&users, &mut fitted, &[kind]) { trees } else { 0 })
+        [false, true]
+            .map(|kind| if keep_trees_if_useful(&users, &mut fitted, &mut losses, &[kind]) { trees } else { 0 })
     } else {
-        [if keep_trees_if_useful(&users, &mut fitted, &[false, true]) { trees } else { 0 }; 2]
+        [if keep_trees_if_useful(&users, &mut fitted, &mut losses, &[false, true]) { trees } else { 0 }; 2]
     };
     let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
@@ -122,7 +124,7 @@ fn select_ranker(
         if is_selected_by_loss { [defaults.clone(), defaults.clone()] } else { best_baseline(&users, threads) };
     let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
     let is_better = if is_selected_by_loss {
-        ndcg_gain(&loss_by_user(&users, &baseline), &loss_by_user(&users, &fitted)).mean() > 0.0
+        ndcg_gain(&loss_by_user(&users, &baseline), &losses).mean() > 0.0
     } else {
         gain.is_significant()
     };
@@ -148,18 +150,26 @@ fn select_ranker(
 }
 
 /// Removes the trees of the rankers for some `kinds` of requests, unless they lower the loss by more than one standard
-/// error. NDCG is too noisy to show their small gain. Returns true if they are kept.
-fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2], kinds: &[bool]) -> bool {
+/// error. NDCG is too noisy to show their small gain. Returns true if they are kept. `losses` holds the
+/// [`loss_by_user`] of the rankers, before and afterwards.
+fn keep_trees_if_useful(
+    users: &[&ReplayedUser],
+    rankers: &mut [VisitRankers; 2],
+    losses: &mut [f64],
+    kinds: &[bool],
+) -> bool {
     let mut without_trees = rankers.clone();
     for half in &mut without_trees {
         for is_visit_start in kinds {
             half.get_mut(*is_visit_start).trees.clear();
         }
     }
-    let gain = ndcg_gain(&loss_by_user(users, &without_trees), &loss_by_user(users, rankers));
+    let losses_without_trees = loss_by_user(users, &without_trees);
+    let gain = ndcg_gain(&losses_without_trees, losses);
     let is_useful = gain.mean() > gain.standard_error();
     if !is_useful {
         *rankers = without_trees;
+        losses.copy_from_slice(&losses_without_trees);
     }
     is_useful
 }
@@ -230,9 +240,13 @@ fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [VisitRankers; 2] {
     if users.len() < MIN_REPLAYED_USERS {
         return for_both_halves(default_weights());
     }
-    let totals = parallel::map(threads, baseline_rankers().collect(), |baseline| {
-        (ndcg_by_user(users, &for_both_halves(baseline)).iter().sum::<f64>(), baseline)
-    });
+    let counts_lists = has_mostly_shown_lists(users.iter().copied());
+    let baselines: Vec<VisitRankers> = baseline_rankers().map(VisitRankers::from).collect();
+    let by_user = parallel::map(threads, users.to_vec(), |user| ndcg_by_ranker(user, &baselines, counts_lists));
+    let mut totals = Vec::new();
+    for (index, baseline) in baseline_rankers().enumerate() {
+        totals.push((by_user.iter().map(|ndcg| ndcg[index]).sum::<f64>(), baseline));
+    }
     for_both_halves(
         totals.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline),
     )
@@ -246,16 +260,24 @@ pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2])
     let counts_lists = has_mostly_shown_lists(users.iter().copied());
     let mut means = Vec::with_capacity(users.len());
     for user in users {
-        let lists = if counts_lists { user.logged.as_slice() } else { &[] };
         let ranker = &rankers[usize::from(user.half % 2)];
-        let mut sum = 0.0;
-        for example in user.examples.iter().chain(lists.iter().map(|list| &list.example)) {
-            sum += example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates.unpack()));
-        }
-        let example_count = f64::from(user.replay_point_count) + lists.len() as f64;
-        means.push(sum / example_count.max(1.0));
+        means.extend(ndcg_by_ranker(user, std::slice::from_ref(ranker), counts_lists));
     }
     means
+}
+
+/// Returns a user's mean NDCG under each ranker. Reading an example costs more than scoring it, so it is read once.
+fn ndcg_by_ranker(user: &ReplayedUser, rankers: &[VisitRankers], counts_lists: bool) -> Vec<f64> {
+    let lists = if counts_lists { user.logged.as_slice() } else { &[] };
+    let mut sums = vec![0.0_f64; rankers.len()];
+    for example in user.examples.iter().chain(lists.iter().map(|list| &list.example)) {
+        let candidates = example.candidates.unpack();
+        for (sum, ranker) in sums.iter_mut().zip(rankers) {
+            *sum += example.mean_weight() * example.ndcg(&ranker.scores(example.query, &candidates));
+        }
+    }
+    let example_count = f64::from(user.replay_point_count) + lists.len() as f64;
+    sums.into_iter().map(|sum| sum / example_count.max(1.0)).collect()
 }
 
 /// Returns the summed loss of each user's examples under the ranker for the user's half.

@@ -2,6 +2,7 @@
 //!
 //! The labels have the form of an [`Item`] that expired when it was deleted. Only models read them.
 
+use crate::item::to_item_state;
 use crate::item_import::store_rows::scan_without_store_rows;
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, decode};
@@ -9,7 +10,7 @@ use crate::view::StateView;
 use docent_types::SlotRange;
 use docent_types::command::LabelRetention;
 use docent_types::error::Result;
-use docent_types::item::Item;
+use docent_types::item::{Item, ItemState};
 use docent_types::schema::attribute::parse_location;
 use std::ops::ControlFlow;
 
@@ -38,6 +39,27 @@ pub fn scan_deleted_labels(view: &dyn StateView, slots: SlotRange, visit: &mut d
             && let Some(labels) = decode::<DeletedRecord>("deleted item", value)?.labels
         {
             visit(&labels);
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}
+
+/// Does the work of [`crate::item::scan_items`] and [`scan_deleted_labels`] in one scan.
+pub fn scan_items_and_deleted_labels(
+    view: &dyn StateView,
+    slots: SlotRange,
+    visit_item: &mut dyn FnMut(ItemState) -> Result<()>,
+    visit_labels: &mut dyn FnMut(&Item),
+) -> Result<()> {
+    scan_without_store_rows(view, slots, &mut |key, value| {
+        match key::parse(key).map(|parsed| parsed.kind) {
+            Some(RecordKind::Item) => visit_item(to_item_state(decode("item", value)?))?,
+            Some(RecordKind::Deleted) => {
+                if let Some(labels) = decode::<DeletedRecord>("deleted item", value)?.labels {
+                    visit_labels(&labels);
+                }
+            }
+            _ => {}
         }
         Ok(ControlFlow::Continue(()))
     })

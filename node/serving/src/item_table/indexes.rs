@@ -8,10 +8,10 @@ use crate::models::LoadedModel;
 use crate::popularity::ItemStatus;
 use crate::search_cache::CachingSearcher;
 use crate::slot_set::SlotSet;
-use docent_shard::deleted_labels::scan_deleted_labels;
+use docent_shard::deleted_labels::scan_items_and_deleted_labels;
 use docent_shard::item::scan_items;
 use docent_shard::view::StateView;
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::scratch::ScratchSpace;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::ops::ControlFlow;
@@ -212,21 +212,22 @@ impl ItemTable {
         let shard = indexed.shard;
         let _effects_paused = shard.pause_effects();
         let view = (indexed.view)()?;
-        scan_items(&*view, shard.slots, &mut |state| {
+        let mut upsert_item = |state: ItemState| -> Result<()> {
             let mut availability = self.availability.lock();
             // Once a child has taken over, the parent's items are out of date.
             shard.check_source(indexed.source_id)?;
             let is_visible = availability.upsert_item(&state);
             index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
-            Ok(ControlFlow::Continue(()))
-        })?;
+            Ok(())
+        };
 
         let now_ms = self.availability.lock().now_ms();
-        scan_deleted_labels(&*view, shard.slots, &mut |labels| {
+        let mut set_labels = |labels: &Item| {
             let is_recent =
                 labels.expires_ms.is_some_and(|deleted_ms| now_ms.saturating_sub(deleted_ms) < RECENT_DELETION_MS);
             let _changes_paused = self.availability.lock();
             index.retriever().set_deleted_labels(labels, is_recent);
-        })
+        };
+        scan_items_and_deleted_labels(&*view, shard.slots, &mut upsert_item, &mut set_labels)
     }
 }

@@ -311,11 +311,19 @@ mod tests {
         means::{CategoryMean, MeanVectors},
     };
     use crate::part::PartItem;
+    use bytes::Bytes;
     use docent_index::{IndexSettings, SearchEngineKind};
+    use docent_placement::hash::SlotHasher;
     use docent_serving::algorithm::{PartBytes, ServingModel};
     use docent_serving::index::ModelIndex;
+    use docent_serving::item_table::{IndexedShard, ItemTable, TableShard};
+    use docent_serving::models::LoadedModel;
+    use docent_shard::split::SplitRecord;
+    use docent_shard::{InMemoryView, ItemShard, Transaction};
     use docent_types::SlotRange;
+    use docent_types::command::ItemCommand;
     use docent_types::item::ItemState;
+    use docent_types::scratch::{ScratchAccess, ScratchFile, ScratchSpace};
     use docent_types::{ItemId, SLOTS};
 
     const ALL: SlotRange = SlotRange { first: 0, end: SLOTS };
@@ -426,6 +434,74 @@ mod tests {
         assert!(row(&rebuilt, &id(1)).is_some(), "a hidden item's vector is still used in histories");
         rebuilt.upsert_item(&state(&id(1), &[], false));
         assert_eq!(rebuilt.retriever().len(), 3_001, "the restored item can be retrieved again");
+    }
+
+    struct KeepInMemory;
+
+    impl ScratchSpace for KeepInMemory {
+        fn store(&self, _: ScratchAccess, _: u64, _: &mut dyn Iterator<Item = Bytes>) -> Option<Box<dyn ScratchFile>> {
+            None
+        }
+    }
+
+    /// An item table with one shard.
+    struct TestTable {
+        shard: TableShard,
+        view: InMemoryView,
+    }
+
+    impl TestTable {
+        const NOW_MS: i64 = 1_800_000_000_000;
+
+        fn new(settings: IndexSettings) -> TestTable {
+            let hasher = SlotHasher::new(&[7; 16]);
+            let table = ItemTable::new(hasher, SearchEngineKind::Exact, settings, Vec::new(), Self::NOW_MS);
+            let view = InMemoryView::default();
+            let shard = TableShard::open(Arc::new(table), ALL, &view, SplitRecord::default()).unwrap();
+            TestTable { shard, view }
+        }
+
+        fn put_films(&mut self, count: usize, expires_ms: Option<i64>) {
+            let films = (0..count).map(|number| state(&format!("n{number}"), &["film"], false).item);
+            let command = ItemCommand::Put { items: films.map(|film| Item { expires_ms, ..film }).collect() };
+            let mut tx = Transaction::new(&self.view);
+            let (_, effects) = ItemShard::new(SlotHasher::new(&[7; 16])).apply(&mut tx, 1, command).unwrap();
+            let batch = tx.into_batch();
+            self.view.commit(batch);
+            self.shard.apply_effects(&[effects]);
+        }
+
+        fn stage(&self) -> Arc<ModelIndex> {
+            let loaded = LoadedModel { version: 1, model: version(), product_attribute: None };
+            let indexed = IndexedShard::new(&self.shard, || Ok(Arc::new(self.view.clone()))).unwrap();
+            self.shard.table().stage_version(&loaded, parts(1), &KeepInMemory, &[indexed]).unwrap();
+            self.shard.index(1).unwrap()
+        }
+
+        fn needs_index_build(&self) -> bool {
+            self.shard.table().needs_index_build(1, SlotSet::ALL)
+        }
+    }
+
+    #[test]
+    fn an_index_that_is_staged_with_many_expired_items_needs_no_rebuild() {
+        let mut table = TestTable::new(IndexSettings::default());
+        table.put_films(MIN_CHANGES_FOR_REBUILD * 5 / 4, Some(TestTable::NOW_MS - 1));
+        let index = table.stage();
+        assert!(row(&index, "n0").is_some());
+        assert_eq!(index.retriever().len(), 0);
+        assert!(!table.needs_index_build());
+    }
+
+    #[test]
+    fn a_full_overlay_starts_a_rebuild_that_adds_the_refused_items() {
+        let mut table = TestTable::new(IndexSettings { overlay_items_max: 4, ..IndexSettings::default() });
+        let index = table.stage();
+        table.put_films(6, None);
+        assert_eq!(index.retriever().len(), 4);
+        assert!(table.needs_index_build());
+        assert_eq!(table.stage().retriever().len(), 6);
+        assert!(!table.needs_index_build());
     }
 
     #[test]

@@ -163,3 +163,28 @@ fn product_model_bytes(collection: &CollectionState) -> u64 {
     let model = collection.live_model().filter(|model| model.product_attribute.is_some());
     model.map_or(0, |model| loaded_version_count(collection) * (model.size_bytes() - model.global.bytes))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::property_tests::MetadataFixture;
+    use docent_types::metadata::ModelActivation;
+    use docent_types::training::TrainSettings;
+
+    #[test]
+    fn only_a_live_model_of_products_takes_all_its_item_parts_for_each_loaded_version() {
+        let mut log = MetadataFixture::with_nodes(3);
+        let version = log.train(TrainSettings::default());
+        let mut collection = log.collection().clone();
+        collection.live = Some(ModelActivation { version, epoch: 1, previous: None, auto_activate_above: 0 });
+        assert_eq!(product_model_bytes(&collection), 0);
+
+        let model = collection.models.get_mut(&version).unwrap();
+        model.product_attribute = Some("style".to_owned());
+        model.parts[0].bytes = 1_000;
+        assert_eq!(product_model_bytes(&collection), 2_000);
+
+        collection.live = None;
+        assert_eq!(product_model_bytes(&collection), 0);
+    }
+}

@@ -27,7 +27,7 @@ pub enum ScratchAccess {
 /// }
 /// ```
 pub trait ScratchSpace: Send + Sync {
-    /// Writes `chunks`, which have `size_bytes` in all, to a new file. Returns `None` if the caller must keep the data
+    /// Writes `chunks`, about `size_bytes` in all, to a new file. Returns `None` if the caller must keep the data
     /// in memory, because it is small or cannot be written. May block.
     fn store(
         &self,

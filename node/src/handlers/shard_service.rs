@@ -670,6 +670,9 @@ fn read_item_state(replica: &LocalReplica, items: &ItemReplicaState, id: &ItemId
 impl StalenessLimits {
     /// Returns true if the replica's results must be marked as stale, and `Unavailable` if it must not serve at all.
     fn check(self, replica: &LocalReplica) -> Result<bool> {
+        if replica.is_fresh_within(self.stale_after_ms.min(self.refuse_after_ms)) {
+            return Ok(false);
+        }
         let shard = replica.shard_id;
         let message = match replica.group.staleness_ms() {
             Some(lag_ms) if lag_ms <= self.refuse_after_ms => return Ok(lag_ms > self.stale_after_ms),

@@ -45,6 +45,32 @@ pub struct LocalReplica {
     pub is_complete: AtomicBool,
     /// The bytes by which this replica, as the leader, has let its shard grow since the collection became full.
     pub growth_while_full: Mutex<u64>,
+    pub(crate) freshness: CachedFreshness,
+}
+
+/// A time before which the replica is known to have applied every acknowledged write. That stays true whatever happens
+/// to its Raft group, so a query need not examine the group of each of its shards.
+#[derive(Debug, Default)]
+pub struct CachedFreshness(Mutex<Option<Instant>>);
+
+impl CachedFreshness {
+    /// Returns true if the replica is at most `max_lag_ms` behind at `now`. It calls `staleness_ms` only if the cached
+    /// time is too old to prove that.
+    pub fn is_within(&self, max_lag_ms: u64, now: Instant, staleness_ms: impl FnOnce() -> Option<u64>) -> bool {
+        let caught_up_at = *self.0.lock();
+        if caught_up_at.is_some_and(|time| now.saturating_duration_since(time) <= Duration::from_millis(max_lag_ms)) {
+            return true;
+        }
+        let Some(lag_ms) = staleness_ms() else { return false };
+        // The lag has been rounded down, and the cached time must not be later than the true one.
+        *self.0.lock() = now.checked_sub(Duration::from_millis(lag_ms.saturating_add(1)));
+        lag_ms <= max_lag_ms
+    }
+
+    /// Returns true if an earlier check has found that the replica caught up with a leader, however long ago.
+    pub fn is_known(&self) -> bool {
+        self.0.lock().is_some()
+    }
 }
 
 /// A leader that has applied none of its waiting entries for this long is no longer reported as one, so that the status
@@ -176,10 +202,14 @@ impl LocalReplica {
     /// since it was opened. The voters respond in its place.
     pub(crate) fn is_being_filled(&self) -> bool {
         let ReplicaState::Items(items) = &self.state else { return false };
-        if self.is_voter() {
-            return false;
-        }
-        self.group.staleness_ms().is_none() || !items.serving.has_popularity_counts()
+        let has_log = self.freshness.is_known() || self.group.staleness_ms().is_some();
+        let is_filled = has_log && items.serving.has_popularity_counts();
+        !is_filled && !self.is_voter()
+    }
+
+    /// Returns true if this replica has applied every write that was acknowledged more than `max_lag_ms` ago.
+    pub(crate) fn is_fresh_within(&self, max_lag_ms: u64) -> bool {
+        self.freshness.is_within(max_lag_ms, Instant::now(), || self.group.staleness_ms())
     }
 
     /// Returns the nodes that may be serving this shard's items: the group's members and those recently removed.
@@ -375,8 +405,8 @@ impl LocalReplicas {
     /// Returns the replica of an item shard with its in-memory state.
     pub fn item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
         let replica = self.get(shard)?;
-        match &replica.state {
-            ReplicaState::Items(items) => Ok((replica.clone(), items.clone())),
+        match replica.state.clone() {
+            ReplicaState::Items(items) => Ok((replica, items)),
             ReplicaState::Users(_) => Err(Error::invalid("shard", format!("shard {shard} is not an item shard"))),
         }
     }

@@ -531,6 +531,7 @@ impl ReplicaManager {
             split,
             removed_nodes: RemovedReplicaNodes::default(),
             is_complete: AtomicBool::new(false),
+            freshness: Default::default(),
             growth_while_full: Default::default(),
         });
         self.replicas.insert(local_replica.clone());

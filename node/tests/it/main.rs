@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod cached_freshness;
 mod cancelled_move;
 mod checkpoints;
 mod cpu_monitor;

@@ -278,12 +278,7 @@ impl ShardService {
             }
 
             // Reads of item shards.
-            ShardRequest::Search(search) => {
-                for exclusions in &search.shards {
-                    self.wait_for_activation(exclusions.shard, deadline).await;
-                }
-                self.search(search, deadline).await.map(ShardResponse::Hits)
-            }
+            ShardRequest::Search(search) => self.search(search, deadline).await.map(ShardResponse::Hits),
             ShardRequest::SummarizeExposure { shard, with_bursts } => {
                 Box::pin(self.summarize_exposure(shard, with_bursts, deadline))
                     .await

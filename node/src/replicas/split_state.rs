@@ -9,6 +9,7 @@ use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{Error, ErrorKind, Result, ShardId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -28,6 +29,8 @@ pub struct ReplicaSplitState {
     is_child: bool,
     /// A copy of the stored record. It is updated before the applied index advances.
     record: watch::Sender<SplitRecord>,
+    /// Follows the phase of `record`. A query reads it for each of its shards, and so avoids the channel's lock.
+    owns_slots: AtomicBool,
     /// `None` unless this replica is running an attempt and has seen every change since it began.
     changed_keys: Mutex<Option<ChangedKeys>>,
     /// The progress of the attempt that this replica is running.
@@ -50,6 +53,7 @@ impl ReplicaSplitState {
             shard,
             is_child,
             record: watch::Sender::default(),
+            owns_slots: AtomicBool::new(false),
             changed_keys: Mutex::default(),
             progress: Mutex::default(),
         };
@@ -59,7 +63,12 @@ impl ReplicaSplitState {
 
     /// Reads the record again, after a split command was applied or a Raft snapshot was installed.
     pub(crate) fn reload(&self, view: &dyn StateView) -> Result<()> {
-        self.record.send_replace(self.read_record(view)?);
+        let stored = self.read_record(view)?;
+        // Both change under the lock, so whoever has seen the new value of one also sees that of the other.
+        self.record.send_modify(|record| {
+            *record = stored;
+            self.owns_slots.store(stored.phase.owns_slots(), Ordering::SeqCst);
+        });
         Ok(())
     }
 
@@ -77,7 +86,7 @@ impl ReplicaSplitState {
     /// Returns true if the replica may serve reads. That is false for a new shard until its split is committed, and for
     /// the old shard afterwards.
     pub fn owns_slots(&self) -> bool {
-        self.record().phase.owns_slots()
+        self.owns_slots.load(Ordering::SeqCst)
     }
 
     /// Fails with `WrongShard` unless the replica [owns its slots](Self::owns_slots).
@@ -96,7 +105,9 @@ impl ReplicaSplitState {
     /// If this is a new shard that has all its records but does not serve yet, waits until it does, for at most
     /// [`MAX_HANDOVER_WAIT`]. A request that arrives just after a split then succeeds without a retry.
     pub(crate) async fn wait_for_activation(&self, deadline: Deadline) {
-        self.wait_while(|phase| phase == SplitPhase::Received, deadline).await;
+        if !self.owns_slots() {
+            self.wait_while(|phase| phase == SplitPhase::Received, deadline).await;
+        }
     }
 
     /// Waits briefly if the slots are being handed from a parent to its children, so that a write can be applied or

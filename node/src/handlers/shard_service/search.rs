@@ -59,7 +59,12 @@ impl ShardService {
         let mut replicas = Vec::with_capacity(request.shards.len());
         let mut all_exclusions = Vec::with_capacity(request.shards.len());
         for exclusions in std::mem::take(&mut request.shards) {
-            match self.fresh_replica(exclusions.shard) {
+            let mut checked = self.fresh_replica(exclusions.shard);
+            if checked.is_err() {
+                self.wait_for_activation(exclusions.shard, deadline).await;
+                checked = self.fresh_replica(exclusions.shard);
+            }
+            match checked {
                 Ok(replica) => {
                     replicas.push(replica);
                     all_exclusions.push(exclusions);

@@ -10,9 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Collects the outcome for each shard over all scans of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoverageTracker {
-    queried_shards: BTreeSet<ShardId>,
+    /// Sorted and distinct.
+    queried_shards: Vec<ShardId>,
     missing_shards: BTreeSet<ShardId>,
-    item_counts: BTreeMap<ShardId, u64>,
+    /// The item count of every response, so a shard occurs once for each scan.
+    item_counts: Vec<(ShardId, u64)>,
     stale_replicas: BTreeMap<ShardId, NodeId>,
     replicas_with_incomplete_counts: BTreeMap<ShardId, NodeId>,
     failed_user_state_shard: Option<ShardId>,
@@ -28,12 +30,13 @@ impl CoverageTracker {
     /// Records that a scan was sent to these shards.
     pub(crate) fn record_queried(&mut self, shards: impl IntoIterator<Item = ShardId>) {
         self.queried_shards.extend(shards);
+        self.queried_shards.sort_unstable();
+        self.queried_shards.dedup();
     }
 
     /// Records a shard's response to a scan. Over several scans, the highest item count is kept.
     pub(crate) fn record_response(&mut self, shard: ShardId, node: NodeId, hits: &ShardHits) {
-        let items = self.item_counts.entry(shard).or_default();
-        *items = hits.items.max(*items);
+        self.item_counts.push((shard, hits.items));
         for (attribute, kinds) in &hits.value_kinds {
             self.value_kinds.entry(attribute.clone()).or_default().0 |= kinds;
         }
@@ -83,7 +86,10 @@ impl CoverageTracker {
     }
 
     /// Builds the response's coverage. A shard counts as answered only if it responded to every scan.
-    pub(crate) fn finish(self) -> Coverage {
+    pub(crate) fn finish(mut self) -> Coverage {
+        self.item_counts.sort_unstable_by_key(|(shard, count)| (*shard, std::cmp::Reverse(*count)));
+        self.item_counts.dedup_by_key(|(shard, _)| *shard);
+
         let missing = self.missing_shards.iter().map(|shard| Degradation::MissingShard { shard: *shard });
         let stale =
             self.stale_replicas.iter().map(|(shard, node)| Degradation::StaleItems { shard: *shard, node: *node });
@@ -95,7 +101,7 @@ impl CoverageTracker {
         Coverage {
             asked: self.queried_shards.len() as u32,
             answered: (self.queried_shards.len() - self.missing_shards.len()) as u32,
-            items: self.item_counts.values().sum(),
+            items: self.item_counts.iter().map(|(_, count)| count).sum(),
             degraded: user.chain(missing).chain(stale).chain(incomplete).collect(),
         }
     }
@@ -137,6 +143,18 @@ mod tests {
         assert_eq!((coverage.asked, coverage.answered, coverage.items), (3, 2, 22));
         let stale = Degradation::StaleItems { shard: shard(1), node: NodeId(2) };
         assert_eq!(coverage.degraded, [Degradation::MissingShard { shard: shard(2) }, stale]);
+    }
+
+    #[test]
+    fn a_shard_counts_once_with_its_highest_item_count() {
+        let mut tracker = CoverageTracker::default();
+        for items in [5, 9, 7] {
+            tracker.record_queried([shard(0), shard(1)]);
+            tracker.record_response(shard(0), NodeId(1), &hits(items, false));
+            tracker.record_response(shard(1), NodeId(1), &hits(1, false));
+        }
+        let coverage = tracker.finish();
+        assert_eq!((coverage.asked, coverage.answered, coverage.items), (2, 2, 10));
     }
 
     #[test]

@@ -17,9 +17,16 @@ impl<T> Default for ShardMap<T> {
 }
 
 impl<T> ShardMap<T> {
+    pub(crate) fn with_capacity(capacity: usize) -> ShardMap<T> {
+        ShardMap { shards: Vec::with_capacity(capacity), values: Vec::with_capacity(capacity) }
+    }
+
     /// Returns the shard's value, which is `initial` if it had none.
     pub(crate) fn get_or_insert(&mut self, shard: ShardId, initial: T) -> &mut T {
-        let index = match self.shards.binary_search(&shard) {
+        // Shards are usually added in ascending order.
+        let is_beyond_last = self.shards.last().is_none_or(|last| *last < shard);
+        let position = if is_beyond_last { Err(self.shards.len()) } else { self.shards.binary_search(&shard) };
+        let index = match position {
             Ok(index) => index,
             Err(index) => {
                 self.shards.insert(index, shard);

@@ -14,7 +14,7 @@ use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// One shard's result, with the node that returned it.
@@ -83,14 +83,14 @@ trait ScatterRead: Send {
 
     fn is_preferred(&self, shard: ShardId, node: NodeId) -> bool;
 
-    /// Keeps a response's results for the `pending` shards. Returns the outcome for each shard in it, or `None` if the
-    /// response has the wrong type.
+    /// Keeps a response's results for the shards in `pending`, and removes them from it. Returns the shards' errors,
+    /// or `None` if the response has the wrong type.
     fn keep_results(
         &mut self,
         node: NodeId,
         response: ShardResponse,
-        pending: &BTreeSet<ShardId>,
-    ) -> Option<PerShardResults<()>>;
+        pending: &mut Vec<ShardId>,
+    ) -> Option<Vec<(ShardId, Error)>>;
 }
 
 struct TypedRead<'a, T> {
@@ -111,22 +111,29 @@ impl<T: Send> ScatterRead for TypedRead<'_, T> {
         &mut self,
         node: NodeId,
         response: ShardResponse,
-        pending: &BTreeSet<ShardId>,
-    ) -> Option<PerShardResults<()>> {
-        let mut outcomes = Vec::new();
+        pending: &mut Vec<ShardId>,
+    ) -> Option<Vec<(ShardId, Error)>> {
+        let mut errors = Vec::new();
         for (shard, result) in (self.request.extract_results)(response)? {
             match result {
-                Ok(value) if pending.contains(&shard) => {
-                    self.results.get_or_insert(shard, ShardResult { node, value });
-                    outcomes.push((shard, Ok(())));
+                Ok(value) => {
+                    // A hedged call may already have provided this shard's result.
+                    if remove_shard(pending, shard) {
+                        self.results.get_or_insert(shard, ShardResult { node, value });
+                    }
                 }
-                // A hedged call has already provided this shard's result.
-                Ok(_) => {}
-                Err(error) => outcomes.push((shard, Err(error))),
+                Err(error) => errors.push((shard, error)),
             }
         }
-        Some(outcomes)
+        Some(errors)
     }
+}
+
+/// Removes a shard from a list, and returns true if it was there. The search starts at the end.
+fn remove_shard(shards: &mut Vec<ShardId>, shard: ShardId) -> bool {
+    let Some(index) = shards.iter().rposition(|other| *other == shard) else { return false };
+    shards.remove(index);
+    true
 }
 
 /// The state of one scatter-gather read in progress.
@@ -141,8 +148,9 @@ struct ScatterState<'a> {
     calls: Vec<ScatterCall>,
     in_flight: Vec<Option<InFlightGuard<'a>>>,
     running: FuturesUnordered<BoxFuture<'static, ScatterEvent>>,
-    attempted: BTreeSet<(ShardId, NodeId)>,
-    pending: BTreeSet<ShardId>,
+    attempted: Vec<(ShardId, NodeId)>,
+    /// The shards without a result, in descending order. Results usually ascend, so each removes the last entry.
+    pending: Vec<ShardId>,
     /// Errors returned by each shard's replicas, in order of arrival.
     errors: BTreeMap<ShardId, Vec<(NodeId, Error)>>,
     /// The shards that have been split. Their other replicas are not tried.
@@ -161,7 +169,7 @@ impl ShardRouter {
         salt: u64,
         deadline: Deadline,
     ) -> ScatterResults<T> {
-        let mut read = TypedRead { request, results: ShardMap::default() };
+        let mut read = TypedRead { request, results: ShardMap::with_capacity(request.shards.len()) };
         let missing = self.scatter(view, &request.shards, &mut read, salt, deadline).await;
         ScatterResults { by_shard: read.results, missing }
     }
@@ -176,6 +184,10 @@ impl ShardRouter {
         deadline: Deadline,
     ) -> BoxFuture<'a, BTreeMap<ShardId, Error>> {
         Box::pin(async move {
+            let mut pending = shards.to_vec();
+            pending.sort_unstable();
+            pending.dedup();
+            pending.reverse();
             let mut scatter = ScatterState {
                 router: self,
                 view,
@@ -186,8 +198,8 @@ impl ShardRouter {
                 calls: Vec::new(),
                 in_flight: Vec::new(),
                 running: FuturesUnordered::new(),
-                attempted: BTreeSet::new(),
-                pending: shards.iter().copied().collect(),
+                attempted: Vec::new(),
+                pending,
                 errors: BTreeMap::new(),
                 retired: Vec::new(),
                 stale: Vec::new(),
@@ -255,7 +267,7 @@ impl ScatterState<'_> {
             return false;
         }
         self.stale.push(shard);
-        self.attempted.remove(&(shard, stale_node));
+        self.attempted.retain(|attempt| *attempt != (shard, stale_node));
         true
     }
 
@@ -343,7 +355,7 @@ impl ScatterState<'_> {
         self.calls[call].is_in_flight = false;
         self.in_flight[call] = None;
         let node = self.calls[call].node;
-        let shard_results = outcome.and_then(|mut response| {
+        let shard_errors = outcome.and_then(|mut response| {
             if let ShardResponse::Hits(results) = &mut *response {
                 results.retain(|(shard, hits)| {
                     let is_stale = hits.as_ref().is_ok_and(|hits| hits.is_stale);
@@ -351,19 +363,14 @@ impl ScatterState<'_> {
                 });
             }
             self.read
-                .keep_results(node, *response, &self.pending)
+                .keep_results(node, *response, &mut self.pending)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))
         });
-        match shard_results {
-            Ok(shard_results) => {
+        match shard_errors {
+            Ok(shard_errors) => {
                 self.router.peer_health.clear_suspicion(node);
-                for (shard, result) in shard_results {
-                    match result {
-                        Ok(()) => {
-                            self.pending.remove(&shard);
-                        }
-                        Err(error) => self.record_error(shard, node, error),
-                    }
+                for (shard, error) in shard_errors {
+                    self.record_error(shard, node, error);
                 }
             }
             Err(error) => {
@@ -394,7 +401,7 @@ impl ScatterState<'_> {
     }
 
     fn record_error(&mut self, shard: ShardId, node: NodeId, error: Error) {
-        if error.is_shard_retired() && self.pending.remove(&shard) {
+        if error.is_shard_retired() && remove_shard(&mut self.pending, shard) {
             self.retired.push(shard);
         }
         self.errors.entry(shard).or_default().push((node, error));

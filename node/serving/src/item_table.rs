@@ -185,6 +185,9 @@ impl ItemTable {
                 self.stop_tracking_products(closed.into());
             }
             let unused_ranges = self.layout.read().unused_ranges(closed);
+            if !unused_ranges.is_empty() {
+                self.unshare_products();
+            }
             for slots in unused_ranges {
                 self.layout.write().clear_source(slots.into());
                 self.replace_items(slots, &InMemoryView::default())?;

@@ -42,6 +42,8 @@ pub(crate) struct ProductRefresher {
 struct AttributeSources {
     last_used_at: Instant,
     shards: BTreeMap<ShardId, ShardSource>,
+    /// The table of each shard in the last round in which all had one.
+    complete_tables: Vec<Arc<ShardProductAssignments>>,
 }
 
 impl AttributeSources {
@@ -77,12 +79,13 @@ impl ProductRefresher {
             let view = self.collection.view();
             let now = Instant::now();
             for attribute in attributes_in_use(&view) {
-                let new_sources = AttributeSources { last_used_at: now, shards: BTreeMap::new() };
+                let new_sources =
+                    AttributeSources { last_used_at: now, shards: BTreeMap::new(), complete_tables: Vec::new() };
                 attributes.entry(attribute.to_owned()).or_insert(new_sources).last_used_at = now;
             }
             self.drop_unused(&mut attributes);
             for (attribute, sources) in &mut attributes {
-                Box::pin(self.refresh_directory(&view.collection, attribute, &mut sources.shards)).await;
+                Box::pin(self.refresh_directory(&view.collection, attribute, sources)).await;
             }
 
             drop(view);
@@ -111,8 +114,9 @@ impl ProductRefresher {
         &self,
         collection: &CollectionState,
         attribute: &str,
-        sources: &mut BTreeMap<ShardId, ShardSource>,
+        attribute_sources: &mut AttributeSources,
     ) {
+        let AttributeSources { shards: sources, complete_tables, .. } = attribute_sources;
         sources.retain(|shard, _| collection.shards.contains_key(shard));
         for shard in collection.shards_in_keyspace(Keyspace::Items) {
             sources.entry(shard.id).or_default();
@@ -122,14 +126,36 @@ impl ProductRefresher {
         let latest: Option<Vec<_>> = sources.values().map(|source| source.latest.clone()).collect();
         if let Some(latest) = latest.filter(|latest| !latest.is_empty()) {
             let is_stale = latest.iter().any(|(_, read_at)| read_at.elapsed() > STALE_AFTER);
-            let shards = latest.into_iter().map(|(products, _)| products).collect();
+            *complete_tables = latest.into_iter().map(|(products, _)| products).collect();
+            let shards = match self.whole_catalog_products(attribute, sources) {
+                Some(products) => vec![products],
+                None => complete_tables.clone(),
+            };
             self.collection.product_directories.insert(attribute, ProductDirectory { shards, is_stale });
-        } else if let Ok(previous) = self.collection.product_directories.get(attribute) {
+        } else if !complete_tables.is_empty() {
             // A shard has been split, and its table has stopped changing before those of its children could be read.
             self.collection
                 .product_directories
-                .insert(attribute, ProductDirectory { shards: previous.shards.clone(), is_stale: true });
+                .insert(attribute, ProductDirectory { shards: complete_tables.clone(), is_stale: true });
         }
+    }
+
+    /// Returns the products of this node's item table if it has every shard, so that a look-up need not try each.
+    fn whole_catalog_products(
+        &self,
+        attribute: &str,
+        sources: &BTreeMap<ShardId, ShardSource>,
+    ) -> Option<Arc<ShardProductAssignments>> {
+        // While the replicas are held, the table cannot release their items.
+        let mut replicas = Vec::with_capacity(sources.len());
+        for (shard, source) in sources {
+            let (_, items) = self.replicas.item_replica(*shard).ok()?;
+            if source.copy.is_some() || !items.serving.is_loaded() {
+                return None;
+            }
+            replicas.push(items);
+        }
+        Some(replicas.first()?.serving.table().products(attribute, SlotSet::ALL))
     }
 
     async fn refresh_shard(&self, shard: ShardId, attribute: &str, source: &mut ShardSource) {

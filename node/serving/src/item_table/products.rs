@@ -12,7 +12,7 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::item::Item;
 use docent_types::product::{product_id, product_id_for_value};
 use docent_types::{ItemId, Result};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) struct TrackedProducts {
 
 impl ItemTable {
     /// Returns the products of the items in `slots` under an attribute. The first call passes over all items. From then
-    /// on the result follows the logs, until [`ItemTable::retain_products`] drops it.
+    /// on the result follows the logs, until [`ItemTable::retain_products`] drops it or some of its slots are released.
     pub fn products(&self, attribute: &str, slots: SlotSet) -> Arc<ShardProductAssignments> {
         if let Some(assignments) = self.tracked_products(attribute, slots) {
             return assignments;
@@ -88,6 +88,24 @@ impl ItemTable {
     /// Stops tracking the products of a closed shard. Those of all slots stay, because searches use them.
     pub(super) fn stop_tracking_products(&self, slots: SlotSet) {
         self.products.write().retain(|tracked| tracked.slots != slots || tracked.slots == SlotSet::ALL);
+    }
+
+    /// Continues with a copy of the products of all slots. A directory that shares them thus keeps the items that are
+    /// about to be released, whose blocks must still hold for their other variants.
+    pub(super) fn unshare_products(&self) {
+        let _changes_paused = self.availability.lock();
+        // Searches continue while the copies are made.
+        let products = self.products.upgradable_read();
+        let mut copies = Vec::new();
+        for (index, tracked) in products.iter().enumerate() {
+            if tracked.slots == SlotSet::ALL && Arc::strong_count(&tracked.assignments) > 1 {
+                copies.push((index, ShardProductAssignments::clone(&tracked.assignments)));
+            }
+        }
+        let mut products = RwLockUpgradableReadGuard::upgrade(products);
+        for (index, copy) in copies {
+            products[index].assignments = Arc::new(copy);
+        }
     }
 
     pub(super) fn update_products(&self, item: &Item) {

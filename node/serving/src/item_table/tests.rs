@@ -211,6 +211,22 @@ fn a_new_index_receives_all_counts_and_is_ready_after_the_first_complete_round()
 }
 
 #[test]
+fn a_directory_keeps_the_products_of_released_items() {
+    let mut shard = TestShard::new();
+    shard.create_items(&["small"]);
+    let table = shard.table.clone();
+    let variant = ItemId::new("small").unwrap();
+    let in_directory = table.products("group", SlotSet::ALL);
+    in_directory.set_product(&variant, Some(ItemId::new("shirt").unwrap()));
+    let product = in_directory.product_fingerprint(&variant);
+
+    drop(shard);
+    table.release_closed_shards().unwrap();
+    assert_eq!(in_directory.product_fingerprint(&variant), product);
+    assert_ne!(table.products("group", SlotSet::ALL).product_fingerprint(&variant), product);
+}
+
+#[test]
 fn counts_are_incomplete_until_every_user_shard_has_responded_once() {
     let mut shard = TestShard::new();
     shard.create_items(&["a"]);

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 /// The products of all item shards under one attribute.
 #[derive(Debug)]
 pub struct ProductDirectory {
-    /// One entry for each item shard: that of a local replica, which follows the log, or else a copy.
+    /// One entry for each item shard: that of a local replica, which follows the log, or else a copy. A node with
+    /// a current replica of every shard has a single entry for all of them.
     pub shards: Vec<Arc<ShardProductAssignments>>,
     /// True if some shard has been unreachable for a while, so that recent changes of its items may be missing.
     pub is_stale: bool,

@@ -18,7 +18,13 @@ const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub struct ShardProductAssignments(RwLock<Assignments>);
 
-#[derive(Debug)]
+impl Clone for ShardProductAssignments {
+    fn clone(&self) -> ShardProductAssignments {
+        ShardProductAssignments(RwLock::new(self.0.read().clone()))
+    }
+}
+
+#[derive(Clone, Debug)]
 struct Assignments {
     buckets: Vec<Bucket>,
     /// The products that have a variant here, by fingerprint.
@@ -40,7 +46,7 @@ struct Variant {
     product: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Product {
     id: ItemId,
     /// The fingerprints of its variants. Never empty.

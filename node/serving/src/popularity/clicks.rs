@@ -5,6 +5,7 @@ use crate::click_rates::{
     CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex,
     ProposalKey, UserExposure, item_payload, proposal_keys,
 };
+use docent_index::prefetch;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::PopularityCounts;
 use docent_types::ItemId;
@@ -139,6 +140,16 @@ impl PopularityIndex {
     fn sum_outcomes(&self, model: &ClickModel, id: &str) -> Option<ItemOutcomes> {
         let entry = self.items.get(&(&ItemId::new(id).ok()?).into())?;
         Some(model.expected.item_outcomes(entry.counts.exposure.as_ref()?).anonymized(self.anonymity_threshold))
+    }
+
+    /// Hints that the items with these fingerprints will be rated soon. In a loop that does nothing else, the cache
+    /// misses of the look-ups overlap.
+    pub(crate) fn prefetch_click_rows(&self, fingerprints: &[u64]) {
+        let Some(clicks) = &self.clicks else { return };
+        let rows: Vec<Option<&ItemRow>> = fingerprints.iter().map(|item| clicks.rows.get(item)).collect();
+        for row in rows.into_iter().flatten() {
+            prefetch(row);
+        }
     }
 
     fn row_and_rate(&self, id: &str, fingerprint: u64) -> Option<(&ItemRow, ItemRate)> {

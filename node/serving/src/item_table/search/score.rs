@@ -34,13 +34,16 @@ impl ItemTable {
     pub(super) fn score(&self, search: &TableSearch, set: &mut CandidateSet, result: &mut ShardHits) -> Result<()> {
         let request = &search.request;
         if let Some(clicks) = &request.clicks {
+            let fingerprints: Vec<u64> = set.candidates.iter().map(|candidate| fingerprint(&candidate.id)).collect();
             let popularity = self.popularity();
-            set.candidates.retain_mut(|candidate| {
-                candidate.rated = clicks.rate(&popularity, &candidate.id, fingerprint(&candidate.id));
-                let Some(rated) = &mut candidate.rated else { return false };
-                rated.features[ClickFeature::ModelScore] = candidate.retrieved_score;
-                true
-            });
+            popularity.prefetch_click_rows(&fingerprints);
+            for (candidate, item) in set.candidates.iter_mut().zip(fingerprints) {
+                candidate.rated = clicks.rate(&popularity, &candidate.id, item);
+                if let Some(rated) = &mut candidate.rated {
+                    rated.features[ClickFeature::ModelScore] = candidate.retrieved_score;
+                }
+            }
+            set.candidates.retain(|candidate| candidate.rated.is_some());
         }
         if request.live_terms.iter().all(|term| term.name != boost::TERM.name) {
             // A disabled boost must not choose variants and trials either.

@@ -6,6 +6,7 @@ use super::query::{RecommendParams, parse_user_or_visitor};
 use super::{HttpState, JsonResult, PathSegment, decode_segment, short_deadline};
 use crate::groups::HandlerGroups;
 use axum::extract::State;
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
 use docent_proto::convert::{parse_item_ids, query};
@@ -20,7 +21,12 @@ const MAX_INLINE_ENCODED_ITEMS: usize = 64;
 fn to_json_response(app: &HttpState, response: RecommendResponse) -> Response {
     let schema = app.gateway.current_schema();
     block_in_place_if(response.items.len() > MAX_INLINE_ENCODED_ITEMS, || {
-        axum::Json(recommendations::RecommendResponse::new(response, &schema.attributes.items)).into_response()
+        let list = recommendations::RecommendResponse::new(response, &schema.attributes.items);
+        // `axum::Json` writes to a `BytesMut`, which costs a call for every quote and comma.
+        match serde_json::to_vec(&list) {
+            Ok(body) => ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], body).into_response(),
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+        }
     })
 }
 

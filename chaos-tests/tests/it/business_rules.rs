@@ -183,9 +183,12 @@ fn check_caps_and_pins(client: &NodeClient, ranking: &[String]) {
     });
     assert_ne!(capped, ranking[..10]);
     capped.extend(first_matching(ranking, 5, |id| !capped.iter().any(|other| other == id)));
-    let served = item_ids(&recommend(client, json!({ "n": 15, "caps": [{ "by": "brand", "max": 2, "within": 10 }] })));
+    let caps = json!([{ "by": "brand", "max": 2, "within": 10 }]);
+    assert_eq!(item_ids(&recommend(client, json!({ "n": 1_000, "caps": caps })))[..15], capped[..]);
+
+    // A short list needs several rounds, and a blend has only some of the items with equal scores as candidates.
+    let served = item_ids(&recommend(client, json!({ "n": 15, "caps": caps })));
     assert!((0..5).all(|expected| served[..10].iter().filter(|id| brand(id) == expected).count() == 2), "{served:?}");
-    // Many items of the other brands have equal scores, and a short list has only some of them as candidates.
     let scores: BTreeMap<String, f32> = scored(&recommend(client, json!({ "n": 1_000 }))).into_iter().collect();
     let scores_of = |ids: &[String]| ids.iter().map(|id| scores[id]).collect::<Vec<f32>>();
     assert_eq!(scores_of(&served), scores_of(&capped), "{served:?} instead of {capped:?}");

@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-/// The number of postings at each end of a list that are also kept in an array.
-const COPIED_POSTINGS: usize = 64;
+/// The number of postings at each end of a list that are also kept in an array. With the default
+/// `search_items_max`, it covers what a filtered search reads for a profile of at least 32 terms.
+const COPIED_POSTINGS: usize = 256;
 
 /// A tree makes changes cheap, but costs a search a cache miss for every few postings. Most searches read only one end
 /// of the list, so the first one after a change copies both ends.
@@ -71,14 +72,16 @@ mod tests {
     #[test]
     fn both_ends_follow_every_change() {
         let mut list = ColdStartList::default();
-        for len in 1..=150u32 {
+        let copied = COPIED_POSTINGS as u32;
+        let max_len = 2 * copied + 2;
+        for len in 1..=max_len {
             list.insert(posting(len - 1));
-            for count in [3, 64, 65] {
+            for count in [3, copied, copied + 1] {
                 assert_eq!(best(&list, 1.0, count), BTreeSet::from_iter(len.saturating_sub(count)..len));
                 assert_eq!(best(&list, -1.0, count), BTreeSet::from_iter(0..count.min(len)));
             }
         }
-        list.remove(&posting(149));
-        assert_eq!(best(&list, 1.0, 1), BTreeSet::from([148]));
+        list.remove(&posting(max_len - 1));
+        assert_eq!(best(&list, 1.0, 1), BTreeSet::from([max_len - 2]));
     }
 }

@@ -675,7 +675,7 @@ pub struct ShardHits {
     /// The number of items that the shard could have returned before filtering: those that are visible and, if a model
     /// was searched, in that model.
     pub items: u64,
-    /// The replica's applied index.
+    /// Always 0. No gateway reads it, but it is part of a released layout.
     pub applied_index: u64,
     /// True if the replica is more than a second behind its leader.
     pub is_stale: bool,

@@ -32,7 +32,6 @@ pub(super) struct QueuedSearch {
 /// A replica that may serve a search.
 struct FreshReplica {
     items: Arc<ItemReplicaState>,
-    applied_index: u64,
     is_stale: bool,
 }
 
@@ -80,8 +79,7 @@ impl ShardService {
         let mut shards = Vec::with_capacity(replicas.len());
         for (replica, exclusions) in replicas.iter().zip(all_exclusions) {
             let shard = exclusions.shard;
-            let template =
-                ShardHits { applied_index: replica.applied_index, is_stale: replica.is_stale, ..ShardHits::default() };
+            let template = ShardHits { is_stale: replica.is_stale, ..ShardHits::default() };
             match SearchedShard::new(&replica.items.serving, &request, exclusions, template) {
                 Ok(searched) => shards.push(searched),
                 Err(error) => failures.push((shard, Err(error))),
@@ -116,7 +114,7 @@ impl ShardService {
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
         let is_stale = self.staleness.check(&replica)?;
-        Ok(FreshReplica { items, applied_index: replica.group.applied_index(), is_stale })
+        Ok(FreshReplica { items, is_stale })
     }
 
     /// Runs the next round of a search.

@@ -17,7 +17,7 @@ mod shard;
 
 pub use indexes::IndexedShard;
 pub use search::{PreparedSearch, SearchedShard, TableSearch};
-pub use shard::TableShard;
+pub use shard::ItemShardHandle;
 
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator};
@@ -175,7 +175,7 @@ impl ItemTable {
         self.layout.read().first_closed_shard().is_some()
     }
 
-    /// Removes the items and counts that only dropped [`TableShard`]s had. This may take seconds.
+    /// Removes the items and counts that only dropped [`ItemShardHandle`]s had. This may take seconds.
     pub fn release_closed_shards(&self) -> Result<()> {
         let _loading = self.loading.lock();
         loop {

@@ -11,7 +11,7 @@ use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, Sha
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
-use docent_serving::item_table::TableShard;
+use docent_serving::item_table::ItemShardHandle;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::ShardPlacement;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 const MAX_FETCH_ATTEMPTS: usize = 3;
 
 /// Reads the payloads of some items from a local replica, or returns `None` if another replica must be asked.
-type LocalRead<'a> = dyn Fn(&TableShard, &[ItemId]) -> Option<Result<Vec<Option<Vec<f32>>>>> + Sync + 'a;
+type LocalRead<'a> = dyn Fn(&ItemShardHandle, &[ItemId]) -> Option<Result<Vec<Option<Vec<f32>>>>> + Sync + 'a;
 
 /// Finds one collection's item rows anywhere in the cluster.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ impl ItemRowFetcher {
     ) -> Result<RowsByItem> {
         let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
         let read_locally =
-            |shard: &TableShard, ids: &[ItemId]| Some(shard.index(version).ok()?.item_payloads(ids, payload_kind));
+            |shard: &ItemShardHandle, ids: &[ItemId]| Some(shard.index(version).ok()?.item_payloads(ids, payload_kind));
         self.fetch_payloads(ids, kind, &read_locally, deadline).await
     }
 
@@ -69,7 +69,7 @@ impl ItemRowFetcher {
     /// # Errors
     /// Returns `Unavailable` unless every shard responds.
     pub async fn fetch_click_payloads(&self, ids: &[ItemId], deadline: Deadline) -> Result<RowsByItem> {
-        let read_locally = |shard: &TableShard, ids: &[ItemId]| Some(Ok(shard.table().click_payloads(ids)));
+        let read_locally = |shard: &ItemShardHandle, ids: &[ItemId]| Some(Ok(shard.table().click_payloads(ids)));
         self.fetch_payloads(ids, ReadKind::ClickPayload, &read_locally, deadline).await
     }
 

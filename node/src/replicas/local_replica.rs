@@ -9,7 +9,7 @@ use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError, ReadGuard};
 use docent_runtime::Deadline;
 use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_serving::item_table::{ItemTable, TableShard};
+use docent_serving::item_table::{ItemShardHandle, ItemTable};
 use docent_shard::split::SplitPhase;
 use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};
@@ -168,7 +168,7 @@ pub struct ItemReplicaState {
     /// Cached records of recently requested items.
     pub record_cache: ItemRecordCache,
     /// The replica's part of the table with the items' popularity and search indexes.
-    pub serving: TableShard,
+    pub serving: ItemShardHandle,
     pub released_stubs: ReleasedStubs,
 }
 

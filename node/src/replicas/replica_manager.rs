@@ -27,7 +27,7 @@ use docent_runtime::disk::DiskReserve;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, OnExit, Supervisor};
 use docent_serving::cache::CachePool;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_serving::item_table::{ItemTable, TableShard};
+use docent_serving::item_table::{ItemShardHandle, ItemTable};
 use docent_shard::split::SplitRecord;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::{ShardStore, StateStore};
@@ -581,7 +581,7 @@ impl ReplicaManager {
             )
         });
         let slots = shard.slots;
-        let load = self.threads.run_blocking(move || TableShard::open(table, slots, &view, split));
+        let load = self.threads.run_blocking(move || ItemShardHandle::open(table, slots, &view, split));
         let serving = load.await.map_err(internal_error)??;
         // Callers only ask whether any item has changed, so no ids are tracked.
         let changes = Arc::new(ChangeTracker::new(0));

@@ -1,7 +1,7 @@
 //! Builds the index of a model version over several shards of an [`ItemTable`], while their logs are being applied.
 
-use super::layout::SourceId;
-use super::{ItemTable, TableShard};
+use super::layout::SlotSourceId;
+use super::{ItemShardHandle, ItemTable};
 use crate::algorithm::{PartBytes, ShardItems};
 use crate::index::ModelIndex;
 use crate::models::LoadedModel;
@@ -35,15 +35,18 @@ type ReadState<'a> = dyn Fn() -> Result<Arc<dyn StateView>> + 'a;
 
 /// A shard for which an index is being built.
 pub struct IndexedShard<'a> {
-    shard: &'a TableShard,
-    source_id: SourceId,
+    shard: &'a ItemShardHandle,
+    source_id: SlotSourceId,
     view: Box<ReadState<'a>>,
 }
 
 impl<'a> IndexedShard<'a> {
     /// `view` must return the replica's current state each time it is called. Fails with `Unavailable` unless the shard
-    /// [is loaded](TableShard::is_loaded).
-    pub fn new(shard: &'a TableShard, view: impl Fn() -> Result<Arc<dyn StateView>> + 'a) -> Result<IndexedShard<'a>> {
+    /// [is loaded](ItemShardHandle::is_loaded).
+    pub fn new(
+        shard: &'a ItemShardHandle,
+        view: impl Fn() -> Result<Arc<dyn StateView>> + 'a,
+    ) -> Result<IndexedShard<'a>> {
         Ok(IndexedShard { shard, source_id: shard.source_id()?, view: Box::new(view) })
     }
 }

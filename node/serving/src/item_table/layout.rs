@@ -10,11 +10,11 @@ use docent_types::SlotRange;
 
 /// Identifies a shard for as long as it is a source without interruption. The default identifies none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SourceId(u64);
+pub(super) struct SlotSourceId(u64);
 
 #[derive(Clone, Copy, Debug)]
 struct SlotSource {
-    id: SourceId,
+    id: SlotSourceId,
     /// The shard's split record, as of the last change that the table has from it.
     split: SplitRecord,
 }
@@ -26,7 +26,7 @@ pub(super) struct TableLayout {
     closed_shards: Vec<SlotRange>,
     /// The source of each virtual worker's slots.
     sources: [Option<SlotSource>; VIRTUAL_WORKERS as usize],
-    last_source_id: SourceId,
+    last_source_id: SlotSourceId,
 }
 
 impl Default for TableLayout {
@@ -35,7 +35,7 @@ impl Default for TableLayout {
             open_shards: Vec::new(),
             closed_shards: Vec::new(),
             sources: [None; VIRTUAL_WORKERS as usize],
-            last_source_id: SourceId::default(),
+            last_source_id: SlotSourceId::default(),
         }
     }
 }
@@ -93,7 +93,7 @@ impl TableLayout {
     }
 
     /// Returns true if `id` is the source of all of `slots`.
-    pub(super) fn is_source(&self, slots: SlotSet, id: SourceId) -> bool {
+    pub(super) fn is_source(&self, slots: SlotSet, id: SlotSourceId) -> bool {
         self.sources_of(slots).all(|source| source.is_some_and(|source| source.id == id))
     }
 
@@ -108,7 +108,7 @@ impl TableLayout {
     }
 
     /// Gives `slots` a new source, and returns its id.
-    pub(super) fn replace_source(&mut self, slots: SlotSet, split: SplitRecord) -> SourceId {
+    pub(super) fn replace_source(&mut self, slots: SlotSet, split: SplitRecord) -> SlotSourceId {
         self.last_source_id.0 += 1;
         for worker in slots.virtual_workers() {
             self.sources[usize::from(worker)] = Some(SlotSource { id: self.last_source_id, split });
@@ -122,7 +122,7 @@ impl TableLayout {
         }
     }
 
-    pub(super) fn update_split_record(&mut self, id: SourceId, split: SplitRecord) {
+    pub(super) fn update_split_record(&mut self, id: SlotSourceId, split: SplitRecord) {
         for source in self.sources.iter_mut().flatten().filter(|source| source.id == id) {
             source.split = split;
         }

@@ -1,6 +1,6 @@
-//! [`TableShard`]: one replica's part of an [`ItemTable`].
+//! [`ItemShardHandle`]: one replica's part of an [`ItemTable`].
 
-use super::layout::SourceId;
+use super::layout::SlotSourceId;
 use super::{ItemTable, loading_counts_error};
 use crate::index::ModelIndex;
 use crate::popularity::exposure_report::ExposureScan;
@@ -24,11 +24,11 @@ const COMPLETE_COUNTS: u32 = u32::MAX;
 /// Passes a replica's changes to the table that it shares with the node's other item replicas, and reads its own items
 /// from there. After it is dropped, [`ItemTable::release_closed_shards`] removes them.
 #[derive(Debug)]
-pub struct TableShard {
+pub struct ItemShardHandle {
     table: Arc<ItemTable>,
     pub(super) slots: SlotRange,
     /// The id under which the shard last became the source of its slots.
-    source_id: Mutex<SourceId>,
+    source_id: Mutex<SlotSourceId>,
     /// Held while the shard's changes are applied, and while a new index reads its items. Lock it before any of the
     /// table's locks.
     applying: Mutex<()>,
@@ -37,24 +37,24 @@ pub struct TableShard {
     count_fetch_rounds: AtomicU32,
 }
 
-impl Drop for TableShard {
+impl Drop for ItemShardHandle {
     fn drop(&mut self) {
         self.table.layout.write().close_shard(self.slots);
     }
 }
 
-impl TableShard {
+impl ItemShardHandle {
     /// Adds a replica to `table`, and loads its stored state. `split` is its split record in that state.
     pub fn open(
         table: Arc<ItemTable>,
         slots: SlotRange,
         view: &dyn StateView,
         split: SplitRecord,
-    ) -> Result<TableShard> {
+    ) -> Result<ItemShardHandle> {
         let loading = table.loading.lock();
         table.layout.write().open_shard(slots);
         drop(loading);
-        let shard = TableShard {
+        let shard = ItemShardHandle {
             table,
             slots,
             source_id: Mutex::default(),
@@ -141,14 +141,14 @@ impl TableShard {
     }
 
     /// Fails with `Unavailable` unless the shard [is loaded](Self::is_loaded).
-    pub(super) fn source_id(&self) -> Result<SourceId> {
+    pub(super) fn source_id(&self) -> Result<SlotSourceId> {
         let id = *self.source_id.lock();
         self.check_source(id)?;
         Ok(id)
     }
 
     /// Fails with `Unavailable` if the shard's items have been replaced since [`Self::source_id`] returned `id`.
-    pub(super) fn check_source(&self, id: SourceId) -> Result<()> {
+    pub(super) fn check_source(&self, id: SlotSourceId) -> Result<()> {
         if !self.table.layout.read().is_source(self.slots(), id) {
             let message = "this replica is reloading its items or has been split; try another replica";
             return Err(Error::new(ErrorKind::Unavailable, message));

@@ -118,7 +118,7 @@ fn new_table(disabled_terms: &[&str]) -> Arc<ItemTable> {
 
 struct TestShard {
     table: Arc<ItemTable>,
-    replica: TableShard,
+    replica: ItemShardHandle,
     view: InMemoryView,
 }
 
@@ -133,7 +133,7 @@ impl TestShard {
 
     fn open(table: &Arc<ItemTable>, slots: SlotRange, split: SplitRecord) -> TestShard {
         let view = InMemoryView::default();
-        let replica = TableShard::open(table.clone(), slots, &view, split).unwrap();
+        let replica = ItemShardHandle::open(table.clone(), slots, &view, split).unwrap();
         TestShard { table: table.clone(), replica, view }
     }
 

@@ -316,7 +316,7 @@ mod tests {
     use docent_placement::hash::SlotHasher;
     use docent_serving::algorithm::{PartBytes, ServingModel};
     use docent_serving::index::ModelIndex;
-    use docent_serving::item_table::{IndexedShard, ItemTable, TableShard};
+    use docent_serving::item_table::{IndexedShard, ItemShardHandle, ItemTable};
     use docent_serving::models::LoadedModel;
     use docent_shard::split::SplitRecord;
     use docent_shard::{InMemoryView, ItemShard, Transaction};
@@ -446,7 +446,7 @@ mod tests {
 
     /// An item table with one shard.
     struct TestTable {
-        shard: TableShard,
+        shard: ItemShardHandle,
         view: InMemoryView,
     }
 
@@ -457,7 +457,7 @@ mod tests {
             let hasher = SlotHasher::new(&[7; 16]);
             let table = ItemTable::new(hasher, SearchEngineKind::Exact, settings, Vec::new(), Self::NOW_MS);
             let view = InMemoryView::default();
-            let shard = TableShard::open(Arc::new(table), ALL, &view, SplitRecord::default()).unwrap();
+            let shard = ItemShardHandle::open(Arc::new(table), ALL, &view, SplitRecord::default()).unwrap();
             TestTable { shard, view }
         }
 

@@ -4,8 +4,8 @@
 //! hit must therefore be reported under its own shard.
 
 use super::PreparedSearch;
-use crate::item_table::layout::SourceId;
-use crate::item_table::{ItemTable, TableShard};
+use crate::item_table::layout::SlotSourceId;
+use crate::item_table::{ItemShardHandle, ItemTable};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::ClickResults;
 use docent_proto::internal::shard::{PerShard, RetrievalSource, ShardExclusions, ShardHits};
@@ -13,9 +13,9 @@ use docent_types::{ItemId, Result};
 
 /// A shard that takes part in a search.
 pub struct SearchedShard<'a> {
-    pub(super) shard: &'a TableShard,
+    pub(super) shard: &'a ItemShardHandle,
     pub(super) exclusions: ShardExclusions,
-    source_id: SourceId,
+    source_id: SlotSourceId,
     model_version: Option<u64>,
     result: ShardHits,
 }
@@ -26,7 +26,7 @@ impl<'a> SearchedShard<'a> {
     /// # Errors
     /// `Unavailable` if it lacks its items, the model version or the counts.
     pub fn new(
-        shard: &'a TableShard,
+        shard: &'a ItemShardHandle,
         request: &PreparedSearch,
         exclusions: ShardExclusions,
         template: ShardHits,

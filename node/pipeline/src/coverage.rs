@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Collects the outcome for each shard over all scans of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoverageTracker {
-    /// Sorted and distinct.
+    /// The shards that the query has asked, in ascending order and each once.
     queried_shards: Vec<ShardId>,
     missing_shards: BTreeSet<ShardId>,
     /// The item count of every response, so a shard occurs once for each scan.

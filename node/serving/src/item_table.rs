@@ -175,7 +175,7 @@ impl ItemTable {
         self.layout.read().first_closed_shard().is_some()
     }
 
-    /// Removes the items and counts that only dropped [`ItemShardHandle`]s had. This may take seconds.
+    /// Removes the items and counts of closed shards, unless an open shard covers them. This may take seconds.
     pub fn release_closed_shards(&self) -> Result<()> {
         let _loading = self.loading.lock();
         loop {

@@ -9,6 +9,7 @@ use docent_serving::item_table::ItemTable;
 use docent_types::command::ItemCommand;
 use docent_types::{ItemId, ShardId};
 
+/// The largest lag behind its leader at which a local replica is trusted to know which items exist.
 /// A replica that lags by more may have missed the undo of an import, and still know stubs that have been removed.
 const MAX_LAG_MS: u64 = 1_000;
 

@@ -16,7 +16,8 @@ use std::borrow::Cow;
 const DISLIKE_WEIGHT: f32 = 0.25;
 /// The approximate number of edges that are sorted at a time while lists are merged. They fit in a processor's cache.
 const EDGES_PER_MERGE_STEP: usize = 8_192;
-/// Those edges are first grouped by this many further bits of their sources, which leaves most groups with one source.
+/// A merge step groups its edges by this many bits of their source's fingerprint before it sorts each group. Most
+/// groups then have a single source.
 const RADIX_BITS: u32 = 10;
 
 /// The weight of one source item for one target item.
@@ -261,7 +262,8 @@ fn sorted_by_source(edges: &[NeighbourEdge], shared_bits: u32) -> Vec<NeighbourE
     sorted
 }
 
-/// Returns the `buckets` and the `shift` of [`PostingLists`] with these ascending sources.
+/// Groups ascending fingerprints by their leading bits. Returns the index at which each bucket starts, followed by the
+/// total, and the right shift that turns a fingerprint into the number of its bucket.
 fn bucket_sources(sources: &[u64]) -> (Vec<u32>, u32) {
     let bits = (sources.len().max(2) as u64).ilog2();
     let shift = u64::BITS - bits;

@@ -170,7 +170,7 @@ impl fmt::Debug for CountBaseline {
 
 /// What has happened to one user since the baseline.
 #[derive(Clone, Copy, Debug, Default)]
-struct UserChange {
+struct UncountedUserChanges {
     /// The log index of the last change.
     log_index: u64,
     has_changed_lists: bool,
@@ -184,7 +184,7 @@ struct ChangedUsers {
     is_tracking: bool,
     /// Changes up to this log index may be missing from `by_user`.
     incomplete_through: u64,
-    by_user: BTreeMap<UserId, UserChange>,
+    by_user: BTreeMap<UserId, UncountedUserChanges>,
     /// The number of changes to users since the replica was opened, whether or not they were tracked.
     total_changes: u64,
 }
@@ -197,7 +197,7 @@ impl ChangedUsers {
     }
 
     /// Returns the changed users, and forgets the changes up to `log_index`, which must have been recorded.
-    fn take_through(&mut self, log_index: u64) -> Vec<(UserId, UserChange)> {
+    fn take_through(&mut self, log_index: u64) -> Vec<(UserId, UncountedUserChanges)> {
         let users = self.by_user.iter().map(|(user_id, change)| (user_id.clone(), *change)).collect();
         self.by_user.retain(|_, change| change.log_index > log_index);
         self.incomplete_through = self.incomplete_through.max(log_index);
@@ -255,7 +255,7 @@ impl ShardPopularity {
         self.record(log_index, users, |change| change.has_changed_lists = true);
     }
 
-    fn record(&self, log_index: u64, users: &[UserId], update: fn(&mut UserChange)) {
+    fn record(&self, log_index: u64, users: &[UserId], update: fn(&mut UncountedUserChanges)) {
         if users.is_empty() {
             return;
         }

@@ -2,7 +2,7 @@
 
 use super::chunks::EncodedCounts;
 use super::products::CountedProducts;
-use super::{CountBaseline, UserChange};
+use super::{CountBaseline, UncountedUserChanges};
 use docent_placement::SlotHasher;
 use docent_shard::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
 use docent_shard::popularity_counts::{
@@ -63,7 +63,7 @@ impl CountRules<'_> {
         encoded: &mut EncodedCounts,
         before: &CountBaseline,
         after: &dyn StateView,
-        users: &[(UserId, UserChange)],
+        users: &[(UserId, UncountedUserChanges)],
     ) -> Result<i64> {
         let machine = UserShard::new(self.hasher);
         let mut numbering = ItemNumbering::new(self.products);

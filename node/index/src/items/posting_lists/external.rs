@@ -48,7 +48,7 @@ fn decode_posting(word: u64, target_count: usize) -> (u32, f32) {
 
 /// Encodes lists in the order of their sources, and remembers where each begins.
 #[derive(Default)]
-struct ListEncoder {
+struct PostingListEncoder {
     sources: Vec<u64>,
     /// The offset of each source's first word.
     starts: Vec<usize>,
@@ -56,7 +56,7 @@ struct ListEncoder {
     target_count: usize,
 }
 
-impl ListEncoder {
+impl PostingListEncoder {
     /// Encodes the complete lists of the next sources.
     fn encode(&mut self, edges: &[NeighbourEdge]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(edges.len() * (1 + HEADER_WORDS) * WORD_BYTES);
@@ -113,7 +113,7 @@ impl PostingLists {
         if word_count == 0 || u32::try_from(word_count).is_err() {
             return None;
         }
-        let mut encoder = ListEncoder::default();
+        let mut encoder = PostingListEncoder::default();
         let read = {
             let mut chunks = merge_runs(runs, edge_count).map(|edges| encoder.encode(&edges));
             store((word_count * WORD_BYTES) as u64, &mut chunks)?

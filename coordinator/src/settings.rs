@@ -61,7 +61,8 @@ pub struct CoordinatorSettings {
     pub reconcile_interval_ms: u64,
     /// The number of staged versions to retain in addition to the live one; nodes load all of them. A version is
     /// retired once there are this many newer ones of the same or a later kind in this list: trials of a study,
-    /// evaluations, versions that were held back or overtaken, versions that await manual activation.
+    /// evaluations, versions that were held back, versions that await manual activation. One that was held back is also
+    /// retired once a newer one is live.
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records a collection retains. Over 50 collections keep fewer.
     pub model_records_max: u32,

@@ -300,7 +300,7 @@ enum RetentionClass {
     StudyTrial,
     /// The version was trained only to be evaluated, as by `docent evaluate`.
     Measurement,
-    /// The version was meant to be activated automatically, but was held back or superseded.
+    /// The version was meant to be activated automatically, but was held back.
     Automatic,
     /// The version is waiting for an operator to activate it.
     Manual,
@@ -323,12 +323,18 @@ impl RetentionClass {
 
 /// Returns the versions among `staged` that have `staged_max` newer ones of the same or a stronger [`RetentionClass`].
 /// Trials and scheduled jobs therefore never displace a version that is waiting for manual activation.
+///
+/// A version that was meant to go live by itself is also displaced by a newer live one. Nodes would otherwise keep it
+/// in memory for as long as no others are held back.
 fn displaced_versions(collection: &CollectionState, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();
     for model in staged.iter().rev().filter_map(|version| collection.models.get(version)) {
         let class = RetentionClass::for_model(model, collection);
-        if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
+        let is_older_than_live = collection.live.is_some_and(|live| live.version > model.version);
+        let is_superseded = class == RetentionClass::Automatic && is_older_than_live;
+        let newer_count = newer_classes.iter().filter(|newer| **newer >= class).count();
+        if is_superseded || newer_count >= staged_max as usize {
             displaced.push(model.version);
         }
         newer_classes.push(class);

@@ -348,6 +348,16 @@ fn a_forced_version_stays_live_and_can_be_rolled_back() {
 }
 
 #[test]
+fn a_held_back_version_is_retired_once_a_newer_one_is_live() {
+    let mut fixture = PlannerFixture::placed(3);
+    train_with_ndcg(&mut fixture, 0.10);
+    let held_back = train_with_ndcg(&mut fixture, 0.05);
+    assert_eq!(fixture.log.collection().models[&held_back].state, ModelState::Staged);
+    train_with_ndcg(&mut fixture, 0.10);
+    assert_eq!(fixture.log.collection().models[&held_back].state, ModelState::Retired);
+}
+
+#[test]
 fn surplus_versions_are_retired() {
     let mut fixture = PlannerFixture::placed(3);
     for _ in 0..4 {

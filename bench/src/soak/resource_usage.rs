@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, anyhow};
 use docent_chaos::test_cluster::{MemberProcess, TestCluster};
 use plotters::prelude::*;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The initial fraction of a run that is ignored, because caches are filling and the first models are being trained.
@@ -28,7 +29,8 @@ const COLORS: [RGBColor; 6] = [
 pub(crate) struct ResourceUsage {
     /// Anonymous resident memory in MiB. Unlike file-backed pages, it cannot be dropped under memory pressure.
     pub(crate) memory_mib: f64,
-    /// Open file descriptors.
+    /// Open file descriptors, without those of the store's current tables. These grow with the stored data, up to
+    /// `store.files_max`.
     pub(crate) descriptors: f64,
     /// The disk space allocated to the data directory, in MiB.
     pub(crate) disk_mib: f64,
@@ -44,13 +46,29 @@ impl ResourceUsage {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         let kib: f64 = anonymous.context("/proc has no RssAnon")?.parse()?;
-        let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as f64;
+        let descriptors = count_descriptors(&format!("/proc/{pid}/fd"))? as f64;
         Ok(ResourceUsage {
             memory_mib: kib / 1024.0,
             descriptors,
             disk_mib: allocated_bytes(&member.data_dir) as f64 / f64::from(1 << 20),
         })
     }
+}
+
+/// Counts the descriptors in a process's `fd` directory, except one for each table of the store. A table that was
+/// deleted or is open twice still counts, because that may be a leak.
+fn count_descriptors(dir: &str) -> Result<usize> {
+    let mut count = 0;
+    let mut tables = BTreeSet::new();
+    for entry in std::fs::read_dir(dir)? {
+        // The descriptor may have been closed since it was listed.
+        let Ok(target) = std::fs::read_link(entry?.path()) else { continue };
+        count += 1;
+        if target.parent().is_some_and(|parent| parent.ends_with("tables")) && target.exists() {
+            tables.insert(target);
+        }
+    }
+    Ok(count - tables.len())
 }
 
 /// Returns the bytes allocated to the files under `path`. Files that are deleted during the scan are not counted.

@@ -106,7 +106,7 @@ test-long: TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)
 # These tests put little load on their clusters, and often wait for timers.
 test: TEST_THREADS ?= $(if $(HAS_NEXTEST),4,3)
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
-test test-long: export MIMALLOC_ALLOW_THP := 0
+test test-long: export _RJEM_MALLOC_CONF := thp:never
 test: setup ## All tests but those of `make test-long`, clusters of real processes included. TEST_THREADS=N for a larger machine
 	@$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
 	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))

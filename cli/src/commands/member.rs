@@ -22,6 +22,8 @@ const COORDINATOR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a coordinator.
 pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
+    // A coordinator holds no items, so it never turns them on again.
+    docent_node::models::huge_pages::defer();
     let LoadedSettings { settings, warnings, .. } = member_settings::load::<CoordinatorSettings>(args)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
     let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-coordinator")?;

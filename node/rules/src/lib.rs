@@ -8,6 +8,7 @@
 //! | [`field`] | the properties of an item that rules can name |
 //! | [`filter`] | compiled filters and their evaluation |
 //! | [`grammar`] | the parser of filters and formulas |
+//! | [`words`], [`text_folding`] | the words of titles, without differences of case and accents |
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
@@ -25,4 +26,6 @@ pub mod page;
 pub mod references;
 pub mod reserve;
 pub mod rules;
+pub mod text_folding;
 pub mod value_kinds;
+pub mod words;

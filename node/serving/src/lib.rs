@@ -15,7 +15,7 @@
 //! | [`click_rates`] | the click model, which corrects personal lists by what was shown and clicked |
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
-//! | [`titles`], [`text_folding`] | the look-up of items by the words of their titles |
+//! | [`titles`] | the look-up of items by the words of their titles |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
@@ -45,7 +45,8 @@ pub mod shard_popularity;
 pub mod slot_set;
 mod store_index;
 mod tag_index;
-pub mod text_folding;
 pub mod titles;
 mod unliked;
 mod window_score;
+
+pub use docent_rules::text_folding;

@@ -5,8 +5,8 @@
 //! look-up, both are dropped.
 
 mod segment;
-mod words;
 
+use docent_rules::words;
 use docent_shard::ApplyEffects;
 use docent_types::listing::TitleRank;
 use docent_types::{ItemId, Result};

@@ -1,7 +1,7 @@
 //! An immutable inverted index of titles, in a few flat arrays.
 
-use super::words::{CharacterKind, QueryWord, for_each_term};
 use docent_placement::hash::fingerprint;
+use docent_rules::words::{CharacterKind, QueryWord, for_each_term};
 use docent_types::listing::TitleRank;
 use docent_types::{ItemId, Result};
 use std::collections::{BTreeSet, BinaryHeap, HashMap};

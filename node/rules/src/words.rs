@@ -6,7 +6,7 @@ use unicode_normalization::char::is_combining_mark;
 
 /// A word that a title must match.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct QueryWord {
+pub struct QueryWord {
     pub text: String,
     pub kind: CharacterKind,
     /// True for the last word, which the user may still be typing.
@@ -15,7 +15,7 @@ pub(super) struct QueryWord {
 
 /// A word ends where the kind of its characters changes, so that `500ml` equals `500 ml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum CharacterKind {
+pub enum CharacterKind {
     Letter,
     Digit,
     /// A character of a script without spaces between words, such as Chinese, Japanese or Thai.
@@ -54,7 +54,7 @@ fn for_each_word(text: &str, mut visit: impl FnMut(&str, CharacterKind)) {
 
 /// Visits the terms under which a title is indexed, some of them repeatedly. Words that punctuation connects are also
 /// joined, so that `tlight` finds `T-LIGHT`.
-pub(super) fn for_each_term(title: &str, mut visit: impl FnMut(&str)) {
+pub fn for_each_term(title: &str, mut visit: impl FnMut(&str)) {
     let is_separator = |character| kind_of(character) == CharacterKind::Separator;
     for chunk in fold(title).split_whitespace() {
         for_each_word(chunk, |word, _| visit(word));
@@ -66,7 +66,7 @@ pub(super) fn for_each_term(title: &str, mut visit: impl FnMut(&str)) {
 }
 
 /// Returns the distinct words of a query.
-pub(super) fn query_words(text: &str) -> BTreeSet<QueryWord> {
+pub fn query_words(text: &str) -> BTreeSet<QueryWord> {
     let mut words = Vec::new();
     for_each_word(&fold(text).replace('\'', ""), |word, kind| {
         words.push(QueryWord { text: word.to_owned(), kind, may_be_unfinished: false });

@@ -1,5 +1,6 @@
 //! The properties of an item that filters and caps can name, and their values.
 
+use crate::words::filter_terms;
 use docent_types::item::Item;
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::pseudonym::has_pseudonym_form;
@@ -33,6 +34,9 @@ pub enum ItemField {
     ViewedItem(String),
     /// A quoted text in the place of a field, as in `"intro" in history`, or a value that a formula referred to.
     Literal(String),
+    /// The [terms](filter_terms) of the title. Only `title contains` reads them, so that in any other clause `title`
+    /// can still name an attribute.
+    TitleTerms,
 }
 
 impl ItemField {
@@ -54,7 +58,7 @@ impl ItemField {
         }
     }
 
-    /// Returns the fields for which an item's metadata may have values, except its id.
+    /// Returns the fields for which an item's metadata may have values, except its id and its title.
     pub fn all_for_item(item: &Item) -> impl Iterator<Item = ItemField> {
         let built_in = [ItemField::Category, ItemField::Published, ItemField::AvailableFrom, ItemField::ExpiresAt];
         built_in.into_iter().chain(item.attributes.keys().cloned().map(ItemField::Attribute))
@@ -63,7 +67,9 @@ impl ItemField {
     /// Returns the type of the field's values, or `None` for an attribute that the schema does not declare.
     pub fn value_type(&self, declared: &AttributeTypes) -> Option<AttributeType> {
         match self {
-            ItemField::Id | ItemField::Category | ItemField::Literal(_) => Some(AttributeType::Text),
+            ItemField::Id | ItemField::Category | ItemField::Literal(_) | ItemField::TitleTerms => {
+                Some(AttributeType::Text)
+            }
             ItemField::Published | ItemField::AvailableFrom | ItemField::ExpiresAt => Some(AttributeType::Time),
             ItemField::Popularity => Some(AttributeType::Number),
             ItemField::Attribute(name) => declared.get(name).copied(),
@@ -78,6 +84,7 @@ impl ItemField {
         match self {
             ItemField::Id => vec![item.item_id.as_str().into()],
             ItemField::Category => item.categories.iter().map(Cow::from).collect(),
+            ItemField::TitleTerms => item.title.iter().map(|title| Cow::Owned(filter_terms(title))).collect(),
             ItemField::Published => time_values(item.published_ms),
             ItemField::AvailableFrom => time_values(item.available_from_ms),
             ItemField::ExpiresAt => time_values(item.expires_ms),

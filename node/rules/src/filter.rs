@@ -41,6 +41,8 @@ pub enum Predicate {
     History(HistorySelector, ReferenceComparison),
     /// The value is one of these paths, or continues one with further levels.
     Under(BTreeSet<String>),
+    /// Each of these words is among the terms of the value, which are separated by spaces.
+    HasWords(BTreeSet<String>),
 }
 
 /// A value of the viewed item, written `item.NAME * factor + offset`.
@@ -73,6 +75,9 @@ impl Predicate {
             (Predicate::Exists, _) => true,
             (Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts), _) => texts.contains(text),
             (Predicate::StartsWith(prefix), _) => text.starts_with(prefix),
+            (Predicate::HasWords(words), _) => {
+                words.iter().all(|word| text.split(' ').any(|term| term == word.as_str()))
+            }
             (Predicate::Under(paths), _) => is_under(text, paths),
             (Predicate::NumberIn(numbers), NumericValue::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)

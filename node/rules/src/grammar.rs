@@ -4,6 +4,7 @@ use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, VIEWED_ITEM_PREFI
 use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison, ViewedItemValue};
 use crate::formula::{BinaryOperator, BoostFormula, FormulaStep, MAX_FORMULA_STEPS, MS_PER_DAY, UnaryOperator};
 use crate::value_kinds::AttributeComparison;
+use crate::words::query_words;
 use docent_types::history_items::HistorySelector;
 use docent_types::limits::MAX_NAME_BYTES;
 use docent_types::schema::AttributeTypes;
@@ -13,6 +14,7 @@ use docent_types::{Error, Result};
 use peg::error::ParseError;
 use peg::str::LineCol;
 use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::ops::{BitAnd, BitOr};
 
 /// The maximum number of clauses in one filter. Each may cost a shard a pass over its items.
@@ -330,6 +332,12 @@ fn flag_predicate(value: bool) -> TypedPredicate {
     (Flag, Predicate::TextIn([value.to_string()].into()))
 }
 
+/// Returns `None` for a text without a word, which every title would match.
+fn words_predicate(text: &str) -> Option<Predicate> {
+    let words: BTreeSet<String> = query_words(text).into_iter().map(|word| word.text).collect();
+    if words.is_empty() { None } else { Some(Predicate::HasWords(words)) }
+}
+
 fn is_name_char(letter: char) -> bool {
     letter.is_alphanumeric() || matches!(letter, '_' | '.')
 }
@@ -365,6 +373,10 @@ peg::parser! {
                 state.build_reference_clause(name, from, ReferenceComparison::Distance(operator, km))
             }
             / word("all") "(" _ name:name() ")" _ word("in") set:superset() { state.build_subset_clause(name, set) }
+            / quiet!{ word("title") } negated:$(word("not"))? word("contains") predicate:title_words() {
+                let clause = ItemFilter::new(FieldOperand { field: ItemField::TitleTerms, is_tags: false }, predicate);
+                if negated.is_some() { !clause } else { clause }
+            }
             / name:name() negated:$(word("not"))? word("in") set:history() {
                 let clause = ItemFilter::new(state.list_operand(name), set.into_predicate(ReferenceComparison::TextIn));
                 if negated.is_some() { !clause } else { clause }
@@ -422,6 +434,8 @@ peg::parser! {
                 numbers.sort_by(f64::total_cmp);
                 (Number, Predicate::NumberIn(numbers))
             }
+
+        rule title_words() -> Predicate = text:text() {? words_predicate(&text).ok_or("at least one word before this") }
 
         rule paths() -> Vec<String> = path:text() { vec![path] } / "[" _ paths:(text() ** ("," _)) "]" _ { paths }
 

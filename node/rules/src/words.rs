@@ -76,3 +76,18 @@ pub fn query_words(text: &str) -> BTreeSet<QueryWord> {
     }
     words.into_iter().collect()
 }
+
+/// Returns the distinct terms by which a filter finds a title, separated by spaces.
+pub fn filter_terms(title: &str) -> String {
+    let mut terms = BTreeSet::new();
+    for_each_term(title, |term| {
+        terms.insert(term.to_owned());
+        // In a script without spaces, a query's last word is one character, even where the title goes on.
+        if let Some(first) = term.chars().next()
+            && kind_of(first) == CharacterKind::Unspaced
+        {
+            terms.insert(first.to_string());
+        }
+    });
+    Vec::from_iter(terms).join(" ")
+}

@@ -6,6 +6,7 @@
 
 use crate::store_index::StoreIndex;
 use crate::tag_index::TagIndex;
+use crate::title_terms::TitleTermColumn;
 use docent_index::Bitmap;
 use docent_rules::field::{ItemField, NumericValue};
 use docent_rules::filter::{FilterClause, Predicate};
@@ -26,6 +27,7 @@ pub(crate) struct FacetIndex {
     items: Vec<IndexedItem>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
     stores: StoreIndex,
+    titles: TitleTermColumn,
     /// Increases whenever the values of an item change.
     revision: u64,
 }
@@ -216,6 +218,7 @@ impl FacetIndex {
     /// Adds an item, or replaces its values.
     pub(crate) fn upsert_item(&mut self, item: &Item) {
         let item_number = self.assign_number(&item.item_id);
+        self.titles.set_title(item_number, item.title.as_deref().unwrap_or_default());
 
         let mut values = Vec::new();
         for field in ItemField::all_for_item(item) {
@@ -236,6 +239,7 @@ impl FacetIndex {
     pub(crate) fn remove(&mut self, id: &ItemId) {
         if let Some(item_number) = self.item_number(id.as_str()) {
             self.replace_values(item_number, Box::default());
+            self.titles.set_title(item_number, "");
         }
     }
 
@@ -288,6 +292,9 @@ impl FacetIndex {
 
     /// Returns a number that increases with every change of the field's values, or `None` if no item has the field.
     pub(crate) fn field_revision(&self, field: &ItemField) -> Option<u64> {
+        if *field == ItemField::TitleTerms {
+            return Some(self.titles.revision());
+        }
         self.columns.get(field).map(|column| column.revision)
     }
 
@@ -364,6 +371,8 @@ impl FacetIndex {
             let Some(item_number) = *item_number else { continue };
             if let Some(text) = store_code.and_then(|code| self.stores.value(code, item_number, field)) {
                 values.push(BatchValue::from_text(index, text));
+            } else if *field == ItemField::TitleTerms {
+                values.push(BatchValue::from_text(index, self.titles.terms_of(item_number)));
             } else if let Some(shared_field) = shared_field {
                 let item_values = self.items[item_number as usize].values.iter();
                 let of_field = item_values.filter(|value| Arc::ptr_eq(&value.field, shared_field));
@@ -378,6 +387,9 @@ impl FacetIndex {
         let field = &clause.operand.field;
         if *field == ItemField::Id {
             return self.evaluate_id_clause(clause, item_count);
+        }
+        if *field == ItemField::TitleTerms {
+            return self.titles.matching_items(clause, item_count);
         }
         let Some(column) = self.columns.get(field) else { return Bitmap::none(item_count) };
         let item_numbers = column.matching_postings(clause).into_iter().flatten().copied();
@@ -430,6 +442,24 @@ mod tests {
         let matches = facets.columns[&clause.operand.field].matching_postings(&clause);
         assert_eq!(matches.len(), 1);
         assert_eq!(matches[0].len(), 100);
+    }
+
+    #[test]
+    fn a_clause_on_titles_follows_renamed_and_deleted_items() {
+        let titled = |number: u32, title: &str| Item { title: Some(title.to_owned()), ..item(number, None) };
+        let operand = FieldOperand { field: ItemField::TitleTerms, is_tags: false };
+        let clause = FilterClause { operand, predicate: Predicate::HasWords(["mug".to_owned()].into()) };
+        let mut facets = FacetIndex::default();
+        for entry in [titled(0, "Red MUG"), titled(1, "Smug cat"), item(2, None)] {
+            facets.upsert_item(&entry);
+        }
+        assert_eq!(Vec::from_iter(facets.matching_items(&clause, 3).positions()), [0]);
+
+        let revision = facets.field_revision(&ItemField::TitleTerms);
+        facets.upsert_item(&titled(1, "Cat mug"));
+        assert_ne!(facets.field_revision(&ItemField::TitleTerms), revision);
+        facets.remove(&item(0, None).item_id);
+        assert_eq!(Vec::from_iter(facets.matching_items(&clause, 3).positions()), [1]);
     }
 
     proptest! {

@@ -14,7 +14,7 @@
 //! | `received_counts` | the counts that an item shard has from each user shard |
 //! | [`click_rates`] | the click model, which corrects personal lists by what was shown and clicked |
 //! | `unliked` | the items without likes, from which exploration draws |
-//! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
+//! | `facets`, `tag_index`, `title_terms`, [`filter_evaluator`] | indexes of item metadata, and filter evaluation |
 //! | [`titles`] | the look-up of items by the words of their titles |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`products`] | the variants of products, and models that were trained on products |
@@ -45,6 +45,7 @@ pub mod shard_popularity;
 pub mod slot_set;
 mod store_index;
 mod tag_index;
+mod title_terms;
 pub mod titles;
 mod unliked;
 mod window_score;

@@ -67,6 +67,7 @@ fn warn_about_ineffective_rules(rules: &CompiledRules, items: &[RecommendedItem]
         report.warnings.push(match (name.as_str(), rules.selected_store()) {
             (STORE_CODE, Some(code)) => format!("the store {code} lists no item; is it misspelt?"),
             (STORE_CODE, None) => format!("no store is selected; set store, or require one {name} == \"CODE\""),
+            ("title", _) => "no item has the attribute title; for titles, write title contains \"WORDS\"".to_owned(),
             _ => format!("no item has the attribute {name}; is it misspelt?"),
         });
     }

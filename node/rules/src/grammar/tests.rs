@@ -84,6 +84,22 @@ fn under_matches_a_category_with_its_subcategories_and_equality_stays_exact() {
 }
 
 #[test]
+fn contains_matches_whole_words_of_the_title_in_any_order_case_and_accent() {
+    let holder = Item { title: Some("RED Café T-LIGHT holder, 500ml カメラケース".into()), ..film() };
+    for (allows, refuses) in [
+        ("title contains 'holder red'", "title contains 'holder blue'"),
+        ("title contains 'CAFE'", "title contains 'hold'"),
+        ("title contains 't-light 500 ml'", "title contains '50'"),
+        ("title contains 'カメラ'", "title contains 'ラメ'"),
+        ("title not contains 'blue'", "title not contains 'tlight'"),
+    ] {
+        let verdicts = [allows, refuses].map(|text| combine_conjuncts(&read(text).unwrap()).allows(&holder, 3.0));
+        assert_eq!(verdicts, [true, false], "{allows}; {refuses}");
+    }
+    assert!(read("title contains '?'").unwrap_err().message.contains("at least one word"));
+}
+
+#[test]
 fn an_error_names_its_column_and_what_was_expected() {
     for (text, place, hint) in [
         ("", "column 1:", "a field"),

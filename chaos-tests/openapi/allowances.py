@@ -30,7 +30,8 @@ FILE = "the rule is about the content of a file, which the request holds in Base
 
 ALLOWANCES = [
     Allowance(BYTES, "", r"\d+ bytes", needs_in_request=r"[^\x00-\x7f]"),
-    Allowance(GRAMMAR, r"(^|\.)(filter|boost_formula)$", r"column \d+: "),
+    Allowance(GRAMMAR, r"(^|\.)(filter|boost_formula|condition)$", r"column \d+: "),
+    Allowance(GRAMMAR, r"when\.condition$", r"^a condition tests the request"),
     Allowance(GRAMMAR, r"^options\.time_format$", r"strptime|strftime"),
     Allowance(OPAQUE, r"^cursor$", r"^cursor is (damaged|not from an earlier response)|^cursor belongs to"),
     Allowance(OPAQUE, r"^session$", r"^session is not a token from an earlier response"),
@@ -41,6 +42,7 @@ ALLOWANCES = [
     Allowance(STATE, r"^warm_from$", r"^version \d+ (was trained with|has a different|goes back to)"),
     Allowance(COMPARISON, r"(^|\.)expires_at$", r"expires_at must be after available_from"),
     Allowance(COMPARISON, r"(^|\.)attributes$", r"^the attribute values have \d+ bytes in total"),
+    Allowance(COMPARISON, r"when\.until$", r"^until must be later than from$"),
     Allowance(COMPARISON, r"(^|\.)pins\[", r"is pinned twice$|^two items are pinned"),
     Allowance(COMPARISON, r"(^|\.)reserve\[\d\]\.share$", r"^the shares add up"),
     Allowance(COMPARISON, r"(^|\.)candidate_scores$", r"; send one score for each candidate$"),

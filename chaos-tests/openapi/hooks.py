@@ -126,6 +126,7 @@ def with_realistic_values(value):
         return value
     replacements = {
         "filter": shop.FILTER,
+        "condition": "has(item.id)",
         "boost_formula": "log(2 + popularity)",
         "scenario": shop.SCENARIO,
         "exclude_own": shop.OWNER_ATTRIBUTE,

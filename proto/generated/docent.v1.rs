@@ -1017,6 +1017,9 @@ pub struct RankingOptions {
     /// The code of a store or market. Only the items that it lists are returned, with its attributes.
     #[prost(string, tag = "41")]
     pub store: ::prost::alloc::string::String,
+    /// Further filters, each of which can have dates and a condition. The scenario's also apply.
+    #[prost(message, repeated, tag = "43")]
+    pub filters: ::prost::alloc::vec::Vec<FilterRule>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Boost {
@@ -1025,6 +1028,8 @@ pub struct Boost {
     /// The factor for the odds that the items that match the filter are chosen, from 0.001 to 1,000.
     #[prost(double, tag = "2")]
     pub factor: f64,
+    #[prost(message, optional, tag = "3")]
+    pub when: ::core::option::Option<RuleCondition>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pin {
@@ -1033,6 +1038,8 @@ pub struct Pin {
     /// The position at which to place the item, counted from 1 across pages.
     #[prost(uint32, tag = "2")]
     pub position: u32,
+    #[prost(message, optional, tag = "3")]
+    pub when: ::core::option::Option<RuleCondition>,
 }
 /// Gives a fixed part of each page to the best items that match a filter, and the rest to other items. Set either `count`
 /// or `share`.
@@ -1046,6 +1053,8 @@ pub struct Reserve {
     /// The fraction of all positions, from 0.001 to 1, counted across pages.
     #[prost(double, optional, tag = "3")]
     pub share: ::core::option::Option<f64>,
+    #[prost(message, optional, tag = "4")]
+    pub when: ::core::option::Option<RuleCondition>,
 }
 /// Limits how many items may share a value of an attribute.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1059,6 +1068,29 @@ pub struct Cap {
     /// page separately.
     #[prost(uint32, optional, tag = "3")]
     pub within: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "4")]
+    pub when: ::core::option::Option<RuleCondition>,
+}
+/// A filter that every item must pass while the rule applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilterRule {
+    #[prost(string, tag = "1")]
+    pub filter: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub when: ::core::option::Option<RuleCondition>,
+}
+/// Limits a rule to a period and to some requests. Every part that is set must hold.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RuleCondition {
+    /// The first time at which the rule applies, in milliseconds since 1970.
+    #[prost(int64, optional, tag = "1")]
+    pub from_ms: ::core::option::Option<i64>,
+    /// The first time at which it no longer applies.
+    #[prost(int64, optional, tag = "2")]
+    pub until_ms: ::core::option::Option<i64>,
+    /// A filter expression about the viewed item, the user or the history, such as `item.id == 'kettle'`.
+    #[prost(string, optional, tag = "3")]
+    pub condition: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A named set of request options, stored in the cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]

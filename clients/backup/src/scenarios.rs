@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The batch size of a restore. All scenarios together may exceed the size limit of one coordinator log entry.
-const SCENARIOS_PER_REQUEST: usize = 20;
+const SCENARIOS_PER_REQUEST: usize = 8;
 
 /// Scenarios by name.
 pub type ScenariosByName = BTreeMap<String, Scenario>;

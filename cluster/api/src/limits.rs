@@ -27,8 +27,8 @@ use docent_types::model_import::{MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SA
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
-    BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_FILTER_BYTES, MAX_PINS, MAX_RESERVES, MAX_SCENARIOS,
-    RESERVE_SHARES,
+    BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_CONDITION_BYTES, MAX_FILTER_BYTES, MAX_FILTER_RULES,
+    MAX_PINS, MAX_RESERVES, MAX_SCENARIOS, RESERVE_SHARES,
 };
 use docent_types::schema::collector::MAX_TRACKED_NAME_BYTES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
@@ -193,6 +193,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "pins", All(&[Entries(0, MAX_PINS), Unique])),
     ("RecommendRequest", "reserve", Entries(0, MAX_RESERVES)),
     ("RecommendRequest", "caps", Entries(0, MAX_CAPS)),
+    ("RecommendRequest", "filters", Entries(0, MAX_FILTER_RULES)),
     ("RecommendRequest", "session_id", SESSION_ID),
     ("RecommendRequest", "category", LABEL),
     ("RecommendRequest", "at", REQUEST_TIME),
@@ -203,6 +204,9 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Scenario", "pins", All(&[Entries(0, MAX_PINS), Unique])),
     ("Scenario", "reserve", Entries(0, MAX_RESERVES)),
     ("Scenario", "caps", Entries(0, MAX_CAPS)),
+    ("Scenario", "filters", Entries(0, MAX_FILTER_RULES)),
+    ("FilterRule", "filter", Text(1, MAX_FILTER_BYTES)),
+    ("RuleCondition", "condition", Text(1, MAX_CONDITION_BYTES)),
     ("Boost", "filter", Text(1, MAX_FILTER_BYTES)),
     ("Boost", "factor", Number(*BOOST_FACTORS.start(), *BOOST_FACTORS.end())),
     ("Pin", "position", Integer(1, MAX_RESPONSE_ITEMS)),

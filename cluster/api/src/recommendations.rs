@@ -8,7 +8,7 @@ use crate::ids;
 use crate::items::Item;
 use crate::list;
 use crate::request_options::struct_with_rule_fields;
-use crate::rules::{Boost, Cap, Pin, Reserve};
+use crate::rules::{Boost, Cap, FilterRule, Pin, Reserve};
 use crate::time::Timestamp;
 use docent_types::ItemId;
 use docent_types::list_kind::ListKind;

@@ -10,7 +10,7 @@ use utoipa::openapi::{RefOr, Schema};
 
 /// Declares a JSON struct that has the fields of `BusinessRules` after its own. Pass it to `with_request_options!`.
 ///
-/// `Boost`, `Pin`, `Reserve` and `Cap` from [`crate::rules`] must be in scope.
+/// `Boost`, `Pin`, `Reserve`, `Cap` and `FilterRule` from [`crate::rules`] must be in scope.
 ///
 /// `#[serde(flatten)]` cannot do this. It buffers values without a limit, and its errors do not name the field.
 macro_rules! struct_with_rule_fields {
@@ -40,6 +40,9 @@ macro_rules! struct_with_rule_fields {
             /// Limits on items that share a value; at most 4.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
             pub caps: Option<Vec<Cap>>,
+            /// Further filters, each of which can have dates and a condition; at most 4.
+            #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
+            pub filters: Option<Vec<FilterRule>>,
         }
 
         impl $struct_name {
@@ -51,6 +54,7 @@ macro_rules! struct_with_rule_fields {
                     pins: crate::request_options::convert_list(self.pins.take()),
                     reserve: crate::request_options::convert_list(self.reserve.take()),
                     caps: crate::request_options::convert_list(self.caps.take()),
+                    filters: crate::request_options::convert_list(self.filters.take()),
                 }
             }
 
@@ -61,6 +65,7 @@ macro_rules! struct_with_rule_fields {
                 self.pins = crate::request_options::convert_list(rules.pins);
                 self.reserve = crate::request_options::convert_list(rules.reserve);
                 self.caps = crate::request_options::convert_list(rules.caps);
+                self.filters = crate::request_options::convert_list(rules.filters);
             }
         }
     };

@@ -2,6 +2,7 @@
 
 use crate::ids;
 use crate::request_options::struct_with_rule_fields;
+use crate::time::Timestamp;
 use docent_types::ItemId;
 use docent_types::rules::{self, BusinessRules};
 use docent_types::with_request_options;
@@ -31,6 +32,32 @@ with_request_options! {
     }
 }
 
+/// Limits a rule to a period and to some requests. Every part that is set must hold.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuleCondition {
+    /// First time at which the rule applies.
+    #[serde(serialize_with = "crate::time::text", skip_serializing_if = "Option::is_none")]
+    pub from: Option<Timestamp>,
+    /// First time at which the rule no longer applies.
+    #[serde(serialize_with = "crate::time::text", skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    /// Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+}
+
+/// A filter that every item must pass while the rule applies.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FilterRule {
+    /// Expression in the language of `filter`.
+    pub filter: String,
+    /// Dates and a condition for the rule. Default: it always applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<RuleCondition>,
+}
+
 /// Multiplies the odds that the items that match a filter are chosen. The factors of several boosts multiply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -41,6 +68,9 @@ pub struct Boost {
     /// use `boost_formula`.
     #[serde(deserialize_with = "read_factor")]
     pub factor: f64,
+    /// Dates and a condition for the rule. Default: it always applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<RuleCondition>,
 }
 
 /// Reads a number, and tells whoever sends a formula in its place where that belongs.
@@ -80,6 +110,9 @@ pub struct Pin {
     pub item_id: ItemId,
     /// Position from 1 to 1,000, counted across pages.
     pub position: u32,
+    /// Dates and a condition for the rule. Default: it always applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<RuleCondition>,
 }
 
 /// Gives a fixed part of each page to the best items that match a filter, and the rest to other items. Set either
@@ -95,6 +128,9 @@ pub struct Reserve {
     /// Fraction of all positions, 0.001 to 1, counted across pages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<f64>,
+    /// Dates and a condition for the rule. Default: it always applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<RuleCondition>,
 }
 
 /// Limits the number of items that have the same value of an attribute.
@@ -108,6 +144,9 @@ pub struct Cap {
     /// Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<u32>,
+    /// Dates and a condition for the rule. Default: it always applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<RuleCondition>,
 }
 
 /// All scenarios.
@@ -131,51 +170,75 @@ impl From<rules::Scenario> for Scenario {
     }
 }
 
+impl From<RuleCondition> for rules::RuleCondition {
+    fn from(RuleCondition { from, until, condition }: RuleCondition) -> rules::RuleCondition {
+        rules::RuleCondition { from_ms: from.map(|time| time.0), until_ms: until.map(|time| time.0), condition }
+    }
+}
+
+impl From<rules::RuleCondition> for RuleCondition {
+    fn from(rules::RuleCondition { from_ms, until_ms, condition }: rules::RuleCondition) -> RuleCondition {
+        RuleCondition { from: from_ms.map(Timestamp), until: until_ms.map(Timestamp), condition }
+    }
+}
+
+impl From<FilterRule> for rules::FilterRule {
+    fn from(FilterRule { filter, when }: FilterRule) -> rules::FilterRule {
+        rules::FilterRule { filter, when: when.map(Into::into) }
+    }
+}
+
+impl From<rules::FilterRule> for FilterRule {
+    fn from(rules::FilterRule { filter, when }: rules::FilterRule) -> FilterRule {
+        FilterRule { filter, when: when.map(Into::into) }
+    }
+}
+
 impl From<Boost> for rules::Boost {
-    fn from(Boost { filter, factor }: Boost) -> rules::Boost {
-        rules::Boost { filter, factor }
+    fn from(Boost { filter, factor, when }: Boost) -> rules::Boost {
+        rules::Boost { filter, factor, when: when.map(Into::into) }
     }
 }
 
 impl From<rules::Boost> for Boost {
-    fn from(rules::Boost { filter, factor }: rules::Boost) -> Boost {
-        Boost { filter, factor }
+    fn from(rules::Boost { filter, factor, when }: rules::Boost) -> Boost {
+        Boost { filter, factor, when: when.map(Into::into) }
     }
 }
 
 impl From<Pin> for rules::Pin {
-    fn from(Pin { item_id, position }: Pin) -> rules::Pin {
-        rules::Pin { item_id, position }
+    fn from(Pin { item_id, position, when }: Pin) -> rules::Pin {
+        rules::Pin { item_id, position, when: when.map(Into::into) }
     }
 }
 
 impl From<rules::Pin> for Pin {
-    fn from(rules::Pin { item_id, position }: rules::Pin) -> Pin {
-        Pin { item_id, position }
+    fn from(rules::Pin { item_id, position, when }: rules::Pin) -> Pin {
+        Pin { item_id, position, when: when.map(Into::into) }
     }
 }
 
 impl From<Reserve> for rules::Reserve {
-    fn from(Reserve { filter, count, share }: Reserve) -> rules::Reserve {
-        rules::Reserve { filter, count, share }
+    fn from(Reserve { filter, count, share, when }: Reserve) -> rules::Reserve {
+        rules::Reserve { filter, count, share, when: when.map(Into::into) }
     }
 }
 
 impl From<rules::Reserve> for Reserve {
-    fn from(rules::Reserve { filter, count, share }: rules::Reserve) -> Reserve {
-        Reserve { filter, count, share }
+    fn from(rules::Reserve { filter, count, share, when }: rules::Reserve) -> Reserve {
+        Reserve { filter, count, share, when: when.map(Into::into) }
     }
 }
 
 impl From<Cap> for rules::Cap {
-    fn from(Cap { by, max, within }: Cap) -> rules::Cap {
-        rules::Cap { by, max, within }
+    fn from(Cap { by, max, within, when }: Cap) -> rules::Cap {
+        rules::Cap { by, max, within, when: when.map(Into::into) }
     }
 }
 
 impl From<rules::Cap> for Cap {
-    fn from(rules::Cap { by, max, within }: rules::Cap) -> Cap {
-        Cap { by, max, within }
+    fn from(rules::Cap { by, max, within, when }: rules::Cap) -> Cap {
+        Cap { by, max, within, when: when.map(Into::into) }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_WINDOW_HOURS};
 use crate::query::parse_window_hours;
-use crate::rules::{Boost, Cap, MAX_FILTER_BYTES, Pin, Reserve, check_filter_size, check_range};
+use crate::rules::{Boost, Cap, FilterRule, MAX_FILTER_BYTES, Pin, Reserve, check_filter_size, check_range};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -23,7 +23,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<19>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<22>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -103,6 +103,8 @@ macro_rules! declare_business_rules {
             pub pins: Option<Vec<Pin>>,
             pub reserve: Option<Vec<Reserve>>,
             pub caps: Option<Vec<Cap>>,
+            #[serde(default, with = "crate::codec::FieldSince34::<19>")]
+            pub filters: Option<Vec<FilterRule>>,
         }
 
         impl BusinessRules {
@@ -114,6 +116,7 @@ macro_rules! declare_business_rules {
                     pins: self.pins.as_ref().or(defaults.pins.as_ref()).cloned(),
                     reserve: self.reserve.as_ref().or(defaults.reserve.as_ref()).cloned(),
                     caps: self.caps.as_ref().or(defaults.caps.as_ref()).cloned(),
+                    filters: self.filters.as_ref().or(defaults.filters.as_ref()).cloned(),
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Business rules as clients specify them, in a query or in a named scenario. `docent-rules` compiles and applies
 //! them. The rules that are a single number, boolean or string are declared in [`crate::request_options`].
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::id::ItemId;
@@ -15,6 +16,10 @@ pub use crate::request_options::BusinessRules;
 
 /// The maximum length of a filter expression.
 pub const MAX_FILTER_BYTES: usize = 4_096;
+/// The maximum length of a rule's condition. Every request parses those of all its rules.
+pub const MAX_CONDITION_BYTES: usize = 1_024;
+/// The maximum number of entries in `filters`.
+pub const MAX_FILTER_RULES: usize = 4;
 /// The maximum number of boosts in a query. A shard searches once for each combination of boosts that its items match.
 pub const MAX_BOOSTS: usize = 6;
 /// The factors that a boost may have.
@@ -33,12 +38,52 @@ pub const MAX_CAP_POSITIONS: u32 = 100;
 /// The maximum number of scenarios in a cluster. Every member keeps all of them in memory.
 pub const MAX_SCENARIOS: usize = 100;
 
+/// Limits a rule to a period and to some requests. Every part that is set must hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleCondition {
+    /// The first time at which the rule applies, in milliseconds since 1970.
+    pub from_ms: Option<i64>,
+    /// The first time at which it no longer applies.
+    pub until_ms: Option<i64>,
+    /// An expression in the filter language about the viewed item, the user or the history.
+    pub condition: Option<String>,
+}
+
+impl RuleCondition {
+    /// Returns true if a time, in milliseconds since 1970, is within the rule's period.
+    pub fn covers(&self, time_ms: i64) -> bool {
+        self.from_ms.is_none_or(|from_ms| from_ms <= time_ms) && self.until_ms.is_none_or(|until_ms| time_ms < until_ms)
+    }
+}
+
+fn validate_condition(when: Option<&RuleCondition>) -> Result<()> {
+    let Some(when) = when else { return Ok(()) };
+    if when.from_ms.is_some_and(|from_ms| !when.covers(from_ms)) {
+        return Err(Error::invalid("when.until", "until must be later than from"));
+    }
+    let bytes = when.condition.as_ref().map_or(0, String::len);
+    if bytes > MAX_CONDITION_BYTES {
+        let message = format!("the condition has {bytes} bytes; at most {MAX_CONDITION_BYTES}");
+        return Err(Error::invalid("when.condition", message));
+    }
+    Ok(())
+}
+
+/// A filter that applies in addition to the option `filter`, and that can have a condition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilterRule {
+    pub filter: String,
+    pub when: Option<RuleCondition>,
+}
+
 /// Multiplies the odds that the items that a filter allows are chosen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Boost {
     pub filter: String,
     /// The factor on the odds, from 0.001 to 1,000.
     pub factor: f64,
+    #[serde(default, with = "FieldSince34::<3>")]
+    pub when: Option<RuleCondition>,
 }
 
 /// A rule that places an item at a fixed position of the list.
@@ -47,6 +92,8 @@ pub struct Pin {
     pub item_id: ItemId,
     /// The position, from 1 to 1,000, counted across pages.
     pub position: u32,
+    #[serde(default, with = "FieldSince34::<3>")]
+    pub when: Option<RuleCondition>,
 }
 
 /// A rule that gives a fixed part of each page to the best items that a filter allows, and the rest to other items.
@@ -58,11 +105,14 @@ pub struct Reserve {
     pub count: Option<u32>,
     /// The fraction of all positions, 0.001 to 1, counted across pages.
     pub share: Option<f64>,
+    #[serde(default, with = "FieldSince34::<4>")]
+    pub when: Option<RuleCondition>,
 }
 
 impl Reserve {
     fn validate(&self, earlier: &[Reserve]) -> Result<()> {
         check_filter_size("filter", &self.filter)?;
+        validate_condition(self.when.as_ref())?;
         match (self.count, self.share) {
             (Some(count), None) => check_range("count", count, 1..=MAX_RESPONSE_ITEMS),
             (None, Some(share)) => {
@@ -89,6 +139,8 @@ pub struct Cap {
     /// Applies the cap to the first 1 to 100 positions, counted across pages. `None` applies it to each page
     /// separately.
     pub within: Option<u32>,
+    #[serde(default, with = "FieldSince34::<4>")]
+    pub when: Option<RuleCondition>,
 }
 
 /// Business rules stored under a name.
@@ -112,21 +164,29 @@ impl BusinessRules {
             option.validate(self)?;
         }
 
+        validate_list("filters", self.filters.as_deref(), MAX_FILTER_RULES, |rule, _| {
+            validate_condition(rule.when.as_ref())?;
+            check_filter_size("filter", &rule.filter)
+        })?;
         validate_list("boost", self.boost.as_deref(), MAX_BOOSTS, |boost, _| {
+            validate_condition(boost.when.as_ref())?;
             check_filter_size("filter", &boost.filter)?;
             check_range("factor", boost.factor, BOOST_FACTORS)
         })?;
         validate_list("reserve", self.reserve.as_deref(), MAX_RESERVES, Reserve::validate)?;
         validate_list("caps", self.caps.as_deref(), MAX_CAPS, |cap, _| {
+            validate_condition(cap.when.as_ref())?;
             event::validate_name("by", &cap.by)?;
             check_range("max", cap.max, 1..=MAX_RESPONSE_ITEMS)?;
             check_range("within", cap.within.unwrap_or(1), 1..=MAX_CAP_POSITIONS)
         })?;
         validate_list("pins", self.pins.as_deref(), MAX_PINS, |pin, before| {
-            if before.iter().any(|other| other.item_id == pin.item_id) {
+            validate_condition(pin.when.as_ref())?;
+            // Pins with different conditions may never meet. If they do, their precedence decides.
+            if before.iter().any(|other| other.item_id == pin.item_id && other.when == pin.when) {
                 return Err(Error::invalid("item_id", format!("{} is pinned twice", pin.item_id)));
             }
-            if before.iter().any(|other| other.position == pin.position) {
+            if before.iter().any(|other| other.position == pin.position && other.when == pin.when) {
                 return Err(Error::invalid("position", format!("two items are pinned to position {}", pin.position)));
             }
             check_range("position", pin.position, 1..=MAX_RESPONSE_ITEMS)

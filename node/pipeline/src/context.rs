@@ -53,7 +53,7 @@ pub struct QueryContext<'a, B> {
     /// The user's arm, if the request takes part in an experiment.
     pub(crate) assignment: Option<ArmAssignment<'a>>,
     /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
-    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values that the rules refer to.
+    /// To apply a rule, use `PreparedQuery::rules`, in which references and conditions are resolved.
     pub(crate) rules: CompiledRules,
     pub(crate) page_size: u32,
     /// The items and cap counts of earlier pages.
@@ -131,6 +131,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             return Err(error.with_field_prefix("store"));
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
+        rules.retain_rules_at(now_ms);
         if let Some(scores) = &request.candidate_scores {
             // The score at which two items change places gives the ratio of their factors, and so of private values.
             if rules.formula.is_some() && backend.is_browser() {
@@ -264,7 +265,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     /// Returns true if candidates must be hydrated. An export needs their metadata only to enforce caps.
     pub(crate) fn needs_metadata(&self) -> bool {
-        self.detail == ResponseDetail::Full || !self.rules.caps.is_empty()
+        self.detail == ResponseDetail::Full || self.rules.may_have_caps()
     }
 
     /// Returns a deadline for one step that allows it `percent` of the remaining time. The rest is kept for later

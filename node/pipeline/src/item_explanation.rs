@@ -62,7 +62,7 @@ pub async fn explain_item(
     if let Some(store_code) = query.rules(context).selected_store() {
         state = context.backend.find_item(item_id, Some(store_code), context.partial_deadline(40)).await?;
     }
-    let popularity = fetch_popularity_if_filtered(context, item_id, &mut report).await?;
+    let popularity = fetch_popularity_if_filtered(context, &query, item_id, &mut report).await?;
     let mut finding = match find_exclusion(context, &query, &state, popularity) {
         Some(finding) => finding,
         None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
@@ -74,7 +74,7 @@ pub async fn explain_item(
         }
         finding.message.extend(query.personal_search.as_ref().and_then(|search| search.note(item_id)));
         finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
-        finding.message.extend(rerank_note(context, item_id));
+        finding.message.extend(rerank_note(context, &query, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice(), &mut report).in_span("reasons").await;
     if let Some(factor) = finding.scored.as_ref().and_then(|scored| scored.formula_factor) {
@@ -104,11 +104,12 @@ pub async fn explain_item(
 /// Returns the item's popularity if the request's filter or a reserve reads it, and otherwise 0 without calling a shard.
 async fn fetch_popularity_if_filtered(
     context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
     item_id: &ItemId,
     report: &mut QueryReport,
 ) -> Result<f32> {
-    let reserve_filters = context.rules.reserves.iter().map(|(filter, _)| filter);
-    if !reserve_filters.chain([&context.rules.scan_filter.filter]).any(ItemFilter::reads_popularity) {
+    let reserve_filters = query.rules(context).reserves.iter().map(|(filter, _)| filter);
+    if !reserve_filters.chain([&query.rules(context).scan_filter.filter]).any(ItemFilter::reads_popularity) {
         return Ok(0.0);
     }
     let scan = ScanRequest {
@@ -281,7 +282,7 @@ fn explain_unselected_item(
     rank: Option<u32>,
     report: &QueryReport,
 ) -> Finding {
-    if let Some(pin) = context.rules.pins.iter().find(|pin| pin.item_id == item.item_id) {
+    if let Some(pin) = query.rules(context).pins.iter().find(|pin| pin.item_id == item.item_id) {
         let message = format!("it is pinned to position {}, on a later page", pin.position);
         return Finding::new(ExplainVerdict::Outranked, message);
     }
@@ -307,7 +308,7 @@ fn explain_unselected_item(
         return Finding::new(ExplainVerdict::Capped, message);
     }
 
-    let is_chosen_by_score = context.rerank_requirements.is_none() && context.rules.reserves.is_empty();
+    let is_chosen_by_score = context.rerank_requirements.is_none() && query.rules(context).reserves.is_empty();
     if was_skipped && is_chosen_by_score && context.rules.formula.is_some() {
         let message = "without the boost formula, it ranks too low to be among the items that the formula reorders";
         return Finding::new(ExplainVerdict::Outranked, message);
@@ -360,9 +361,13 @@ fn reserve_note(rules: &CompiledRules, item: &Item, popularity: f32) -> Option<S
 }
 
 /// Returns a note that the item's score was not the only criterion, if the item went through re-ranking.
-fn rerank_note(context: &QueryContext<'_, impl PipelineBackend>, item_id: &ItemId) -> Option<String> {
+fn rerank_note(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+) -> Option<String> {
     let names = rerankers::enabled_names(context.rerank_options());
-    let is_pinned = context.rules.pins.iter().any(|pin| pin.item_id == *item_id);
+    let is_pinned = query.rules(context).pins.iter().any(|pin| pin.item_id == *item_id);
     if names.is_empty() || is_pinned {
         return None;
     }

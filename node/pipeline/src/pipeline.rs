@@ -88,7 +88,7 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
     }
     if !query.user.are_blocks_known() {
         // The user's blocks could not be read. Any item might be blocked, so the page stays empty.
-        return Ok(FilledPage { page: business_rules::new_page(context, BTreeMap::new()), is_exhausted: false });
+        return Ok(FilledPage { page: business_rules::new_page(context, query, BTreeMap::new()), is_exhausted: false });
     }
 
     let deadline = context.partial_deadline(70);
@@ -98,9 +98,9 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect(),
         trials: TrialPlan::default(),
     };
-    let mut page = business_rules::new_page(context, pins);
+    let mut page = business_rules::new_page(context, query, pins);
 
-    let outcome = if context.rules.reserves.is_empty() {
+    let outcome = if query.rules(context).reserves.is_empty() {
         fetch.trials = TrialPlan::new(context, query, &page);
         fill_positions(context, query, &ItemFilter::default(), &mut page, &mut fetch, report).await?
     } else {
@@ -187,7 +187,7 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
             }
             None => {
                 // Caps and trials may reach any candidate, and those of the last batch decide whether the list ends.
-                let needs_all = is_last_batch || trials.has_winners() || !context.rules.caps.is_empty();
+                let needs_all = is_last_batch || trials.has_winners() || context.rules.may_have_caps();
                 let needed_count = if needs_all { candidates.len() } else { page.remaining_positions() };
                 let hydration = hydrate::hydrate_needed(context, query, &mut candidates, needed_count, report).await?;
                 fetch.skipped_ids.extend(trials.place(page, &mut candidates));

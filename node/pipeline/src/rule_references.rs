@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 /// The most bytes of values that are inserted on an async thread. More would delay its other tasks.
 const MAX_INLINE_VALUE_BYTES: usize = 4_096;
 
-/// Returns the request's rules with the values that they refer to, or `None` if they refer to none.
+/// Returns the request's rules with the values that they refer to, or `None` if they refer to none and have no
+/// conditions.
 ///
 /// # Errors
 /// `Unavailable` if the filter names a value that could not be read. Any item might then be one that it forbids, such
@@ -27,7 +28,7 @@ pub(crate) async fn resolve_rules(
     report: &mut QueryReport,
 ) -> Result<Option<Box<CompiledRules>>> {
     let references = context.rules.references();
-    if references.is_empty() {
+    if references.is_empty() && !context.rules.has_conditional_rules() {
         return Ok(None);
     }
     let mut viewed_fields = Vec::new();

@@ -12,11 +12,13 @@
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
+//! | `conditions` | rules that apply only in a period, or to some requests |
 //! | [`formula`] | boosts whose factor is computed for each item |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |
 //! | [`cursor`] | the state that a client carries from page to page |
 
+mod conditions;
 pub mod cursor;
 pub mod field;
 pub mod filter;

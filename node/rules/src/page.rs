@@ -434,7 +434,7 @@ mod tests {
     #[test]
     fn a_reserved_item_keeps_its_position_although_better_items_would_use_up_its_cap() {
         let all: Vec<_> = [[0, 0], [0, 0], [1, 0], [2, 0], [0, 1], [3, 0]].iter().enumerate().map(candidate).collect();
-        let cap = Cap { by: "brand".into(), max: 1, within: None };
+        let cap = Cap { by: "brand".into(), max: 1, within: None, when: None };
         let caps = [(FieldOperand::from_name("brand", &BTreeMap::new()), cap)];
         let mut page = PageBuilder::new(4, PageCursor::default(), &caps, [(2, all[5].clone())].into());
         assert_eq!(page.free_positions(), [1, 3, 4]);
@@ -455,7 +455,8 @@ mod tests {
             has_chooser in any::<bool>(),
         ) {
             let caps = [0, 1].map(|by| {
-                let cap = Cap { by: FIELDS[by].into(), max: limits[by].0 as u32, within: Some(limits[by].1 as u32) };
+                let within = Some(limits[by].1 as u32);
+                let cap = Cap { by: FIELDS[by].into(), max: limits[by].0 as u32, within, when: None };
                 (FieldOperand::from_name(FIELDS[by], &BTreeMap::new()), cap)
             });
             let all: Vec<RecommendedItem> = ranking.iter().enumerate().map(candidate).collect();

@@ -5,6 +5,7 @@
 //! ordinary one, so shards evaluate and cache it like any other. A comparison with a missing value is false, as it is
 //! for an attribute that an item lacks.
 
+use crate::conditions::ConditionalRule;
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, NumericValue, VIEWED_ITEM_PREFIX, split_tags};
 use crate::filter::{FilterClause, ItemFilter, Predicate, ReferenceComparison};
 use crate::formula::BoostFormula;
@@ -68,9 +69,11 @@ impl CompiledRules {
         names.collect()
     }
 
-    /// Returns true if the filter, as opposed to a boost or a reserve, reads the value.
+    /// Returns true if a filter or its condition, as opposed to a boost or a reserve, reads the value.
     pub fn filter_reads(&self, reference: RuleReference<'_>) -> bool {
-        self.scan_filter.filter.clauses().flat_map(clause_references).any(|named| named == reference)
+        let held_back = self.conditional_rules.iter().filter(|rule| rule.is_filter());
+        let filters = held_back.flat_map(ConditionalRule::expressions).chain([&self.scan_filter.filter]);
+        filters.flat_map(ItemFilter::clauses).flat_map(clause_references).any(|named| named == reference)
     }
 
     /// Returns true if a rule tests the value with `has` or gives it a `default`, and so expects requests without it.
@@ -86,7 +89,8 @@ impl CompiledRules {
         field_name.is_some_and(|field_name| self.references().contains(&RuleReference::ViewedItem(field_name)))
     }
 
-    /// Returns these rules with values in place of the references. Their `warnings` are only those that this causes.
+    /// Returns these rules with values in place of the references, and without those whose condition is false.
+    /// Their `warnings` are only those that this causes.
     ///
     /// # Errors
     /// Those of [`ReferenceValues::pseudonymize`], except `Invalid`: a value that is no user id matches no item.
@@ -96,22 +100,24 @@ impl CompiledRules {
             rules.check_viewed_value_kind(clause, values);
         }
 
+        let no_attributes = BTreeMap::new();
+        let ranking_values =
+            if values.can_personalize { values } else { ReferenceValues { attributes: &no_attributes, ..values } };
+        rules.decide_conditions(values, ranking_values)?;
+
         let conjuncts = rules.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
         for filter in conjuncts.chain([&mut rules.scan_filter.filter]) {
             *filter = filter.replace_clauses(|clause| values.resolve_clause(clause))?;
         }
 
-        let no_attributes = BTreeMap::new();
-        let values =
-            if values.can_personalize { values } else { ReferenceValues { attributes: &no_attributes, ..values } };
         let boosts = rules.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         let conditions = rules.formula.iter_mut().flat_map(BoostFormula::conditions_mut);
         for filter in boosts.chain(conditions).chain(rules.reserves.iter_mut().map(|(filter, _)| filter)) {
-            *filter = filter.replace_clauses(|clause| values.resolve_clause(clause))?;
+            *filter = filter.replace_clauses(|clause| ranking_values.resolve_clause(clause))?;
         }
         for field in rules.formula.iter_mut().flat_map(BoostFormula::numeric_fields_mut) {
             let Some(reference) = field_reference(field) else { continue };
-            let text = values.whole_text(reference);
+            let text = ranking_values.whole_text(reference);
             // A longer text is no number, time or place, and need not be sent to the shards.
             *field = ItemField::Literal(if text.len() <= MAX_LITERAL_BYTES { text } else { String::new() });
         }
@@ -170,7 +176,8 @@ impl CompiledRules {
     fn all_clauses(&self) -> impl Iterator<Item = &FilterClause> {
         let boosts = self.scan_filter.boosts.iter().map(|(filter, _)| filter);
         let reserves = self.reserves.iter().map(|(filter, _)| filter);
-        let filters = boosts.chain(reserves).chain([&self.scan_filter.filter]);
+        let held_back = self.conditional_rules.iter().flat_map(ConditionalRule::expressions);
+        let filters = boosts.chain(reserves).chain(held_back).chain([&self.scan_filter.filter]);
         filters.flat_map(ItemFilter::clauses).chain(self.formula.iter().flat_map(BoostFormula::clauses))
     }
 }
@@ -198,7 +205,7 @@ fn clause_references(clause: &FilterClause) -> impl Iterator<Item = RuleReferenc
 
 impl ReferenceValues<'_> {
     /// Returns an equivalent of `clause` that has no reference.
-    fn resolve_clause(&self, clause: &FilterClause) -> Result<ItemFilter> {
+    pub(crate) fn resolve_clause(&self, clause: &FilterClause) -> Result<ItemFilter> {
         let operand = clause.operand.clone();
         let predicate = self.resolve_predicate(clause)?;
         let texts = match (&clause.operand.field, field_reference(&clause.operand.field)) {
@@ -317,7 +324,7 @@ mod tests {
     fn verdicts(text: &str, can_personalize: bool) -> [bool; 2] {
         let item_types =
             [("price".to_owned(), AttributeType::Number), ("owner".to_owned(), AttributeType::User)].into();
-        let boost = Some(vec![Boost { filter: text.into(), factor: 2.0 }]);
+        let boost = Some(vec![Boost { filter: text.into(), factor: 2.0, when: None }]);
         let request = BusinessRules { filter: Some(text.into()), boost, ..BusinessRules::default() };
         let context = ParseContext { attribute_types: &item_types, now_ms: 0 };
         let attributes = to_map(&[
@@ -415,7 +422,7 @@ mod tests {
     }
 
     fn compile_boost(text: &str) -> Result<CompiledRules> {
-        let boost = Some(vec![Boost { filter: text.into(), factor: 2.0 }]);
+        let boost = Some(vec![Boost { filter: text.into(), factor: 2.0, when: None }]);
         let request = BusinessRules { boost, ..BusinessRules::default() };
         let context = ParseContext { attribute_types: &AttributeTypes::new(), now_ms: 0 };
         CompiledRules::new(&request, &BusinessRules::default(), context)

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_share_holds_across_pages_that_are_too_small_for_it() {
-        let tenth = Reserve { filter: String::new(), count: None, share: Some(0.1) };
+        let tenth = Reserve { filter: String::new(), count: None, share: Some(0.1), when: None };
         assert_eq!((0..20).map(|page| position_count(&tenth, 3 * page, 3)).sum::<usize>(), 6);
     }
 }

@@ -3,6 +3,7 @@
 //! Both filters apply, so that no request can bring back an item that its scenario excludes. Every other setting of the
 //! request replaces the scenario's.
 
+use crate::conditions::{ConditionalRule, RuleAction};
 use crate::field::{FieldOperand, ItemField};
 use crate::filter::{ItemFilter, ScanFilter};
 use crate::formula::BoostFormula;
@@ -33,6 +34,8 @@ pub struct CompiledRules {
     pub pins: Vec<Pin>,
     pub reserves: Vec<(ItemFilter, Reserve)>,
     pub caps: Vec<(FieldOperand, Cap)>,
+    /// The rules with a `when`. They are in none of the fields above until [`CompiledRules::resolve`] has run.
+    pub(crate) conditional_rules: Vec<ConditionalRule>,
     /// The attribute that names an item's owner.
     pub owner_attribute: Option<FieldOperand>,
     /// Warnings for the response. A scenario's filter that contradicts a later change of the schema gives a warning and
@@ -61,7 +64,7 @@ impl CompiledRules {
     ) -> Result<CompiledRules> {
         request.validate()?;
         let options = scenarios.iter().fold(request.clone(), |options, scenario| options.with_defaults(scenario));
-        let mut rules = CompiledRules { pins: options.pins.clone().unwrap_or_default(), ..CompiledRules::default() };
+        let mut rules = CompiledRules::default();
 
         if let Some(store_code) = &options.store {
             let text = format!("{STORE_CODE} == {store_code:?}");
@@ -78,18 +81,25 @@ impl CompiledRules {
         }
         rules.scan_filter.filter = combine_conjuncts(&rules.conjuncts);
 
-        let boost_origin = if request.boost.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
-        for (index, boost) in options.boost.iter().flatten().enumerate() {
-            let conjuncts = rules
-                .parse_filter(&boost.filter, boost_origin, context)
-                .map_err(|error| error.with_field_prefix(&format!("boost[{index}]")))?;
-            rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
+        let scenario_filter_rules = scenarios.iter().map(|scenario| (&scenario.filters, RuleOrigin::Scenario));
+        for (filter_rules, origin) in scenario_filter_rules.chain([(&request.filters, RuleOrigin::Request)]) {
+            compile_each("filters", filter_rules.as_deref(), |rule| {
+                let filter = combine_conjuncts(&rules.parse_filter(&rule.filter, origin, context)?);
+                let action = RuleAction::Filter(FilterConjunct { text: rule.filter.clone(), filter });
+                rules.add_rule(action, rule.when.as_ref(), origin, context)
+            })?;
         }
+
+        compile_each("boost", options.boost.as_deref(), |boost| {
+            let origin = RuleOrigin::of(request.boost.as_ref());
+            let filter = combine_conjuncts(&rules.parse_filter(&boost.filter, origin, context)?);
+            rules.add_rule(RuleAction::Boost(filter, boost.factor as f32), boost.when.as_ref(), origin, context)
+        })?;
 
         if let Some(text) = &options.boost_formula
             && !text.trim().is_empty()
         {
-            let origin = if request.boost_formula.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
+            let origin = RuleOrigin::of(request.boost_formula.as_ref());
             let parsed = parse_formula(text, context)?;
             rules.report_type_mismatch(parsed.type_mismatch, origin, "the formula")?;
             rules.comparisons.extend(parsed.comparisons);
@@ -97,18 +107,22 @@ impl CompiledRules {
             rules.formula = Some(parsed.formula);
         }
 
-        let reserve_origin = if request.reserve.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
-        for (index, reserve) in options.reserve.iter().flatten().enumerate() {
-            let conjuncts = rules
-                .parse_filter(&reserve.filter, reserve_origin, context)
-                .map_err(|error| error.with_field_prefix(&format!("reserve[{index}]")))?;
-            rules.reserves.push((combine_conjuncts(&conjuncts), reserve.clone()));
-        }
+        compile_each("pins", options.pins.as_deref(), |pin| {
+            let origin = RuleOrigin::of(request.pins.as_ref());
+            rules.add_rule(RuleAction::Pin(pin.clone()), pin.when.as_ref(), origin, context)
+        })?;
 
-        for (index, cap) in options.caps.iter().flatten().enumerate() {
-            let operand = metadata_operand(&cap.by, &format!("caps[{index}].by"), context)?;
-            rules.caps.push((operand, cap.clone()));
-        }
+        compile_each("reserve", options.reserve.as_deref(), |reserve| {
+            let origin = RuleOrigin::of(request.reserve.as_ref());
+            let filter = combine_conjuncts(&rules.parse_filter(&reserve.filter, origin, context)?);
+            rules.add_rule(RuleAction::Reserve(filter, reserve.clone()), reserve.when.as_ref(), origin, context)
+        })?;
+
+        compile_each("caps", options.caps.as_deref(), |cap| {
+            let origin = RuleOrigin::of(request.caps.as_ref());
+            let operand = metadata_operand(&cap.by, "by", context)?;
+            rules.add_rule(RuleAction::Cap(operand, cap.clone()), cap.when.as_ref(), origin, context)
+        })?;
 
         if let Some(name) = &options.exclude_own {
             let operand = metadata_operand(name, "exclude_own", context)?;
@@ -159,7 +173,9 @@ impl CompiledRules {
         let boosts = self.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         let reserves = self.reserves.iter_mut().map(|(filter, _)| filter);
         let conditions = self.formula.iter_mut().flat_map(BoostFormula::conditions_mut);
-        for filter in conjuncts.chain(boosts).chain(reserves).chain(conditions).chain([&mut self.scan_filter.filter]) {
+        let held_back = self.conditional_rules.iter_mut().flat_map(ConditionalRule::expressions_mut);
+        let filters = conjuncts.chain(boosts).chain(reserves).chain(conditions).chain(held_back);
+        for filter in filters.chain([&mut self.scan_filter.filter]) {
             filter
                 .replace_user_ids(declared, &replace)
                 .map_err(|error| Error { field: Some("filter".to_owned()), ..error })?;
@@ -181,7 +197,12 @@ impl CompiledRules {
     }
 
     /// Turns a type mismatch into an error in a request, and into a warning in a scenario.
-    fn report_type_mismatch(&mut self, mismatch: Option<Error>, origin: RuleOrigin, rule: &str) -> Result<()> {
+    pub(crate) fn report_type_mismatch(
+        &mut self,
+        mismatch: Option<Error>,
+        origin: RuleOrigin,
+        rule: &str,
+    ) -> Result<()> {
         let Some(error) = mismatch else { return Ok(()) };
         match origin {
             RuleOrigin::Request => return Err(error),
@@ -193,9 +214,24 @@ impl CompiledRules {
 
 /// Where a rule was written.
 #[derive(Clone, Copy)]
-enum RuleOrigin {
+pub(crate) enum RuleOrigin {
     Request,
     Scenario,
+}
+
+impl RuleOrigin {
+    /// Returns the origin of a setting, given the request's value for it.
+    fn of<T>(request_value: Option<&T>) -> RuleOrigin {
+        if request_value.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario }
+    }
+}
+
+/// Calls `compile` with each rule of a list. An error names the entry, as in `boost[1].filter`.
+fn compile_each<T>(field: &str, list: Option<&[T]>, mut compile: impl FnMut(&T) -> Result<()>) -> Result<()> {
+    for (index, rule) in list.unwrap_or_default().iter().enumerate() {
+        compile(rule).map_err(|error| error.with_field_prefix(&format!("{field}[{index}]")))?;
+    }
+    Ok(())
 }
 
 /// Resolves the name of a field that is read from item metadata, which popularity is not part of. An error names

@@ -3,7 +3,9 @@
 
 use super::absent_if_empty;
 use crate::v1;
-use docent_types::rules::{Boost, BusinessRules, Cap, Pin, Reserve, Scenario, ScenarioChanges};
+use docent_types::rules::{
+    Boost, BusinessRules, Cap, FilterRule, Pin, Reserve, RuleCondition, Scenario, ScenarioChanges,
+};
 use docent_types::{Error, ItemId, Result, with_request_options};
 
 /// Maps the empty list to `None`.
@@ -26,21 +28,53 @@ fn pins_from_proto(messages: Vec<v1::Pin>) -> Result<Vec<Pin>> {
     let mut pins = Vec::with_capacity(messages.len());
     for (i, pin) in messages.into_iter().enumerate() {
         let item_id = ItemId::new(pin.item_id).map_err(|error| error.with_field_prefix(&format!("pins[{i}]")))?;
-        pins.push(Pin { item_id, position: pin.position });
+        pins.push(Pin { item_id, position: pin.position, when: pin.when.map(condition_from_proto) });
     }
     Ok(pins)
 }
 
 fn pin_to_proto(pin: Pin) -> v1::Pin {
-    v1::Pin { item_id: pin.item_id.into(), position: pin.position }
+    v1::Pin { item_id: pin.item_id.into(), position: pin.position, when: pin.when.map(condition_to_proto) }
 }
 
-fn reserve_from_proto(v1::Reserve { filter, count, share }: v1::Reserve) -> Reserve {
-    Reserve { filter, count, share }
+fn reserve_from_proto(v1::Reserve { filter, count, share, when }: v1::Reserve) -> Reserve {
+    Reserve { filter, count, share, when: when.map(condition_from_proto) }
 }
 
-fn reserve_to_proto(Reserve { filter, count, share }: Reserve) -> v1::Reserve {
-    v1::Reserve { filter, count, share }
+fn reserve_to_proto(Reserve { filter, count, share, when }: Reserve) -> v1::Reserve {
+    v1::Reserve { filter, count, share, when: when.map(condition_to_proto) }
+}
+
+fn boost_from_proto(v1::Boost { filter, factor, when }: v1::Boost) -> Boost {
+    Boost { filter, factor, when: when.map(condition_from_proto) }
+}
+
+fn boost_to_proto(Boost { filter, factor, when }: Boost) -> v1::Boost {
+    v1::Boost { filter, factor, when: when.map(condition_to_proto) }
+}
+
+fn cap_from_proto(v1::Cap { by, max, within, when }: v1::Cap) -> Cap {
+    Cap { by, max, within, when: when.map(condition_from_proto) }
+}
+
+fn cap_to_proto(Cap { by, max, within, when }: Cap) -> v1::Cap {
+    v1::Cap { by, max, within, when: when.map(condition_to_proto) }
+}
+
+fn filter_from_proto(v1::FilterRule { filter, when }: v1::FilterRule) -> FilterRule {
+    FilterRule { filter, when: when.map(condition_from_proto) }
+}
+
+fn filter_to_proto(FilterRule { filter, when }: FilterRule) -> v1::FilterRule {
+    v1::FilterRule { filter, when: when.map(condition_to_proto) }
+}
+
+fn condition_from_proto(v1::RuleCondition { from_ms, until_ms, condition }: v1::RuleCondition) -> RuleCondition {
+    RuleCondition { from_ms, until_ms, condition }
+}
+
+fn condition_to_proto(RuleCondition { from_ms, until_ms, condition }: RuleCondition) -> v1::RuleCondition {
+    v1::RuleCondition { from_ms, until_ms, condition }
 }
 
 /// A field of a message that holds a request option of type `T`.
@@ -108,12 +142,13 @@ impl TryFrom<v1::Scenario> for BusinessRules {
         let mut rules = BusinessRules::default();
         move_options_from_proto(&mut message, &mut rules);
 
-        let v1::RankingOptions { boost, pins, reserve, caps, .. } = message.ranking_options.unwrap_or_default();
-        rules.boost =
-            non_empty(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect());
+        let v1::RankingOptions { boost, pins, reserve, caps, filters, .. } =
+            message.ranking_options.unwrap_or_default();
+        rules.boost = non_empty(boost.into_iter().map(boost_from_proto).collect());
         rules.pins = non_empty(pins_from_proto(pins)?);
         rules.reserve = non_empty(reserve.into_iter().map(reserve_from_proto).collect());
-        rules.caps = non_empty(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect());
+        rules.caps = non_empty(caps.into_iter().map(cap_from_proto).collect());
+        rules.filters = non_empty(filters.into_iter().map(filter_from_proto).collect());
         rules.validate()?;
         Ok(rules)
     }
@@ -124,13 +159,13 @@ impl From<Scenario> for v1::Scenario {
         let mut message = v1::Scenario { revision, ..v1::Scenario::default() };
         move_options_to_proto(&mut rules, &mut message);
 
-        let BusinessRules { boost, pins, reserve, caps, .. } = rules;
+        let BusinessRules { boost, pins, reserve, caps, filters, .. } = rules;
         let lists = message.ranking_options.get_or_insert_default();
-        lists.boost =
-            boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect();
+        lists.boost = boost.into_iter().flatten().map(boost_to_proto).collect();
         lists.pins = pins.into_iter().flatten().map(pin_to_proto).collect();
         lists.reserve = reserve.into_iter().flatten().map(reserve_to_proto).collect();
-        lists.caps = caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect();
+        lists.caps = caps.into_iter().flatten().map(cap_to_proto).collect();
+        lists.filters = filters.into_iter().flatten().map(filter_to_proto).collect();
         message
     }
 }

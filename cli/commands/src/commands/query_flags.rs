@@ -185,7 +185,7 @@ fn parse_number_prefix<T: FromStr>(text: &str) -> Result<(T, String), &'static s
 fn parse_reserve(text: &str) -> Result<v1::Reserve, &'static str> {
     const EXPECTED: &str = "it must begin with a whole number or a percentage, and a colon";
     let (size, filter) = text.split_once(':').ok_or(EXPECTED)?;
-    let mut reserve = v1::Reserve { filter: filter.to_owned(), count: None, share: None };
+    let mut reserve = v1::Reserve { filter: filter.to_owned(), count: None, share: None, when: None };
     match size.trim().strip_suffix('%') {
         Some(percent) => reserve.share = Some(percent.trim().parse::<f64>().map_err(|_| EXPECTED)? / 100.0),
         None => reserve.count = Some(size.trim().parse().map_err(|_| EXPECTED)?),
@@ -202,10 +202,20 @@ impl QueryFlags {
     fn to_request_with_options(&self, rules: BusinessRules) -> v1::RecommendRequest {
         let v1::Scenario { n, filter, ranking_options, .. } = Scenario { revision: 0, rules }.into();
         let ranking_options = v1::RankingOptions {
-            boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
-            pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
+            boost: self
+                .boost
+                .iter()
+                .cloned()
+                .map(|(factor, filter)| v1::Boost { filter, factor, when: None })
+                .collect(),
+            pins: self
+                .pin
+                .iter()
+                .cloned()
+                .map(|(position, item_id)| v1::Pin { item_id, position, when: None })
+                .collect(),
             reserve: self.reserve.clone(),
-            caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
+            caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None, when: None }).collect(),
             ..ranking_options.unwrap_or_default()
         };
         v1::RecommendRequest {

@@ -27,6 +27,7 @@ class ListOptions(TypedDict, total=False):
     pins: Sequence[types.Pin] | None
     reserve: Sequence[types.Reserve] | None
     caps: Sequence[types.Cap] | None
+    filters: Sequence[types.FilterRule] | None
     diversity: float | None
     exploration: float | None
     serendipity: float | None

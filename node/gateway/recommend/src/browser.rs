@@ -127,6 +127,7 @@ fn first_business_rule(rules: &BusinessRules) -> Option<&'static str> {
         ("pins", rules.pins.is_some()),
         ("reserve", rules.reserve.is_some()),
         ("caps", rules.caps.is_some()),
+        ("filters", rules.filters.is_some()),
     ];
     lists.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
 }

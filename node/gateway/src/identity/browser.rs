@@ -26,7 +26,7 @@ pub fn permission_denied(field: &str, message: impl Into<String>) -> Error {
 /// addresses, or quote a scenario's filter that no longer compiles.
 pub fn redact_error(error: Error) -> Error {
     let field = error.field.as_deref().unwrap_or_default();
-    let is_about_scenario = ["filter", "boost", "reserve", "caps"].iter().any(|rule| field.starts_with(rule));
+    let is_about_scenario = ["filter", "boost", "pins", "reserve", "caps"].iter().any(|rule| field.starts_with(rule));
     let message = match error.kind {
         ErrorKind::Invalid if is_about_scenario => "the scenario is invalid; request it with a secret key to see why",
         ErrorKind::Conflict if field == "event_types" => return error,

@@ -90,7 +90,7 @@ fn a_page_is_drawn_as_often_as_its_reported_probabilities_say_with_and_without_a
     const DRAWS: u64 = 20_000;
     let (candidates, similarity) = candidates_in("aabbc");
     let rules = BusinessRules { exploration: Some(0.6), diversity: Some(0.5), ..BusinessRules::default() };
-    let cap = Cap { by: "category".into(), max: 1, within: Some(2) };
+    let cap = Cap { by: "category".into(), max: 1, within: Some(2), when: None };
     let category_cap = (FieldOperand::from_name("category", &BTreeMap::new()), cap);
 
     for (caps, possible_pages) in [(vec![], 60), (vec![category_cap], 48)] {

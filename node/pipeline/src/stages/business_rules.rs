@@ -30,7 +30,7 @@ pub(crate) async fn fetch_pinned_items(
     query: &PreparedQuery,
     report: &mut QueryReport,
 ) -> Result<BTreeMap<usize, RecommendedItem>> {
-    let pins = &context.rules.pins;
+    let pins = &query.rules(context).pins;
     if pins.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -86,9 +86,10 @@ pub(crate) async fn scan_listed_items(
 /// Starts an empty page that enforces the request's caps and reserves the positions of `pins`.
 pub(crate) fn new_page(
     context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
     pins: BTreeMap<usize, RecommendedItem>,
 ) -> PageBuilder {
-    PageBuilder::new(context.page_size as usize, context.cursor.clone(), &context.rules.caps, pins)
+    PageBuilder::new(context.page_size as usize, context.cursor.clone(), &query.rules(context).caps, pins)
 }
 
 /// Gives each open position to its pinned item, or else to the best candidate that no cap excludes.

@@ -105,7 +105,7 @@ pub(crate) async fn hydrate<B: PipelineBackend>(
             Some(None) => dropped_ids.push(candidate.item_id),
             // The item's shard did not respond. An item can be shown without its title, but without its metadata it
             // could violate a cap.
-            None if context.rules.caps.is_empty() => items.push(candidate),
+            None if !context.rules.may_have_caps() => items.push(candidate),
             None => {
                 report.coverage.record_missing(context.backend.item_shard(&candidate.item_id)?);
                 dropped_ids.push(candidate.item_id);

@@ -41,7 +41,7 @@ pub(crate) async fn rerank<B: PipelineBackend>(
         ItemSimilarity::default()
     };
     let needs_category_vectors = needs_similarity && !has_any_vector(&similarity, &candidates);
-    if !needs_category_vectors && context.rules.caps.is_empty() {
+    if !needs_category_vectors && !context.rules.may_have_caps() {
         return choose_then_hydrate(context, query, candidates, &similarity, page, report).await;
     }
 

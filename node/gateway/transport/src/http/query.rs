@@ -122,7 +122,7 @@ impl RecommendParams {
                 params.context.insert(key.to_owned(), value);
             } else if name == EXCLUDE_IDS {
                 params.exclude_ids.push(value);
-            } else if matches!(name.as_str(), "boost" | "pins" | "reserve" | "caps") {
+            } else if matches!(name.as_str(), "boost" | "pins" | "reserve" | "caps" | "filters") {
                 return Err(Error::invalid(name, "put it in a scenario, or in the body of POST /v1/recommend"));
             } else if name == "min_coverage" {
                 return Err(query::reserved_field_error(&name));

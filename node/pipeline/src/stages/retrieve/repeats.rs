@@ -66,7 +66,7 @@ pub(super) async fn scan(
 
     // Caps and re-rankers may pass over candidates, and reach the end of the batch.
     let may_reach_demoted =
-        candidates.len() < page_size || !context.rules.caps.is_empty() || context.rerank_requirements.is_some();
+        candidates.len() < page_size || context.rules.may_have_caps() || context.rerank_requirements.is_some();
     if !demoted.is_empty() && has_more_items && may_reach_demoted {
         let mut only_new = Box::new(query.clone());
         only_new.excluded.add_fingerprints(purchases.iter().copied());

@@ -105,7 +105,7 @@ impl TestCase {
     }
 
     fn boost(&self) -> BusinessRules {
-        let boost = Boost { filter: "sale == 1".to_owned(), factor: self.factor.into() };
+        let boost = Boost { filter: "sale == 1".to_owned(), factor: self.factor.into(), when: None };
         BusinessRules { boost: Some(vec![boost]), ..BusinessRules::default() }
     }
 

@@ -718,6 +718,10 @@ pub struct RecommendRequest {
     /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
     #[prost(string, tag = "50")]
     pub session_id: ::prost::alloc::string::String,
+    /// The item on whose page the list is shown. A scenario's list uses it if it needs an item, rules name it as `item`,
+    /// and it is not returned.
+    #[prost(string, tag = "52")]
+    pub item_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SimilarRequest {
@@ -870,6 +874,12 @@ pub struct RecommendResponse {
     /// The experiment in which the list takes part, if any.
     #[prost(message, optional, tag = "11")]
     pub experiment: ::core::option::Option<ExperimentRef>,
+    /// The scenario's kind of list, if it sets one. With `none`, show no row.
+    #[prost(string, tag = "12")]
+    pub list: ::prost::alloc::string::String,
+    /// Set if the items come from the scenario's fallback.
+    #[prost(message, optional, tag = "13")]
+    pub fallback: ::core::option::Option<UsedFallback>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecommendedItem {
@@ -1104,6 +1114,12 @@ pub struct Scenario {
     pub filter: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub ranking_options: ::core::option::Option<RankingOptions>,
+    /// The kind of list, which replaces the request's. `none` gives no items, but enrolls the user in an experiment.
+    #[prost(string, tag = "5")]
+    pub list: ::prost::alloc::string::String,
+    /// The kind of list to serve, under the same rules, if the item or user is missing or unknown or the list is empty.
+    #[prost(string, tag = "6")]
+    pub fallback: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScenarioRef {
@@ -1111,6 +1127,15 @@ pub struct ScenarioRef {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+}
+/// The kind of list that was served as a fallback, and why.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsedFallback {
+    #[prost(string, tag = "1")]
+    pub list: ::prost::alloc::string::String,
+    /// One of `missing_item`, `missing_user`, `unknown_item`, `unknown_user` and `empty_list`.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeScenariosRequest {

@@ -569,6 +569,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
         &["scenario home is at revision 1", "1 ┆ mug", r#""scenario":{"name":"home","revision":1}"#],
         &["matcha"],
     ),
+    ("row", &["1 ┆ mug", "list similar", r#""fallback":{"list":"popular","reason":"unknown_item"}"#], &["┆ kettle"]),
     ("basket", &["1 ┆ grinder", r#""items":[{"id":"grinder""#], &["┆ espresso"]),
     ("rank", &["1 ┆ oolong", "3 ┆"], &["4 ┆"]),
     ("batch", &[r#"{"results":[{"answer":"#, r#"},{"answer":"#], &["error"]),

@@ -93,6 +93,7 @@ mod reranking;
 mod restored_service;
 mod retention;
 mod round_trip;
+mod scenario_rows;
 mod schedule;
 mod search;
 mod served_lists;

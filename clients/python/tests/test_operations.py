@@ -42,7 +42,7 @@ def test_no_generated_type_has_lost_its_name_to_another():
 
 
 def test_every_field_of_a_request_for_a_list_is_an_option_or_an_argument():
-    arguments = {"list", "user_id", "item_ids", "events", "event_types", "category"}
+    arguments = {"list", "user_id", "item_id", "item_ids", "events", "event_types", "category"}
     assert ListOptions.__annotations__.keys() | arguments == types.RecommendRequest.__annotations__.keys()
 
 

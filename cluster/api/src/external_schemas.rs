@@ -34,8 +34,11 @@ macro_rules! enumerations {
 
 enumerations! {
     /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs
-    /// `user_id`, which is optional for those two, `popular` and `trending`.
+    /// `user_id`, which is optional for those two, `popular` and `trending`. Only a scenario can have `none`.
     ListKind: list_kind::ListKind;
+    /// Why a fallback was served: the request lacks the item or user that the list needs, the catalog lacks the item,
+    /// the model has no usable history of the user, or the list had only pins and backfill.
+    FallbackReason: list_kind::FallbackReason;
     /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
     /// purchases, a pin, or exploration.
     ItemSource: query::ItemSource;

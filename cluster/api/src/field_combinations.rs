@@ -35,7 +35,7 @@ pub(crate) fn add_to(schemas: &mut Value) {
 fn fields_of_each_list() -> Value {
     let has_user = any_of([has("user_id"), has("session_id")]);
     let user_or_basket = any_of([
-        all_of([any_of([has_user.clone(), has("user_vector")]), lacks(&["item_ids", "events"])]),
+        all_of([any_of([has_user.clone(), has("user_vector"), has("scenario")]), lacks(&["item_ids", "events"])]),
         all_of([has("item_ids"), lacks(&["events"])]),
         all_of([has("events"), lacks(&["item_ids"])]),
     ]);

@@ -8,10 +8,10 @@ use crate::ids;
 use crate::items::Item;
 use crate::list;
 use crate::request_options::struct_with_rule_fields;
-use crate::rules::{Boost, Cap, FilterRule, Pin, Reserve};
+use crate::rules::{Boost, Cap, FilterRule, Pin, Reserve, Scenario};
 use crate::time::Timestamp;
 use docent_types::ItemId;
-use docent_types::list_kind::ListKind;
+use docent_types::list_kind::{FallbackReason, ListKind};
 use docent_types::query::{self, ExplainVerdict, ItemSource};
 use docent_types::reason::{self, ReasonKind};
 use docent_types::schema::AttributeTypes;
@@ -31,7 +31,7 @@ with_request_options! {
         json!({"item_ids": ["i7", "i9"], "caps": [{"by": "category", "max": 2}]})
     ))]
     pub struct RecommendRequest {
-        /// Kind of list. Default: `recommendations`.
+        /// Kind of list, unless the scenario sets one. Default: `recommendations`.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<external_schemas::ListKind>)]
         pub list: Option<ListKind>,
@@ -43,6 +43,11 @@ with_request_options! {
         #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<ids::Id>)]
         pub session_id: Option<String>,
+        /// Id of the item on whose page the list is shown. A scenario's list uses it if it needs an item, rules name it
+        /// as `item`, and it is not returned.
+        #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<ids::Id>)]
+        pub item_id: Option<String>,
         /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
         #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<Vec<ids::Id>>)]
@@ -121,6 +126,9 @@ pub struct PreviewRequest {
     /// Model version: a staged one, the live one, or the one to which a rollback returns. Default: the live one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
+    /// A scenario that is not saved. It takes the place of the one that the request names, which need not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub draft: Option<Scenario>,
     pub request: RecommendRequest,
 }
 
@@ -136,6 +144,9 @@ pub struct ExplainPreviewRequest {
     /// Model version, as for a preview. Naming one also needs the role `train` or `operate`. Default: the live one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
+    /// A scenario that is not saved. It takes the place of the one that the request names, which need not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub draft: Option<Scenario>,
     pub request: RecommendRequest,
 }
 
@@ -176,6 +187,13 @@ pub struct RecommendResponse {
     /// The scenario that was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<ScenarioRef>,
+    /// The scenario's kind of list, if it sets one. With `none`, show no row.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<external_schemas::ListKind>)]
+    pub list: Option<ListKind>,
+    /// Present if the items come from the scenario's fallback.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<UsedFallback>,
     /// The experiment in which the list takes part.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub experiment: Option<ExperimentRef>,
@@ -317,6 +335,17 @@ pub struct BasketEvent {
     /// Time of the event. Default: just before the request's time, in the order given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<Timestamp>,
+}
+
+/// The kind of list that was served as a fallback, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UsedFallback {
+    /// Kind of list that the items come from.
+    #[schema(value_type = external_schemas::ListKind)]
+    pub list: ListKind,
+    /// Why the first kind of list was not served.
+    #[schema(value_type = external_schemas::FallbackReason)]
+    pub reason: FallbackReason,
 }
 
 /// The name and revision of a scenario.
@@ -516,6 +545,8 @@ impl RecommendResponse {
                 .map(|(stage, ms)| StageTime { stage: stage.to_owned(), ms })
                 .collect(),
             scenario: response.scenario.map(|(name, revision)| ScenarioRef { name, revision }),
+            list: response.list,
+            fallback: response.fallback.map(|used| UsedFallback { list: used.list, reason: used.reason }),
             experiment: response.experiment.map(|served| ExperimentRef { name: served.name, arm: served.arm }),
             cursor: response.cursor,
             backfilled: response.backfilled,

@@ -55,6 +55,8 @@ macro_rules! struct_with_rule_fields {
                     reserve: crate::request_options::convert_list(self.reserve.take()),
                     caps: crate::request_options::convert_list(self.caps.take()),
                     filters: crate::request_options::convert_list(self.filters.take()),
+                    list: None,
+                    fallback: None,
                 }
             }
 

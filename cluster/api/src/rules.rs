@@ -1,9 +1,11 @@
 //! Business rules (boosts, pins, reserves and caps) and the scenarios that store them under a name.
 
+use crate::external_schemas;
 use crate::ids;
 use crate::request_options::struct_with_rule_fields;
 use crate::time::Timestamp;
 use docent_types::ItemId;
+use docent_types::list_kind::ListKind;
 use docent_types::rules::{self, BusinessRules};
 use docent_types::with_request_options;
 use serde::de::Visitor;
@@ -14,7 +16,7 @@ use utoipa::ToSchema;
 
 with_request_options! {
     struct_with_rule_fields,
-    /// The business rules for one placement in a product, such as the home page. A request's filter applies in addition
+    /// One row of a page: its kind of list, its business rules and its fallback. A request's filter applies in addition
     /// to the scenario's, and its other rules override the scenario's.
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
     #[serde(deny_unknown_fields)]
@@ -29,6 +31,14 @@ with_request_options! {
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schema(read_only)]
         pub revision: Option<u64>,
+        /// Kind of list, which replaces the request's. `none` gives no items, but enrolls the user in an experiment.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<external_schemas::ListKind>)]
+        pub list: Option<ListKind>,
+        /// Kind of list to serve, under the same rules, if the item or user is missing or unknown or the list is empty.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<external_schemas::ListKind>)]
+        pub fallback: Option<ListKind>,
     }
 }
 
@@ -158,13 +168,19 @@ pub struct ListScenariosResponse {
 
 impl From<Scenario> for BusinessRules {
     fn from(mut scenario: Scenario) -> BusinessRules {
-        scenario.take_rules()
+        let rules = scenario.take_rules();
+        BusinessRules { list: scenario.list, fallback: scenario.fallback, ..rules }
     }
 }
 
 impl From<rules::Scenario> for Scenario {
     fn from(stored: rules::Scenario) -> Scenario {
-        let mut scenario = Scenario { revision: Some(stored.revision), ..Scenario::default() };
+        let mut scenario = Scenario {
+            revision: Some(stored.revision),
+            list: stored.rules.list,
+            fallback: stored.rules.fallback,
+            ..Scenario::default()
+        };
         scenario.set_rules(stored.rules);
         scenario
     }

@@ -11,7 +11,7 @@ use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
-/// The value of a request's `list` field.
+/// The value of the field `list` of a request or a scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ListKind {
@@ -23,6 +23,59 @@ pub enum ListKind {
     Similar,
     Popular,
     Trending,
+    /// No items, for the arm of an experiment that shows no row. Only a scenario can have this kind.
+    None,
+}
+
+impl ListKind {
+    /// Returns the kind's name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            ListKind::Recommendations => "recommendations",
+            ListKind::BoughtTogether => "bought_together",
+            ListKind::BuyAgain => "buy_again",
+            ListKind::Similar => "similar",
+            ListKind::Popular => "popular",
+            ListKind::Trending => "trending",
+            ListKind::None => "none",
+        }
+    }
+}
+
+/// Why a scenario's fallback was served in the place of its list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FallbackReason {
+    /// The list needs an item, and the request has none.
+    MissingItem,
+    /// The list needs a user, and the request has none.
+    MissingUser,
+    /// The item for which similar items were requested is not in the catalog, or is hidden from the caller.
+    UnknownItem,
+    /// The model has no history of the user that it may use.
+    UnknownUser,
+    /// The list had no items other than pins and backfill.
+    EmptyList,
+}
+
+impl FallbackReason {
+    /// Returns the reason's name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            FallbackReason::MissingItem => "missing_item",
+            FallbackReason::MissingUser => "missing_user",
+            FallbackReason::UnknownItem => "unknown_item",
+            FallbackReason::UnknownUser => "unknown_user",
+            FallbackReason::EmptyList => "empty_list",
+        }
+    }
+}
+
+/// The fallback that a response holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UsedFallback {
+    pub list: ListKind,
+    pub reason: FallbackReason,
 }
 
 impl FromStr for ListKind {
@@ -38,6 +91,8 @@ impl FromStr for ListKind {
 #[derive(Clone, Debug, Default)]
 pub struct SubjectFields {
     pub list: ListKind,
+    /// A request with a scenario needs neither a user nor items, because the scenario may choose a list without them.
+    pub has_scenario: bool,
     pub user_id: Option<UserId>,
     pub user_vector: Option<UserVector>,
     pub item_ids: Option<Vec<ItemId>>,
@@ -53,14 +108,16 @@ impl SubjectFields {
     /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
     pub fn into_request(self) -> Result<RecommendRequest> {
         self.reject_fields_of_other_lists()?;
-        let SubjectFields { list, user_id, user_vector, item_ids, events, event_types, category } = self;
+        let SubjectFields { list, has_scenario, user_id, user_vector, item_ids, events, event_types, category } = self;
         let subject = match list {
             ListKind::Recommendations => {
                 if let Some(vector) = &user_vector {
                     validate_user_vector("user_vector", vector)?;
                 }
                 let subject = match (user_id, item_ids, events) {
-                    (None, None, None) if user_vector.is_some() => QuerySubject::Basket(Vec::new(), None),
+                    (None, None, None) if user_vector.is_some() || has_scenario => {
+                        QuerySubject::Basket(Vec::new(), None)
+                    }
                     (user_id, item_ids, events) => QuerySubject::from_request_fields(user_id, item_ids, events)?,
                 };
                 return Ok(RecommendRequest { user_vector, ..RecommendRequest::new(subject) });
@@ -76,6 +133,7 @@ impl SubjectFields {
             },
             ListKind::Popular => QuerySubject::Popular(PopularityScope { category, is_trending: false }),
             ListKind::Trending => QuerySubject::Popular(PopularityScope { category, is_trending: true }),
+            ListKind::None => return Err(Error::invalid("list", "only a scenario can have the list none")),
         };
         Ok(RecommendRequest { viewer: user_id, ..RecommendRequest::new(subject) })
     }
@@ -100,6 +158,19 @@ impl SubjectFields {
 }
 
 impl QuerySubject {
+    /// Returns the kind of list, or `None` for onboarding, whose items are questions.
+    pub fn kind(&self) -> Option<ListKind> {
+        match self {
+            QuerySubject::User(_) | QuerySubject::Basket(..) => Some(ListKind::Recommendations),
+            QuerySubject::BoughtTogether(_) => Some(ListKind::BoughtTogether),
+            QuerySubject::BuyAgain(..) => Some(ListKind::BuyAgain),
+            QuerySubject::Similar(_) => Some(ListKind::Similar),
+            QuerySubject::Popular(scope) if scope.is_trending => Some(ListKind::Trending),
+            QuerySubject::Popular(_) => Some(ListKind::Popular),
+            QuerySubject::Onboarding(_) => None,
+        }
+    }
+
     /// Builds the subject for a user's earlier purchases, or for their events of `event_types` if those are given.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::experiment::ExperimentRef;
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
+use crate::list_kind::{ListKind, UsedFallback};
 use crate::reason::MainReason;
 use crate::rules::{BusinessRules, validate_list};
 use crate::shard::ShardId;
@@ -18,6 +19,8 @@ pub struct RecommendRequest {
     pub subject: QuerySubject,
     /// The user who sees a list whose subject is items or popularity. Their blocks, seen items and consent apply.
     pub viewer: Option<UserId>,
+    /// The item on whose page the list is shown. Rules name it as `item`, and the list leaves it out.
+    pub page_item_id: Option<ItemId>,
     /// Takes the place of the user's vector in a version with imported vectors.
     pub user_vector: Option<UserVector>,
     /// The time for which the model ranks, in milliseconds since 1970. By default it is the cursor's, or else now.
@@ -25,6 +28,8 @@ pub struct RecommendRequest {
     pub at_ms: Option<i64>,
     /// The name of the scenario whose settings `rules` overrides.
     pub scenario: Option<String>,
+    /// For a preview: the rules of a scenario that has not been saved.
+    pub draft_scenario: Option<Box<BusinessRules>>,
     pub rules: BusinessRules,
     /// The request's context. It matters only to a model that has learned from the context of events.
     pub context: RequestContext,
@@ -54,9 +59,11 @@ impl RecommendRequest {
         RecommendRequest {
             subject,
             viewer: None,
+            page_item_id: None,
             user_vector: None,
             at_ms: None,
             scenario: None,
+            draft_scenario: None,
             rules: BusinessRules::default(),
             context: RequestContext::new(),
             candidates: None,
@@ -367,6 +374,10 @@ pub struct RecommendResponse {
     pub profile: Vec<(&'static str, f32)>,
     /// The name and revision of the scenario that was applied.
     pub scenario: Option<(String, u64)>,
+    /// The scenario's kind of list, if it sets one.
+    pub list: Option<ListKind>,
+    /// Set if the items come from the scenario's fallback.
+    pub fallback: Option<UsedFallback>,
     /// The experiment in which the list takes part, with the user's arm.
     pub experiment: Option<ExperimentRef>,
     /// The number of popular items that were added because the ranking had too few.

@@ -12,6 +12,7 @@
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_WINDOW_HOURS};
+use crate::list_kind::ListKind;
 use crate::query::parse_window_hours;
 use crate::rules::{Boost, Cap, FilterRule, MAX_FILTER_BYTES, Pin, Reserve, check_filter_size, check_range};
 use serde::{Deserialize, Serialize};
@@ -105,6 +106,12 @@ macro_rules! declare_business_rules {
             pub caps: Option<Vec<Cap>>,
             #[serde(default, with = "crate::codec::FieldSince34::<19>")]
             pub filters: Option<Vec<FilterRule>>,
+            /// The kind of list, which replaces the request's. Only a scenario sets it.
+            #[serde(default, with = "crate::codec::FieldSince34::<20>")]
+            pub list: Option<ListKind>,
+            /// The kind that is served if the list lacks its item or user, or is empty. Only a scenario sets it.
+            #[serde(default, with = "crate::codec::FieldSince34::<21>")]
+            pub fallback: Option<ListKind>,
         }
 
         impl BusinessRules {
@@ -117,6 +124,8 @@ macro_rules! declare_business_rules {
                     reserve: self.reserve.as_ref().or(defaults.reserve.as_ref()).cloned(),
                     caps: self.caps.as_ref().or(defaults.caps.as_ref()).cloned(),
                     filters: self.filters.as_ref().or(defaults.filters.as_ref()).cloned(),
+                    list: self.list.or(defaults.list),
+                    fallback: self.fallback.or(defaults.fallback),
                 }
             }
         }

@@ -6,6 +6,7 @@ use docent_api::operations::{AuditCategory, Operation, OperationScope};
 use docent_runtime::telemetry::{outcome_labels, register_counter};
 use docent_types::CollectionName;
 use docent_types::collection::MAX_COLLECTIONS;
+use docent_types::list_kind::ListKind;
 use docent_types::query::RecommendResponse;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -78,7 +79,10 @@ pub fn count_list(operation: Operation, response: &RecommendResponse) {
     } else {
         "backfilled"
     };
-    metrics::counter!("docent_lists_total", "method" => operation.name(), "content" => content).increment(1);
+    // An arm without a row is empty on purpose, and must not look like a fault.
+    if response.list != Some(ListKind::None) {
+        metrics::counter!("docent_lists_total", "method" => operation.name(), "content" => content).increment(1);
+    }
 
     let coverage = &response.coverage;
     metrics::counter!("docent_coverage_shards_asked_total").increment(u64::from(coverage.asked));

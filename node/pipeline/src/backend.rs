@@ -7,7 +7,7 @@ use docent_types::collection::CollectionState;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::query::RecommendedItem;
+use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
 use docent_types::{Error, ItemId, NodeId, Result, ShardId, UserId};
@@ -51,6 +51,9 @@ pub trait PipelineBackend: Sync {
 
     /// Checks that the caller may use a rule that compares an attribute of the type `user` with this text.
     fn authorize_named_owner(&self, named: &str) -> Result<()>;
+
+    /// Checks that the caller may see the reasons that a request asks for.
+    fn authorize_reasons(&self, request: &RecommendRequest) -> Result<()>;
 
     /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
     fn pseudonymize_owner(&self, named: &str) -> Result<String>;

@@ -2,6 +2,7 @@
 
 use crate::backend::PipelineBackend;
 use crate::cursor_token;
+use crate::list_choice::{ListChoice, choose_list, requested_category};
 use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
 use crate::stages::assign::{ArmAssignment, PageModel};
@@ -15,12 +16,14 @@ use docent_runtime::Deadline;
 use docent_types::experiment::ExperimentState;
 use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
+use docent_types::list_kind::FallbackReason;
 use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
 use docent_types::{Error, ErrorKind, Result};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -38,10 +41,21 @@ pub enum ResponseDetail {
     Full,
 }
 
+/// What can differ between the contexts of one request.
+struct ListVariant<'a> {
+    assignment: Option<ArmAssignment<'a>>,
+    fallback_reason: Option<FallbackReason>,
+    is_preview: bool,
+}
+
 /// A validated request with its compiled business rules. Every stage reads it, and none changes it.
 pub struct QueryContext<'a, B> {
     pub(crate) backend: &'a B,
-    pub(crate) request: &'a RecommendRequest,
+    /// The request as the client sent it.
+    sent_request: &'a RecommendRequest,
+    /// The request for the kind of list that is served, which a scenario may have chosen.
+    pub(crate) request: Cow<'a, RecommendRequest>,
+    pub(crate) list: ListChoice,
     pub(crate) detail: ResponseDetail,
     pub(crate) deadline: Deadline,
     /// The monotonic time at which the context was created.
@@ -81,7 +95,8 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let assignment = experiment
             .zip(request.user_id())
             .map(|(experiment, user_id)| ArmAssignment { experiment, arm: backend.hashed_arm(experiment, user_id) });
-        let mut context = QueryContext::for_assignment(backend, request, detail, deadline, assignment)?;
+        let variant = ListVariant { assignment, fallback_reason: None, is_preview: false };
+        let mut context = QueryContext::for_variant(backend, request, detail, deadline, variant)?;
         if let (Some(experiment), None) = (experiment, assignment) {
             let name = &experiment.definition.name;
             context
@@ -94,28 +109,38 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     /// Returns the context of the same request for another arm, or for none.
     pub(crate) fn with_assignment(&self, assignment: Option<ArmAssignment<'a>>) -> Result<QueryContext<'a, B>> {
-        let context = QueryContext::for_assignment(self.backend, self.request, self.detail, self.deadline, assignment)?;
+        self.rebuild(assignment, None)
+    }
+
+    /// Returns the context of the same request for its scenario's fallback.
+    pub(crate) fn with_fallback(&self, reason: FallbackReason) -> Result<QueryContext<'a, B>> {
+        self.rebuild(self.assignment, Some(reason))
+    }
+
+    /// Returns the context of a changed request for the same user, rules and kind of list.
+    pub(crate) fn with_request(&self, request: RecommendRequest) -> Result<QueryContext<'a, B>> {
+        let context = self.rebuild(self.assignment, self.cursor.fallback_reason)?;
+        Ok(QueryContext { request: Cow::Owned(request), ..context })
+    }
+
+    fn rebuild(
+        &self,
+        assignment: Option<ArmAssignment<'a>>,
+        fallback_reason: Option<FallbackReason>,
+    ) -> Result<QueryContext<'a, B>> {
+        let variant = ListVariant { assignment, fallback_reason, is_preview: self.is_preview };
+        let context = QueryContext::for_variant(self.backend, self.sent_request, self.detail, self.deadline, variant)?;
         Ok(QueryContext { started_at: self.started_at, fixed_version: self.fixed_version, ..context })
     }
 
-    /// Returns the context of a changed request for the same user and scenario.
-    pub(crate) fn with_request(&self, request: &'a RecommendRequest) -> Result<QueryContext<'a, B>> {
-        let context = QueryContext::for_assignment(self.backend, request, self.detail, self.deadline, self.assignment)?;
-        Ok(QueryContext {
-            started_at: self.started_at,
-            fixed_version: self.fixed_version,
-            is_preview: self.is_preview,
-            ..context
-        })
-    }
-
-    fn for_assignment(
+    fn for_variant(
         backend: &'a B,
         request: &'a RecommendRequest,
         detail: ResponseDetail,
         deadline: Deadline,
-        assignment: Option<ArmAssignment<'a>>,
+        variant: ListVariant<'a>,
     ) -> Result<QueryContext<'a, B>> {
+        let ListVariant { assignment, fallback_reason, is_preview } = variant;
         let started_at = backend.clock().monotonic();
         let now_ms = backend.clock().now_ms();
         let metadata = backend.metadata();
@@ -131,7 +156,8 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             return Err(error.with_field_prefix("store"));
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
-        rules.retain_rules_at(now_ms);
+        // Only a preview may choose the date, or a page could see a promotion before it begins.
+        rules.retain_rules_at(if is_preview { request.at_ms.unwrap_or(now_ms) } else { now_ms });
         if let Some(scores) = &request.candidate_scores {
             // The score at which two items change places gives the ratio of their factors, and so of private values.
             if rules.formula.is_some() && backend.is_browser() {
@@ -175,12 +201,18 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             rules.warnings.push(warning.to_owned());
         }
 
+        let fallback_reason = fallback_reason.or(cursor.fallback_reason);
+        let (served_request, list) = apply_scenario_list(backend, request, detail, fallback_reason, &mut rules);
+        cursor.fallback_reason = list.used_fallback.map(|used| used.reason);
+
         let is_onboarding = matches!(request.subject, QuerySubject::Onboarding(_));
         let rerank_requirements =
             rerankers::combined_requirements(RerankOptions { rules: &rules.options, is_onboarding });
         Ok(QueryContext {
             backend,
-            request,
+            sent_request: request,
+            request: served_request,
+            list,
             detail,
             deadline,
             started_at,
@@ -193,7 +225,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             session: session.reset_if_foreign(metadata, collection.id),
             rerank_requirements,
             fixed_version: None,
-            is_preview: false,
+            is_preview,
         })
     }
 
@@ -202,8 +234,10 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     ///
     /// # Errors
     /// Those of [`QueryContext::new`].
-    pub fn into_preview(self, version: u64) -> Result<QueryContext<'a, B>> {
-        Ok(QueryContext { fixed_version: Some(version), is_preview: true, ..self.with_assignment(None)? })
+    pub fn into_preview(mut self, version: u64) -> Result<QueryContext<'a, B>> {
+        self.fixed_version = Some(version);
+        self.is_preview = true;
+        self.with_assignment(None)
     }
 
     /// Makes the request a row of a page, all of whose rows use one model version.
@@ -348,6 +382,38 @@ fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssig
     names
 }
 
+/// Returns the request for the kind of list that the scenario chooses, or `sent` if it chooses none.
+fn apply_scenario_list<'a>(
+    backend: &impl PipelineBackend,
+    sent: &'a RecommendRequest,
+    detail: ResponseDetail,
+    fallback_reason: Option<FallbackReason>,
+    rules: &mut CompiledRules,
+) -> (Cow<'a, RecommendRequest>, ListChoice) {
+    if rules.options.list.is_none() && rules.options.fallback.is_none() {
+        return (Cow::Borrowed(sent), ListChoice::default());
+    }
+    if detail == ResponseDetail::IdsOnly || sent.subject.kind().is_none() || sent.candidate_scores.is_some() {
+        let warning = "the scenario's list and fallback have no effect on exports, onboarding and candidate_scores";
+        rules.warnings.push(warning.to_owned());
+        return (Cow::Borrowed(sent), ListChoice::default());
+    }
+
+    let schema = &backend.collection().schema;
+    let (mut request, choice) = choose_list(sent, &rules.options, fallback_reason, schema, &mut rules.warnings);
+    if let (Some(category), None) = (requested_category(sent), requested_category(&request)) {
+        rules.scan_filter = rules.scan_filter.with_additional_filter(ItemFilter::from_category(category));
+    }
+    // The request was authorized for its own kind, whose reasons may not have named the user's stored history.
+    if request.explain
+        && let Err(error) = backend.authorize_reasons(&request)
+    {
+        request.explain = false;
+        rules.warnings.push(format!("the scenario's list has no reasons: {}", error.message));
+    }
+    (Cow::Owned(request), choice)
+}
+
 fn validate_candidate_scores(request: &RecommendRequest, scores: &[f64]) -> Result<()> {
     let field = "candidate_scores";
     if !matches!(request.subject, QuerySubject::User(_) | QuerySubject::Basket(..)) {
@@ -389,7 +455,14 @@ fn compile_rules(
     }
     // `now` is rounded to whole seconds, so that shards can reuse the cached result of a filter that names it.
     let parse_context = ParseContext { attribute_types: &schema.attributes.items, now_ms: now_ms - now_ms % 1_000 };
-    let scenario_rules: Vec<&BusinessRules> = scenarios.iter().map(|scenario| &scenario.rules).collect();
+    let mut scenario_rules: Vec<&BusinessRules> = scenarios.iter().map(|scenario| &scenario.rules).collect();
+    if let Some(draft) = request.draft_scenario.as_deref() {
+        // A draft has not been through the checks of saving, which are stricter than those of serving.
+        CompiledRules::new(draft, &BusinessRules::default(), parse_context)
+            .and_then(|compiled| compiled.check_owner_attribute(&schema.attributes.items))
+            .map_err(|error| error.with_field_prefix("draft"))?;
+        scenario_rules.push(draft);
+    }
     let mut rules = CompiledRules::with_scenarios(&request.rules, &scenario_rules, parse_context)?;
     if let Err(error) = rules.check_owner_attribute(&schema.attributes.items) {
         if request.rules.exclude_own.is_some() {

@@ -4,12 +4,13 @@
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
-use crate::pipeline::fill_page;
+use crate::pipeline::{fill_page, find_fallback};
 use crate::report::QueryReport;
 use crate::rerankers;
 use crate::stages::assign::load_user_in_arm;
 use crate::stages::build_query::{PreparedQuery, build_query};
 use crate::stages::explain::{add_reasons, reads};
+use crate::stages::load_user::load_user;
 use crate::stages::retrieve::{ScanRequest, repeats, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{PopularitySearch, RetrievalSource};
@@ -51,8 +52,13 @@ pub async fn explain_item(
 ) -> Result<ItemExplanation> {
     let mut report = QueryReport::new(context);
     let mut state = context.backend.find_item(item_id, None, context.partial_deadline(40)).await?;
-    let (user, corrected) = load_user_in_arm(context, &mut report).await?;
+    let (mut user, corrected) = load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);
+    let fallback_context = Box::pin(find_fallback(context, &mut report)).await?;
+    let context = fallback_context.as_deref().unwrap_or(context);
+    if fallback_context.is_some() {
+        user = Box::pin(load_user(context, &mut report)).await?;
+    }
     let query = build_query(context, user, &mut report).in_span("build_query").await?;
     if !query.user.are_blocks_known() {
         return Err(Error::new(ErrorKind::Unavailable, "the user's blocks could not be read; try again"));
@@ -136,7 +142,7 @@ fn find_exclusion(
     let item = &state.item;
     let item_id = &item.item_id;
     let item_fingerprint = fingerprint(item_id.as_str());
-    let request = context.request;
+    let request = &*context.request;
 
     let finding = if state.is_taken_down {
         Finding::new(ExplainVerdict::TakenDown, "it is taken down")
@@ -147,6 +153,10 @@ fn find_exclusion(
     } else if context.is_ancillary(item) {
         let message = "it is an ancillary item, as postage is; the schema's ancillary_items can allow it";
         Finding::new(ExplainVerdict::Excluded, message)
+    } else if context.list.is_empty {
+        Finding::new(ExplainVerdict::Excluded, "the scenario's list is none, or the request lacks its item or user")
+    } else if request.page_item_id.as_ref() == Some(item_id) {
+        Finding::new(ExplainVerdict::Excluded, "it is the item of the page")
     } else if request.exclude_ids.contains(item_id) {
         Finding::new(ExplainVerdict::Excluded, "it is in exclude_ids")
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {

@@ -2,9 +2,9 @@
 //!
 //! | stage | file in `stages/` | output |
 //! |---|---|---|
-//! | check a browser's basket | `public_basket.rs` | the request without the items that are hidden from browsers |
 //! | load the user | `load_user.rs` | consent, blocks, seen items and the user's model query |
 //! | assign | `assign.rs` | the user's arm in an experiment, and their enrollment |
+//! | check a browser's basket | `public_basket.rs` | the request without the items that are hidden from browsers |
 //! | build the query | `build_query.rs` | the candidate channels and the exclusions |
 //! | retrieve and rank | `retrieve.rs` | the best candidates of all item shards, ordered by score |
 //! | apply business rules | `business_rules.rs` | pinned items, fatigued items, and a page that respects the caps |
@@ -12,6 +12,7 @@
 //! | try uncertain items | `trials.rs` | the items of the positions that go to trials |
 //! | re-rank | `rerank.rs` | the candidate for each position, as chosen by the [`rerankers`] |
 //! | hydrate | `hydrate.rs` | item metadata |
+//! | fall back | `fallback.rs` | for an empty list, the context with which the stages above run once more |
 //! | explain | `explain.rs` | the history items that contributed most to each score |
 //! | record | `record.rs` | an entry in the queue of the recommendation store |
 //! | respond | `respond.rs` | the response with its cursor, session token, coverage and warnings |
@@ -26,6 +27,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `pipeline` | the order of the stages |
+//! | `list_choice` | the request for the kind of list that a scenario chooses |
 //! | `item_explanation` | why one item is or is not in a list |
 //! | [`rerankers`] | the re-ranking trait and the list of its implementations |
 //! | [`similarity`] | the similarity of items, for re-ranking |
@@ -46,6 +48,7 @@ mod cursor_token;
 mod exclusions;
 mod exposure;
 mod item_explanation;
+mod list_choice;
 mod page;
 mod pipeline;
 mod report;

@@ -5,9 +5,11 @@ use crate::context::QueryContext;
 use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
+use crate::stages::load_user::LoadedUser;
 use crate::stages::trials::TrialPlan;
 use crate::stages::{
-    assign, business_rules, explain, hydrate, load_user, public_basket, record, rerank, reserves, respond, retrieve,
+    assign, business_rules, explain, fallback, hydrate, load_user, public_basket, record, rerank, reserves, respond,
+    retrieve,
 };
 use docent_rules::filter::ItemFilter;
 use docent_rules::page::{FillProgress, PageBuilder};
@@ -29,25 +31,21 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     let mut report = QueryReport::new(context);
     report.record_stage_time(context, "admission");
 
-    let public_request = if public_basket::is_needed(context) {
-        Box::pin(public_basket::without_hidden_items(context, &mut report)).await?
-    } else {
-        None
-    };
-    let public_context = match &public_request {
-        Some(request) => Some(Box::new(context.with_request(request)?)),
-        None => None,
-    };
-    let context = public_context.as_deref().unwrap_or(context);
-
     let (user, corrected) = assign::load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);
     assign::enroll(context, &user.context, &mut report).in_span("enroll").await;
-    let query = build_query::build_query(context, user, &mut report).in_span("build_query").await?;
-    report.record_stage_time(context, "history");
 
-    // Retrieval, business rules, re-ranking and hydration repeat until the page is full.
-    let mut page = fill_page(context, &query, &mut report).await?.finish(context)?;
+    let mut list = compute_list(context, user, &mut report).await?;
+    let fallback_context = fallback::context_if_needed(context, &list.query, &list.filled, &mut report)?;
+    let context = fallback_context.as_deref().unwrap_or(context);
+    if fallback_context.is_some() {
+        // What is read about a user depends on the kind of list. Boxing keeps every request's future small.
+        let user = Box::pin(load_user::load_user(context, &mut report)).in_span("load_user").await?;
+        list = Box::pin(compute_list(context, user, &mut report)).await?;
+    }
+    let ComputedList { public_context, query, filled } = list;
+    let context = public_context.as_deref().unwrap_or(context);
+    let mut page = filled.finish(context)?;
 
     if context.request.explain {
         // The future is boxed so that the future of a request without reasons stays small.
@@ -59,6 +57,52 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     }
     let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);
     Ok(respond::build_response(context, &query, page, recommendation_id, report))
+}
+
+/// A page of one kind of list.
+struct ComputedList<'a, B> {
+    /// The context that later stages must use, if items were removed from a browser's basket.
+    public_context: Option<Box<QueryContext<'a, B>>>,
+    query: PreparedQuery,
+    filled: FilledPage,
+}
+
+/// Runs the stages that depend on the kind of list, which is known only once the user's arm is.
+async fn compute_list<'a, B: PipelineBackend>(
+    context: &QueryContext<'a, B>,
+    user: LoadedUser,
+    report: &mut QueryReport,
+) -> Result<ComputedList<'a, B>> {
+    let public_request = if public_basket::is_needed(context) {
+        Box::pin(public_basket::without_hidden_items(context, report)).await?
+    } else {
+        None
+    };
+    let public_context = match public_request {
+        Some(request) => Some(Box::new(context.with_request(*request)?)),
+        None => None,
+    };
+    let context = public_context.as_deref().unwrap_or(context);
+
+    let query = build_query::build_query(context, user, report).in_span("build_query").await?;
+    report.record_stage_time(context, "history");
+
+    // Retrieval, business rules, re-ranking and hydration repeat until the page is full.
+    let filled = fill_page(context, &query, report).await?;
+    Ok(ComputedList { public_context, query, filled })
+}
+
+/// Returns the context of the scenario's fallback, if [`recommend`] would serve that. Records nothing.
+pub(crate) async fn find_fallback<'a, B: PipelineBackend>(
+    context: &QueryContext<'a, B>,
+    report: &mut QueryReport,
+) -> Result<Option<Box<QueryContext<'a, B>>>> {
+    if !context.list.can_fall_back {
+        return Ok(None);
+    }
+    let user = load_user::load_user(context, report).await?;
+    let list = compute_list(context, user, report).await?;
+    fallback::context_if_needed(context, &list.query, &list.filled, report)
 }
 
 /// Computes a list and discards it without recording it, to find out whether it can be served in full.
@@ -82,6 +126,10 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
     query: &PreparedQuery,
     report: &mut QueryReport,
 ) -> Result<FilledPage> {
+    let will_fall_back = context.list.can_fall_back && !query.has_own_ranking() && query.user.are_blocks_known();
+    if context.list.is_empty || will_fall_back {
+        return Ok(FilledPage { page: business_rules::new_page(context, query, BTreeMap::new()), is_exhausted: true });
+    }
     if query.channels.is_empty() && !report.coverage.is_complete() {
         let message = "the history could not be read and back-fill is off; try again";
         return Err(Error::new(ErrorKind::Unavailable, message));

@@ -17,6 +17,8 @@ pub(crate) struct QueryReport {
     pub(crate) backfilled_items: BTreeSet<ItemId>,
     /// The number of items without likes from which the current round has drawn a sample for exploration.
     pub(crate) unliked_item_count: u64,
+    /// True if the item for which similar items were requested was not found.
+    pub(crate) is_item_unknown: bool,
     /// Milliseconds by stage name, in order of first use. Empty unless the request sets `profile`.
     pub(crate) stage_times_ms: Vec<(&'static str, f32)>,
     last_stage_ended_at: Duration,
@@ -31,6 +33,7 @@ impl QueryReport {
             exposure: ExposureReport::default(),
             backfilled_items: BTreeSet::new(),
             unliked_item_count: 0,
+            is_item_unknown: false,
             stage_times_ms: Vec::new(),
             last_stage_ended_at: context.started_at,
         }

@@ -4,6 +4,7 @@ pub(crate) mod assign;
 pub(crate) mod build_query;
 pub(crate) mod business_rules;
 pub(crate) mod explain;
+pub(crate) mod fallback;
 pub(crate) mod hydrate;
 pub(crate) mod load_user;
 pub(crate) mod public_basket;

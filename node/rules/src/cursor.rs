@@ -5,6 +5,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use docent_types::codec::FieldSince34;
+use docent_types::list_kind::FallbackReason;
 use docent_types::{Error, Result, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +28,9 @@ pub struct PageCursor {
     pub scenario_revision: u64,
     /// The time that the request for the previous page stated, in milliseconds since 1970.
     pub at_ms: Option<i64>,
+    /// Set if the first page came from the scenario's fallback, which the later ones then continue.
+    #[serde(with = "FieldSince34::<5>")]
+    pub fallback_reason: Option<FallbackReason>,
 }
 
 impl PageCursor {

@@ -1,6 +1,6 @@
 //! Converts recommendation requests and their responses.
 
-use super::rules::{non_empty, rules_from_proto};
+use super::rules::{list_kind_to_proto, non_empty, rules_from_proto};
 use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
 use docent_types::experiment::ExperimentRef;
@@ -103,6 +103,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
 
         let subject_fields = SubjectFields {
             list: if request.list.is_empty() { ListKind::default() } else { request.list.parse()? },
+            has_scenario: !request.scenario.is_empty(),
             events: non_empty(basket_events_from_proto(request.events)?),
             user_id: parse_user_or_visitor(request.user_id, request.session_id)?,
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
@@ -114,9 +115,11 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
         Ok(RecommendRequest {
             subject,
             viewer,
+            page_item_id: absent_if_empty(request.item_id).map(ItemId::new).transpose()?,
             user_vector,
             at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),
+            draft_scenario: None,
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             context: request.context.into_iter().collect(),
             candidates: parse_optional_item_ids("candidates", request.candidates)?,
@@ -367,6 +370,11 @@ impl From<RecommendResponse> for v1::RecommendResponse {
                 .collect(),
             cursor: response.cursor.unwrap_or_default(),
             scenario: response.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
+            list: list_kind_to_proto(response.list),
+            fallback: response.fallback.map(|used| v1::UsedFallback {
+                list: used.list.name().to_owned(),
+                reason: used.reason.name().to_owned(),
+            }),
             experiment: response.experiment.map(Into::into),
             backfilled: response.backfilled,
             warnings: response.warnings,

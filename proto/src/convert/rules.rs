@@ -3,6 +3,7 @@
 
 use super::absent_if_empty;
 use crate::v1;
+use docent_types::list_kind::ListKind;
 use docent_types::rules::{
     Boost, BusinessRules, Cap, FilterRule, Pin, Reserve, RuleCondition, Scenario, ScenarioChanges,
 };
@@ -19,8 +20,20 @@ pub(super) fn rules_from_proto(
     filter: String,
     ranking_options: Option<v1::RankingOptions>,
 ) -> Result<BusinessRules> {
-    let scenario = v1::Scenario { revision: 0, n: (n > 0).then_some(n), filter, ranking_options };
+    let scenario = v1::Scenario { n: (n > 0).then_some(n), filter, ranking_options, ..v1::Scenario::default() };
     BusinessRules::try_from(scenario)
+}
+
+/// Parses a kind of list, where the empty string means that `field` is not set.
+fn list_kind_from_proto(field: &str, name: &str) -> Result<Option<ListKind>> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    name.parse::<ListKind>().map(Some).map_err(|error| Error::invalid(field, error.message))
+}
+
+pub(super) fn list_kind_to_proto(kind: Option<ListKind>) -> String {
+    kind.map_or("", ListKind::name).to_owned()
 }
 
 /// Converts pins. An error names the index of the pin.
@@ -141,6 +154,8 @@ impl TryFrom<v1::Scenario> for BusinessRules {
     fn try_from(mut message: v1::Scenario) -> Result<BusinessRules> {
         let mut rules = BusinessRules::default();
         move_options_from_proto(&mut message, &mut rules);
+        rules.list = list_kind_from_proto("list", &message.list)?;
+        rules.fallback = list_kind_from_proto("fallback", &message.fallback)?;
 
         let v1::RankingOptions { boost, pins, reserve, caps, filters, .. } =
             message.ranking_options.unwrap_or_default();
@@ -158,6 +173,8 @@ impl From<Scenario> for v1::Scenario {
     fn from(Scenario { revision, mut rules }: Scenario) -> v1::Scenario {
         let mut message = v1::Scenario { revision, ..v1::Scenario::default() };
         move_options_to_proto(&mut rules, &mut message);
+        message.list = list_kind_to_proto(rules.list);
+        message.fallback = list_kind_to_proto(rules.fallback);
 
         let BusinessRules { boost, pins, reserve, caps, filters, .. } = rules;
         let lists = message.ranking_options.get_or_insert_default();

@@ -44,6 +44,9 @@ pub struct UserQueryFlags {
     /// Recommend what goes with these items, in place of the user's history
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     basket: Vec<String>,
+    /// The item on whose page the list is shown, for a scenario's kind of list and for rules
+    #[arg(long, value_name = "ITEM", allow_negative_numbers = true)]
+    page_item: Option<String>,
 }
 
 /// Flags of every list that can have a user.
@@ -240,7 +243,11 @@ impl PopularQueryFlags {
 impl UserQueryFlags {
     /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
     pub fn to_request(&self, user_id: String) -> v1::RecommendRequest {
-        v1::RecommendRequest { item_ids: self.basket.clone(), ..self.list.to_request(user_id) }
+        v1::RecommendRequest {
+            item_id: self.page_item.clone().unwrap_or_default(),
+            item_ids: self.basket.clone(),
+            ..self.list.to_request(user_id)
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use docent_proto::v1;
 #[derive(Debug, clap::Args)]
 pub struct RecommendArgs {
     /// The user's id
-    #[arg(allow_negative_numbers = true, required_unless_present = "basket")]
+    #[arg(allow_negative_numbers = true, required_unless_present_any = ["basket", "scenario"])]
     user: Option<String>,
     #[command(flatten)]
     list: UserQueryFlags,
@@ -275,7 +275,9 @@ async fn print_response(
 /// Prints a response as text, with `empty_message` in place of the table if it has no items.
 pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_message: &str) {
     if response.items.is_empty() {
-        output::print_line(empty_message);
+        // The command's own message is about another kind of list than the one that a scenario has chosen.
+        let is_requested_kind = response.list.is_empty() && response.fallback.is_none();
+        output::print_line(if is_requested_kind { empty_message } else { "no items" });
     } else {
         output::print_line(response_table(response).to_string());
     }
@@ -345,6 +347,12 @@ pub fn format_footer(response: &v1::RecommendResponse) -> String {
         format!("{model}, {shards}, {}, {:.1} ms", output::pluralize(coverage.items, "item"), response.took_ms);
     if let Some(scenario) = &response.scenario {
         line.push_str(&format!(", scenario {} at revision {}", scenario.name, scenario.revision));
+    }
+    if !response.list.is_empty() {
+        line.push_str(&format!(", list {}", response.list));
+    }
+    if let Some(fallback) = &response.fallback {
+        line.push_str(&format!(", fell back to {} ({})", fallback.list, fallback.reason.replace('_', " ")));
     }
     if let Some(experiment) = &response.experiment {
         line.push_str(&format!(", arm {} of experiment {}", experiment.arm, experiment.name));

@@ -48,6 +48,7 @@ fn parse_row(text: &str) -> Result<RowArgument, String> {
     let kind: ListKind = row.list.parse().map_err(|_| "it is not a kind of row that --help lists")?;
     let values = parameter.split_terminator(',').map(str::to_owned).collect();
     match kind {
+        ListKind::None => return Err("only a scenario can have the list none".to_owned()),
         ListKind::Similar | ListKind::BoughtTogether if parameter.is_empty() => {
             return Err(format!("it needs an item, as in {name}:kettle"));
         }

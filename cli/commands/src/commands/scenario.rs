@@ -29,7 +29,10 @@ pub enum ScenarioCommand {
 
 fn file_help() -> String {
     let keys: Vec<&str> = REQUEST_OPTIONS.iter().map(|option| option.name).collect();
-    format!("A TOML file with a table for each scenario. Keys: {}, boost, pins, reserve, caps", keys.join(", "))
+    format!(
+        "A TOML file with a table for each scenario. Keys: list, fallback, {}, filters, boost, pins, reserve, caps",
+        keys.join(", ")
+    )
 }
 
 /// Runs the subcommand.

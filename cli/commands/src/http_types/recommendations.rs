@@ -7,7 +7,7 @@ use docent_api::experiments::ExperimentRef;
 use docent_api::recommendation_store::{AttributedEvent, Impression, RecommendationHistory, StoredRecommendation};
 use docent_api::recommendations::{
     Coverage, Degradation, Explanation, Feature, MainReason, ModelRef, Reason, RecommendResponse, RecommendedItem,
-    ScenarioRef, StageTime,
+    ScenarioRef, StageTime, UsedFallback,
 };
 use docent_proto::v1;
 use docent_types::schema::AttributeTypes;
@@ -23,11 +23,17 @@ pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTyp
         took_ms: response.took_ms,
         profile: response.profile.iter().map(|time| StageTime { stage: time.stage.clone(), ms: time.ms }).collect(),
         scenario: response.scenario.clone().map(|v1::ScenarioRef { name, revision }| ScenarioRef { name, revision }),
+        list: if response.list.is_empty() { None } else { Some(parse_variant(&response.list)?) },
+        fallback: response.fallback.as_ref().map(used_fallback).transpose()?,
         experiment: response.experiment.clone().map(|v1::ExperimentRef { name, arm }| ExperimentRef { name, arm }),
         cursor: non_empty(&response.cursor),
         backfilled: response.backfilled,
         warnings: response.warnings.clone(),
     })
+}
+
+fn used_fallback(used: &v1::UsedFallback) -> Result<UsedFallback> {
+    Ok(UsedFallback { list: parse_variant(&used.list)?, reason: parse_variant(&used.reason)? })
 }
 
 /// Converts the explanation of why an item is or is not recommended.

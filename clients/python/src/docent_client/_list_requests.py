@@ -54,7 +54,7 @@ def _read_search_hits(candidates: Any) -> Query | None:
 
 
 def _convert_field(name: str, value: Any) -> Any:
-    if name in ("user_id", "session_id"):
+    if name in ("user_id", "session_id", "item_id"):
         return to_id(value)
     if name in ("item_ids", "exclude_ids", "candidates"):
         ids = to_json(value)

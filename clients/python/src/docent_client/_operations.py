@@ -90,6 +90,7 @@ class Operations(ABC):
         self,
         user_id: Id | None = None,
         *,
+        item_id: Id | None = None,
         item_ids: Iterable[Id] | None = None,
         events: Sequence[types.BasketEvent] | None = None,
         **options: Unpack[ListOptions],
@@ -98,8 +99,10 @@ class Operations(ABC):
 
         An unknown user gets popular items. With the option `candidates`, only those items are ranked. Give a search
         engine's hits as a mapping from ids to scores, or as a frame with `item_id` and `score`.
+
+        `item_id` is the item on whose page the list is shown, for a `scenario` that chooses the kind of list.
         """
-        return await self._fetch_list(options, user_id=user_id, item_ids=item_ids, events=events)
+        return await self._fetch_list(options, user_id=user_id, item_id=item_id, item_ids=item_ids, events=events)
 
     async def similar(
         self, item_id: Id, *, user_id: Id | None = None, **options: Unpack[ListOptions]

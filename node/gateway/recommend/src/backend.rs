@@ -21,7 +21,7 @@ use docent_types::command::UserCommand;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::query::RecommendedItem;
+use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
 use docent_types::{ItemId, Result, ShardId, UserId};
@@ -93,6 +93,10 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn authorize_named_owner(&self, named: &str) -> Result<()> {
         self.gateway.principal().authorize_id_form(named)
+    }
+
+    fn authorize_reasons(&self, request: &RecommendRequest) -> Result<()> {
+        RecommendHandlers::new(self.gateway).authorize_reasons(request)
     }
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {

@@ -36,9 +36,11 @@ impl RecommendHandlers<'_> {
         let RecommendRequest {
             subject,
             viewer: _,
+            page_item_id: _,
             user_vector,
             at_ms: _,
             scenario,
+            draft_scenario,
             rules,
             context: _,
             candidates,
@@ -59,6 +61,7 @@ impl RecommendHandlers<'_> {
         if let Some(rule) = first_business_rule(rules) {
             return Err(permission_denied(rule, format!("a browser may not set {rule}; put it into a scenario")));
         }
+        refuse_server_field("draft", draft_scenario.is_some())?;
         // A choice of types would let a browser list any part of the user's history.
         refuse_server_field("event_types", matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
         // The scores for chosen vectors would reveal the imported model.

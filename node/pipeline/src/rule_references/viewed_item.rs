@@ -24,7 +24,7 @@ pub(super) async fn read(
     }
     let store_code = context.rules.selected_store();
     let (item, cause) = match viewed_item_id(context) {
-        None => (None, "only similar items, bought together and baskets have a viewed item"),
+        None => (None, "without item_id, only similar items, bought together and baskets have a viewed item"),
         // For a browser, an item that is taken down or unreleased is not found, so a list cannot reveal its values.
         Some(item_id) => match context.backend.find_item(&item_id, store_code, context.partial_deadline(40)).await {
             Ok(state) => (Some(state.item), "the viewed item has no such value; if that is expected, test it with has"),
@@ -51,8 +51,11 @@ pub(super) async fn read(
     Ok(item)
 }
 
-/// Returns the item that a list is about. Of several, it is the one that was added last.
+/// Returns the page's item, or else the item that the list is about. Of several, it is the one that was added last.
 fn viewed_item_id(context: &QueryContext<'_, impl PipelineBackend>) -> Option<ItemId> {
+    if let Some(item_id) = &context.request.page_item_id {
+        return Some(item_id.clone());
+    }
     match &context.request.subject {
         QuerySubject::Similar(item_id) => Some(item_id.clone()),
         QuerySubject::BoughtTogether(cart) => cart.last().cloned(),

@@ -25,7 +25,7 @@ use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
-use docent_types::{ItemId, Result, ShardId};
+use docent_types::{ErrorKind, ItemId, Result, ShardId};
 use personal_search::PersonalSearch;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -98,6 +98,11 @@ impl PreparedQuery {
         }
     }
 
+    /// Returns true if something other than backfill can supply items.
+    pub(crate) fn has_own_ranking(&self) -> bool {
+        self.channels.iter().any(|channel| !channel.is_backfill)
+    }
+
     pub(crate) fn has_backfill(&self) -> bool {
         self.channels.iter().any(|channel| channel.is_backfill)
     }
@@ -131,13 +136,13 @@ pub(crate) async fn build_query(
     report: &mut QueryReport,
 ) -> Result<PreparedQuery> {
     let backend = context.backend;
-    let request = context.request;
+    let request = &*context.request;
     let LoadedUser { context: user, history } = loaded_user;
     let version = user.model_version;
-    let user_rules = resolve_rules(context, &user, report).await?;
+    let user_rules = if context.list.is_empty { None } else { resolve_rules(context, &user, report).await? };
 
     let mut excluded = ExcludedItems::default();
-    excluded.add(backend, request.exclude_ids.iter().cloned())?;
+    excluded.add(backend, request.exclude_ids.iter().chain(&request.page_item_id).cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
     let ancillary_ids = backend.collection().ancillary_ids(version);
@@ -203,7 +208,14 @@ pub(crate) async fn build_query(
         }
         QuerySubject::Similar(item_id) => {
             excluded.add(backend, [item_id.clone()])?;
-            let model_query = similar_items_query(context, version, item_id).await?;
+            let model_query = match similar_items_query(context, version, item_id).await {
+                Err(error) if error.kind == ErrorKind::NotFound && context.list.tolerates_unknown_subject() => {
+                    report.is_item_unknown = true;
+                    report.warn(format!("no items are similar to {item_id}: {}", error.message));
+                    None
+                }
+                result => result?,
+            };
             (model_query.map(model_source), ItemSource::Similar)
         }
         QuerySubject::Popular(scope) => (Some(popularity_source(context, scope)?), ItemSource::Popular),

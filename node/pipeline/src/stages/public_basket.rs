@@ -35,7 +35,7 @@ pub(crate) async fn without_hidden_items(
         return Ok(None);
     }
 
-    let mut request = Box::new(context.request.clone());
+    let mut request = Box::new(RecommendRequest::clone(&context.request));
     match &mut request.subject {
         QuerySubject::Basket(events, _) => events.retain(|event| is_public(&event.item_id)),
         QuerySubject::BoughtTogether(cart) => cart.retain(is_public),

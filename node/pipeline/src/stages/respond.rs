@@ -54,6 +54,8 @@ pub(crate) fn build_response(
         took_ms: elapsed.as_secs_f32() * 1_000.0,
         profile: report.stage_times_ms,
         scenario: context.scenario.map(|(name, revision)| (name.to_owned(), revision)),
+        list: context.list.kind,
+        fallback: context.list.used_fallback,
         experiment: credited_arm(context, &query.user).map(ArmAssignment::to_ref),
         cursor,
         warnings: report.warnings,

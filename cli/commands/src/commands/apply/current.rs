@@ -64,9 +64,8 @@ impl VisibleCollections {
             config.pseudonym_scope = Some(CollectionName::new(&collection.pseudonym_scope)?);
         }
         for (name, message) in call(&client, GrpcClient::list_scenarios, v1::ListScenariosRequest {}).await?.scenarios {
-            let mut scenario = Scenario::default();
-            scenario.set_rules(message.try_into()?);
-            config.scenarios.insert(name, scenario);
+            let stored = docent_types::rules::Scenario { revision: 0, rules: message.try_into()? };
+            config.scenarios.insert(name, Scenario { revision: None, ..Scenario::from(stored) });
         }
         for schedule in call(&client, GrpcClient::list_schedules, v1::ListSchedulesRequest {}).await?.schedules {
             let request = SetScheduleRequest {

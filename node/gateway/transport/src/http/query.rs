@@ -194,9 +194,11 @@ impl RecommendParams {
         Ok(RecommendRequest {
             subject,
             viewer,
+            page_item_id: None,
             user_vector: None,
             at_ms: plain.at.as_deref().map(query::parse_request_time).transpose()?,
             scenario: plain.scenario,
+            draft_scenario: None,
             rules,
             context,
             candidates: None,

@@ -9,10 +9,12 @@ use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
+use docent_api::rules::Scenario;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
 use docent_types::list_kind::SubjectFields;
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
+use docent_types::rules::BusinessRules;
 use docent_types::{ItemId, UserId};
 
 /// Responses with more items are encoded off the async threads, because encoding them would delay other requests.
@@ -36,13 +38,22 @@ async fn serve_list(app: &HttpState, request: RecommendRequest) -> Result<Respon
     Ok(to_json_response(app, response))
 }
 
-pub fn to_recommend_request(mut body: recommendations::RecommendRequest) -> docent_types::Result<RecommendRequest> {
+pub fn to_recommend_request(body: recommendations::RecommendRequest) -> docent_types::Result<RecommendRequest> {
+    to_request_with_draft(body, None)
+}
+
+/// Converts a request. The `draft` of a preview takes the place of the scenario that it names.
+fn to_request_with_draft(
+    mut body: recommendations::RecommendRequest,
+    draft: Option<Scenario>,
+) -> docent_types::Result<RecommendRequest> {
     if let Some(field) = body.reserved_field() {
         return Err(query::reserved_field_error(field));
     }
     let rules = body.take_rules();
     let subject_fields = SubjectFields {
         list: body.list.unwrap_or_default(),
+        has_scenario: body.scenario.is_some() || draft.is_some(),
         user_id: parse_user_or_visitor(body.user_id, body.session_id.as_deref())?,
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
@@ -55,9 +66,11 @@ pub fn to_recommend_request(mut body: recommendations::RecommendRequest) -> doce
     Ok(RecommendRequest {
         subject,
         viewer,
+        page_item_id: body.item_id.map(ItemId::new).transpose()?,
         user_vector,
         at_ms: body.at.map(|time| time.0),
-        scenario: body.scenario,
+        scenario: if draft.is_some() { None } else { body.scenario },
+        draft_scenario: draft.map(BusinessRules::from).map(Box::new),
         rules,
         context: body.context,
         candidates: body.candidates.map(|ids| parse_item_ids("candidates", ids)).transpose()?,
@@ -191,7 +204,7 @@ pub(super) async fn preview(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::PreviewRequest>,
 ) -> Result<Response, HttpError> {
-    let request = to_recommend_request(body.request)?;
+    let request = to_request_with_draft(body.request, body.draft)?;
     let response =
         short_deadline::run(&app, request.deadline_ms, app.gateway.recommendations().preview(request, body.version))
             .await?;
@@ -202,7 +215,7 @@ pub(super) async fn explain_preview(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::ExplainPreviewRequest>,
 ) -> JsonResult<recommendations::Explanation> {
-    let request = to_recommend_request(body.request)?;
+    let request = to_request_with_draft(body.request, body.draft)?;
     let deadline_ms = request.deadline_ms;
     let query = app.gateway.recommendations().explain_preview(request, body.version, body.item_id);
     let explanation = short_deadline::run(&app, deadline_ms, query).await?;

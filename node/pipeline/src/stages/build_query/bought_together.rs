@@ -12,7 +12,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result};
 /// Returns the query for `cart`, or `None` with a warning that says why there is none.
 ///
 /// # Errors
-/// `Conflict` if the model version has not learned from orders.
+/// `Conflict` if the model version has not learned from orders, unless a scenario has a list or a fallback.
 pub(super) async fn model_query(
     context: &QueryContext<'_, impl PipelineBackend>,
     version: u64,
@@ -48,6 +48,10 @@ pub(super) async fn model_query(
                 "model version {version} has not learned from orders; import purchases with their times, and run \
                  `docent train` without --algorithm"
             );
+            if context.list.tolerates_unknown_subject() {
+                report.warn(message);
+                return Ok(None);
+            }
             Err(Error::new(ErrorKind::Conflict, message))
         }
         Err(error) => {

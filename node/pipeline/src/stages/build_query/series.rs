@@ -27,7 +27,7 @@ pub(super) async fn series_filter(
     user: &UserContext,
     report: &mut QueryReport,
 ) -> ItemFilter {
-    let request = context.request;
+    let request = &*context.request;
     let is_personal = matches!(request.subject, QuerySubject::User(_) | QuerySubject::Basket(..));
     let Some(attributes) = context.schema().series.as_ref().filter(|_| is_personal && request.candidates.is_none())
     else {

@@ -74,6 +74,10 @@ fn an_editor_previews_a_draft_and_undoes_a_change() {
     let served = must(admin.post("/v1/recommend", &json!({ "scenario": "row", "at": tomorrow_ms })));
     assert_eq!(item_ids(&served).len(), 3);
 
+    for (path, cause) in [("/v1/trending", "needs recent events"), ("/v1/items/sofa/bought-together", "needs orders")] {
+        assert!(must(admin.get(path))["warnings"].to_string().contains(cause), "{path}");
+    }
+
     // A scenario must not give the role `query` reasons from a user's stored history.
     must(admin.put("/v1/scenarios/personal", &json!({ "list": "recommendations" })));
     let key = must(admin.post("/v1/keys", &json!({ "roles": ["query"] })));

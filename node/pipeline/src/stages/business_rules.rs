@@ -18,7 +18,7 @@ use crate::stages::retrieve::{ScanRequest, scan_item_shards, to_candidate};
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::page::{FillProgress, PageBuilder};
 use docent_runtime::traces::TraceSpan;
-use docent_types::query::{ItemSource, RecommendedItem, ScoredItem};
+use docent_types::query::{ItemSource, QuerySubject, RecommendedItem, ScoredItem};
 use docent_types::{ItemId, Result};
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ pub(crate) fn close_short_page(
     } else if let Some(cap) = binding_cap {
         Some(format!("no others are eligible under the cap by {}", cap.by))
     } else if context.request.cursor.is_none() {
-        Some("no others are eligible".to_owned())
+        Some(shortage_reason(context).to_owned())
     } else {
         // The last of several pages is expected to be short.
         None
@@ -129,4 +129,25 @@ pub(crate) fn close_short_page(
         report.warn(format!("only {item_count} of {} items: {reason}", context.page_size));
     }
     FilledPage { page, is_exhausted }
+}
+
+/// Says why a kind of list has run out of items. Some kinds need particular events, whatever the rules allow.
+fn shortage_reason(context: &QueryContext<'_, impl PipelineBackend>) -> &'static str {
+    let options = &context.rules.options;
+    // Backfill offers every eligible item, so more events would not help.
+    let needs_events = options.backfill != Some(true);
+    match &context.request.subject {
+        QuerySubject::Popular(scope) if needs_events && scope.is_trending => {
+            "no other eligible item was liked more than usual within the window; trending needs recent events, so send \
+             some or set a longer window"
+        }
+        QuerySubject::Popular(_) if needs_events && options.window.is_some() => {
+            "no other eligible item was liked within the window; send recent events or set a longer window"
+        }
+        QuerySubject::BoughtTogether(_) if needs_events => {
+            "the model knows no other eligible item from the same orders; bought together needs orders of several \
+             items, so import purchases and train again"
+        }
+        _ => "no others are eligible",
+    }
 }

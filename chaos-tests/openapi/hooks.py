@@ -98,7 +98,7 @@ def existing_path_parameters(case):
             return {"user": generator.choice(shop.USERS), "item": generator.choice(shop.ITEMS)}
         case "get_erasure_receipt":
             return {"receipt_id": client.call("DELETE", f"/v1/users/{create_user()}")["receipt_id"]}
-        case "get_scenario" | "put_scenario" | "delete_scenario":
+        case "get_scenario" | "get_scenario_history" | "put_scenario" | "delete_scenario":
             return {"name": create_named("scenarios", {})}
         case "delete_schedule":
             return {"name": create_named("schedules", {"every": "24h"})}
@@ -135,7 +135,7 @@ def with_realistic_values(value):
     }
     changed = {}
     for name, field in value.items():
-        if name in ("cursor", "session", "version"):
+        if name in ("cursor", "session", "version", "if_revision"):
             continue
         is_replaced = name in replacements and field is not None
         is_free_form = name in ("context", "attributes")
@@ -220,6 +220,8 @@ def find_reason_to_allow(failure, case, response):
         return "OpenAPI cannot limit the length of a URL, and such a request is rejected with a status of its own"
     if isinstance(failure, UseAfterFree) and operation_id(case) in OPERATIONS_FOR_ANY_ID:
         return "the operation succeeds for any id, and so after a deletion"
+    if isinstance(failure, UseAfterFree) and operation_id(case) == "get_scenario_history":
+        return "the history outlives its scenario, so that a removal can be undone"
     if isinstance(failure, EnsureResourceAvailability) and re.search(r"/-?\d+\.0([/:?]|$)", url):
         return "Schemathesis has put the integer id 42.0 into a path, where it is a text other than 42"
     if not isinstance(failure, RejectedPositiveData):

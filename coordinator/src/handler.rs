@@ -189,6 +189,10 @@ impl CoordinatorHandler {
             CoordinatorRequest::ChangeScenarios(changes) => {
                 self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
             }
+            CoordinatorRequest::EditScenarios(edit) => {
+                let now_ms = self.clock.now_ms();
+                self.propose_update(CoordinatorCommand::EditScenarios { edit, now_ms }, deadline).await
+            }
             CoordinatorRequest::CreateApiKey(key) => {
                 key.validate()?;
                 self.propose_update(CoordinatorCommand::CreateApiKey(key), deadline).await
@@ -820,6 +824,7 @@ request_names! {
     CoordinatorRequest::SetSchema(_) => "set_schema",
     CoordinatorRequest::GetTimeAndSchemaRevision => "get_time_and_schema_revision",
     CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
+    CoordinatorRequest::EditScenarios(_) => "edit_scenarios",
     CoordinatorRequest::CreateApiKey(_) => "create_api_key",
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",

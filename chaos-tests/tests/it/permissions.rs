@@ -123,6 +123,7 @@ const MATRIX: &str = "
 
     GET /v1/scenarios                              | catalog operate personal-data
     GET /v1/scenarios/{name}                       | catalog
+    GET /v1/scenarios/{name}/history               | catalog
     PUT /v1/scenarios/{name}                       | catalog operate
     DELETE /v1/scenarios/{name}                    | catalog operate
     GET /v1/schema                                 | ingest query catalog train operate personal-data

@@ -74,6 +74,12 @@ fn an_editor_previews_a_draft_and_undoes_a_change() {
     let served = must(admin.post("/v1/recommend", &json!({ "scenario": "row", "at": tomorrow_ms })));
     assert_eq!(item_ids(&served).len(), 3);
 
+    must(admin.put("/v1/scenarios/row?if_revision=1", &json!({ "list": "none" })));
+    let history = must(admin.get("/v1/scenarios/row/history"));
+    let previous = &history["revisions"][0]["scenario"];
+    assert_eq!(admin.put("/v1/scenarios/row?if_revision=1", previous).unwrap().0, 409);
+    assert_eq!(must(admin.put("/v1/scenarios/row?if_revision=2", previous))["list"], "popular");
+
     for (path, cause) in [("/v1/trending", "needs recent events"), ("/v1/items/sofa/bought-together", "needs orders")] {
         assert!(must(admin.get(path))["warnings"].to_string().contains(cause), "{path}");
     }

@@ -284,7 +284,7 @@ fn a_trace_follows_a_request_across_members_and_holds_no_user_id() {
     assert_recommendation_spans_both_nodes(&collector.connected_trace(GRPC_TRACE), "grpc");
     collector.connected_trace(WRITE_TRACE).spans_named("handle write_users");
     let scenario_change = collector.connected_trace(COORDINATOR_TRACE);
-    let handler = scenario_change.spans_named("handle change_scenarios")[0];
+    let handler = scenario_change.spans_named("handle edit_scenarios")[0];
     assert_eq!(scenario_change.parent_of(handler).name, "call coordinator");
     let failed_request = collector.connected_trace(FAILED_TRACE).root;
     assert_eq!(attribute(&failed_request, "docent.status"), "not_found");

@@ -166,6 +166,28 @@ pub struct ListScenariosResponse {
     pub scenarios: BTreeMap<String, Scenario>,
 }
 
+/// The earlier revisions of a scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ScenarioHistory {
+    /// At most 10 revisions, newest first. There are fewer if the collection's scenarios are large.
+    pub revisions: Vec<PastScenario>,
+}
+
+/// A revision of a scenario that has been replaced or removed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PastScenario {
+    /// The scenario as it was. Put it again to undo the later changes.
+    pub scenario: Scenario,
+    /// Time at which it ceased to apply, in milliseconds since 1970.
+    pub replaced_ms: i64,
+}
+
+impl From<rules::PastScenario> for PastScenario {
+    fn from(past: rules::PastScenario) -> PastScenario {
+        PastScenario { scenario: past.scenario.into(), replaced_ms: past.replaced_ms }
+    }
+}
+
 impl From<Scenario> for BusinessRules {
     fn from(mut scenario: Scenario) -> BusinessRules {
         let rules = scenario.take_rules();

@@ -9,7 +9,7 @@ use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
 use crate::metadata::{ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement, TrainingJob};
 use crate::model_import::ModelUpload;
-use crate::rules::Scenario;
+use crate::rules::{PastScenario, Scenario};
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
 use crate::shard::{ShardId, SlotRange};
@@ -116,6 +116,9 @@ pub struct CollectionState {
     /// Disjoint sets of nodes, each of which has a replica of every item shard. Empty while there are only voters.
     #[serde(with = "FieldSince34::<26>")]
     pub serving_groups: Vec<Vec<NodeId>>,
+    /// The latest earlier revisions of scenarios, newest first.
+    #[serde(with = "FieldSince34::<27>")]
+    pub scenario_history: Vec<Arc<PastScenario>>,
 }
 
 impl CollectionState {

@@ -154,6 +154,23 @@ pub struct Scenario {
 /// Scenarios to create or replace, by name; `None` removes one. All take effect together.
 pub type ScenarioChanges = BTreeMap<String, Option<BusinessRules>>;
 
+/// Changes of scenarios that can be undone, and that can be guarded against concurrent ones.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScenarioEdit {
+    pub changes: ScenarioChanges,
+    /// The revision that each changed scenario must have, where 0 means that it must not exist.
+    pub if_revision: Option<u64>,
+}
+
+/// A revision of a scenario that has been replaced or removed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PastScenario {
+    pub name: String,
+    pub scenario: Scenario,
+    /// The time at which it ceased to apply, in milliseconds since 1970.
+    pub replaced_ms: i64,
+}
+
 impl BusinessRules {
     /// Checks sizes and ranges, but not the syntax of filters.
     ///

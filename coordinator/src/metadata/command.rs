@@ -16,7 +16,7 @@ use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{MoveCause, NodeState, ServingPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
-use docent_types::rules::ScenarioChanges;
+use docent_types::rules::{ScenarioChanges, ScenarioEdit};
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
 use docent_types::split::{SplitId, SplitStatus, SplitTarget};
@@ -247,6 +247,9 @@ pub enum CoordinatorCommand {
     QueueDailyJob { now_ms: i64 },
     /// Replaces a collection's serving groups. The ids of new replicas are derived from this entry's log index.
     SetServingPlan { collection: CollectionId, plan: ServingPlan },
+    /// Like `ChangeScenarios`, and keeps what it replaces. That command keeps nothing, because entries of 0.1.0 must
+    /// have the same effect on a replica that replays them as on one that has applied them.
+    EditScenarios { edit: ScenarioEdit, now_ms: i64 },
 }
 
 impl CoordinatorCommand {

@@ -84,6 +84,7 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::SetSchedule { schedule, now_ms } => self.set_schedule(schedule, now_ms),
             CoordinatorCommand::SetSchema(schema) => self.set_schema(schema),
             CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
+            CoordinatorCommand::EditScenarios { edit, now_ms } => self.edit_scenarios(edit, now_ms),
             CoordinatorCommand::RecordImport(import) => self.record_import(import),
             CoordinatorCommand::RemoveSchedule(name) => self.remove_schedule(&name),
             CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {

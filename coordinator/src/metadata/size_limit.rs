@@ -38,6 +38,7 @@ impl CoordinatorCommand {
             | Self::SetSchedule { .. }
             | Self::SetStudy { .. }
             | Self::SetSchema(_)
+            | Self::EditScenarios { .. }
             | Self::ChangeScenarios(_) => true,
             Self::ChangeExperiment(change) => matches!(change, ExperimentChange::Start { .. }),
             Self::ChangeModelUploads { change, .. } => *change != ModelUploadChange::RemoveExpired,
@@ -152,6 +153,8 @@ fn counted_bytes(collection: &CollectionState) -> u64 {
         shards: BTreeMap::new(),
         models: BTreeMap::new(),
         progress_history: BTreeMap::new(),
+        // It has a limit of its own. If it counted, removing a scenario would make no room.
+        scenario_history: Vec::new(),
         ..collection.clone()
     };
     codec::encode_numbered(&counted).len() as u64

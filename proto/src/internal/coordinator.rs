@@ -17,7 +17,7 @@ use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
-use docent_types::rules::ScenarioChanges;
+use docent_types::rules::{ScenarioChanges, ScenarioEdit};
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
 use docent_types::split::SplitReport;
@@ -134,6 +134,8 @@ pub enum CoordinatorRequest {
     ChangeModelUploads(ModelUploadChange),
     /// Returns a metadata index that covers every change that has been acknowledged.
     GetMetadataIndex,
+    /// Like `ChangeScenarios`, with a check of the revision.
+    EditScenarios(ScenarioEdit),
 }
 
 impl CoordinatorRequest {

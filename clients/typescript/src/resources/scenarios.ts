@@ -16,6 +16,11 @@ export class ScenariosResource extends Resource {
     return this.routes.json("get", "/v1/scenarios/{name}", { path: { name } }, options);
   }
 
+  /** Returns the earlier revisions of a scenario, newest first. */
+  history(name: string, options?: CallOptions): Promise<api.ScenarioHistory> {
+    return this.routes.json("get", "/v1/scenarios/{name}/history", { path: { name } }, options);
+  }
+
   /** Creates or replaces a scenario, and returns it as it is stored. */
   put(name: string, scenario: api.Scenario, options?: CallOptions): Promise<api.Scenario> {
     return this.routes.json("put", "/v1/scenarios/{name}", { path: { name }, body: scenario }, options);

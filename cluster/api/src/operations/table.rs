@@ -36,7 +36,7 @@ use crate::recommendations::{
     ExplainPreviewRequest, Explanation, PreviewRequest, RecommendBatchRequest, RecommendBatchResponse,
     RecommendRequest, RecommendResponse, RecommendRowsRequest,
 };
-use crate::rules::{ListScenariosResponse, Scenario};
+use crate::rules::{ListScenariosResponse, Scenario, ScenarioHistory};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
@@ -61,6 +61,7 @@ const NO_SUCH_COLLECTION: &str = "There is no such collection";
 const NO_SUCH_UPLOAD: &str = "There is no such upload";
 const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
+const IF_REVISION: &str = "Revision that the scenario must have, or 0 if it must not exist. Default: any";
 const NO_SUCH_VERSION: &str = "There is no such model version";
 const NO_SUCH_EXPERIMENT: &str = "There is no such experiment";
 const SESSION_ID: &str = "Instead of `user_id`: the session of a visitor, who is the user `session:ID`";
@@ -655,6 +656,10 @@ operations! {
                 .summary("Read a scenario")
                 .returns::<Scenario>("The scenario")
                 .error(NotFound, NO_SUCH_SCENARIO),
+            GetScenarioHistory: get("/v1/scenarios/{name}/history", "get_scenario_history")
+                .summary("List the earlier revisions of a scenario")
+                .returns::<ScenarioHistory>("The revisions, also of a scenario that was removed")
+                .error(NotFound, NO_SUCH_SCENARIO),
         }
         /// Creates, replaces or removes scenarios.
         ChangeScenarios {
@@ -664,12 +669,15 @@ operations! {
             PutScenario: put("/v1/scenarios/{name}", "put_scenario")
                 .summary("Create or replace a scenario")
                 .description("Each recommendation follows exactly one revision of its scenario, and names it.")
+                .query::<u64>("if_revision", IF_REVISION)
                 .body::<Scenario>()
                 .returns::<Scenario>("The scenario with its revision")
-                .error(Conflict, "There are already 100 scenarios, or the collection's metadata is full"),
+                .error(Conflict, "The revision differs, there are 100 scenarios, or the collection's metadata is full"),
             DeleteScenario: delete("/v1/scenarios/{name}", "delete_scenario")
                 .summary("Remove a scenario")
+                .query::<u64>("if_revision", IF_REVISION)
                 .returns::<Empty>("The scenario is removed")
+                .error(Conflict, "The revision differs, or a running experiment uses the scenario")
                 .error(NotFound, NO_SUCH_SCENARIO),
         }
     }

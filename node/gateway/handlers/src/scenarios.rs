@@ -7,7 +7,7 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_types::pseudonym::parse_exported;
-use docent_types::rules::{BusinessRules, MAX_SCENARIOS, Scenario, ScenarioChanges};
+use docent_types::rules::{BusinessRules, MAX_SCENARIOS, PastScenario, Scenario, ScenarioChanges, ScenarioEdit};
 use docent_types::schedule::check_name;
 use docent_types::schema::AttributeTypes;
 use docent_types::{Error, Result};
@@ -43,6 +43,23 @@ impl<'a> ScenarioHandlers<'a> {
         self.gateway.admit(Operation::GetScenario, work)
     }
 
+    /// Returns the earlier revisions of a scenario, newest first. It may have been removed.
+    ///
+    /// # Errors
+    /// `NotFound` if there is neither such a scenario nor an earlier revision of it.
+    pub fn get_scenario_history(self, name: &'a str) -> BoxFuture<'a, Result<Vec<PastScenario>>> {
+        let work = async move {
+            let collection = self.gateway.collection();
+            let of_scenario = collection.scenario_history.iter().filter(|past| past.name == name);
+            let history: Vec<PastScenario> = of_scenario.map(|past| PastScenario::clone(past)).collect();
+            if history.is_empty() {
+                find_scenario(&collection, name)?;
+            }
+            Ok(history)
+        };
+        self.gateway.admit(Operation::GetScenario, work)
+    }
+
     fn current_scenarios(self) -> BTreeMap<String, Scenario> {
         let collection = self.gateway.collection();
         collection.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
@@ -55,10 +72,11 @@ impl<'a> ScenarioHandlers<'a> {
     ///
     /// # Errors
     /// `Invalid`, naming the scenario and field; `NotFound` when removing an unknown scenario; `Conflict` if there
-    /// would be too many.
+    /// would be too many, or if a scenario is not at `if_revision`.
     pub fn change_scenarios(
         self,
         changes: ScenarioChanges,
+        if_revision: Option<u64>,
         is_restore: bool,
     ) -> BoxFuture<'a, Result<BTreeMap<String, Scenario>>> {
         let work = async move {
@@ -76,7 +94,8 @@ impl<'a> ScenarioHandlers<'a> {
                         .map_err(|error| error.with_field_prefix(name))?;
                 }
             }
-            self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeScenarios(changes)).await?;
+            let edit = ScenarioEdit { changes, if_revision };
+            self.gateway.change_cluster_metadata(CoordinatorRequest::EditScenarios(edit)).await?;
             Ok(self.current_scenarios())
         };
         self.gateway.admit(Operation::ChangeScenarios, work)

@@ -372,7 +372,7 @@ impl Docent for GrpcService {
     async fn change_scenarios(&self, request: v1::ChangeScenariosRequest) -> GrpcResult<v1::Scenarios> {
         let is_restore = request.is_restore;
         let changes = request.try_into().map_err(to_status)?;
-        let result = self.gateway.scenarios().change_scenarios(changes, is_restore).await;
+        let result = self.gateway.scenarios().change_scenarios(changes, None, is_restore).await;
         to_grpc_response(result, v1::Scenarios::from_iter)
     }
 

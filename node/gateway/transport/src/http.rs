@@ -211,6 +211,7 @@ fn handler(route: Route) -> RouteHandler {
 
         Route::ListScenarios => boxed(scenario::list),
         Route::GetScenario => boxed(scenario::get),
+        Route::GetScenarioHistory => boxed(scenario::history),
         Route::PutScenario => boxed(scenario::set),
         Route::DeleteScenario => boxed(scenario::remove),
         Route::GetSchema => boxed(schema::get),

@@ -88,6 +88,7 @@ const MATRIX: &str = "
     PutItems                                       | catalog
     GetItem                                        | catalog
     ListItemsByTitle                               | catalog
+    GET /v1/item-fields                            | catalog
     ListItems                                      | catalog
     DeleteItem                                     | catalog
     TakeDownItem                                   | catalog

@@ -61,6 +61,8 @@ fn a_browser_gets_the_row_that_its_scenario_or_arm_chooses() {
 fn an_editor_previews_a_draft_and_undoes_a_change() {
     let shop = BrowserTestCluster::start();
     let admin = &shop.admin;
+    assert!(must(admin.get("/v1/item-fields"))["attributes"].to_string().contains("margin"));
+
     let tomorrow_ms = now_ms() + 86_400_000;
     let filters = json!([{ "filter": "title contains 'SOFA'", "when": { "from": tomorrow_ms } }]);
     let draft = json!({ "list": "popular", "filters": filters });

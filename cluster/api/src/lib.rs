@@ -7,7 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
-//! | [`events`], [`users`], [`items`], [`imports`] | stored data |
+//! | [`events`], [`users`], [`items`], [`item_fields`], [`imports`] | stored data |
 //! | [`uploads`] | importing a file through a node |
 //! | [`collector`] | the responses to Segment's and RudderStack's SDKs |
 //! | [`data_quality`] | warnings about the stored data |
@@ -60,6 +60,7 @@ mod external_schemas;
 mod field_combinations;
 mod ids;
 pub mod imports;
+pub mod item_fields;
 pub mod items;
 pub mod jobs;
 pub mod join_tokens;

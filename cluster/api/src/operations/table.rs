@@ -21,6 +21,7 @@ use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsRespo
 use crate::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use crate::external_schemas::TrainSettings;
 use crate::imports::{ListImportsResponse, UndoImportProgress, UndoImportRequest};
+use crate::item_fields::ItemFieldsResponse;
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
 use crate::join_tokens::ListJoinTokensResponse;
@@ -414,6 +415,9 @@ operations! {
                      together with `prefix`",
                 )
                 .returns::<ListItemsResponse>("A page of items"),
+            GetItemFields: get("/v1/item-fields", "get_item_fields")
+                .summary("List the categories and attributes that rules can name, with common values")
+                .returns::<ItemFieldsResponse>("The fields in a sample of up to 1,000 items"),
         }
         /// Deletes an item.
         DeleteItem {

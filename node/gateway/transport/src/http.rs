@@ -189,6 +189,7 @@ fn handler(route: Route) -> RouteHandler {
         Route::PatchItem => boxed(data::patch_item),
         Route::GetItem => boxed(data::get_item),
         Route::ListItems => boxed(listing::items),
+        Route::GetItemFields => boxed(listing::item_fields),
         Route::DeleteItem => boxed(data::delete_item),
         Route::TakeDownItem | Route::RestoreItem => boxed(data::item_action),
 

@@ -4,11 +4,13 @@ use super::query::StrictQuery;
 use super::{HttpState, JsonResult};
 use crate::groups::HandlerGroups;
 use axum::extract::State;
+use docent_api::item_fields::ItemFieldsResponse;
 use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
 use docent_api::users::{ListUsersResponse, User};
+use docent_runtime::threads::block_in_place_if;
 use docent_types::Error;
-use docent_types::listing::PageRequest;
+use docent_types::listing::{MAX_PAGE_LIMIT, PageRequest};
 use serde::Deserialize;
 
 /// The query parameters of a listing of items.
@@ -35,6 +37,18 @@ pub(super) async fn items(
     let schema = app.gateway.current_schema();
     let items = page.entries.into_iter().map(|item| Item::from_state(item, &schema.attributes.items)).collect();
     Ok(axum::Json(ListItemsResponse { items, next_cursor: page.next_cursor }))
+}
+
+pub(super) async fn item_fields(State(app): State<HttpState>) -> JsonResult<ItemFieldsResponse> {
+    // Items are listed by the hash of their id, so the first page is a fair sample.
+    let page = app.gateway.items().list_items(PageRequest { limit: Some(MAX_PAGE_LIMIT), cursor: None }).await?;
+    let is_complete = page.next_cursor.is_none();
+    let sample: Vec<_> = page.entries.into_iter().map(|state| state.item).collect();
+    let schema = app.gateway.current_schema();
+    let fields = block_in_place_if(!sample.is_empty(), || {
+        ItemFieldsResponse::from_sample(&sample, is_complete, &schema.attributes.items)
+    });
+    Ok(axum::Json(fields))
 }
 
 pub(super) async fn users(

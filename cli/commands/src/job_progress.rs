@@ -88,6 +88,11 @@ impl JobProgressPrinter {
         // The history has the steps that started and ended since the last update.
         let earlier = job.progress_history.iter().filter_map(|sample| sample.progress.as_ref());
         for report in earlier.chain([progress]) {
+            // Steps are numbered before the data shows whether they are needed, as for the sequence model.
+            let next_step = self.printed_steps.last().map_or(report.step, |last| last + 1);
+            for skipped_step in next_step..report.step {
+                self.reporter.announce(&format!("step {skipped_step} of {}: not needed", report.steps));
+            }
             if self.printed_steps.insert(report.step) {
                 self.reporter.announce(&headline(report));
             }

@@ -222,12 +222,16 @@ impl CollectionEditor<'_> {
     }
 }
 
-/// Appends a sample to a progress history, replacing the previous sample of the same phase and epoch.
+/// Appends a sample to a progress history, replacing the previous sample of the same step, phase and epoch.
 ///
 /// A history that grows too long drops every second sample, except for the first and last of each phase.
 fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metadata::ProgressSample) {
     match history.last_mut() {
-        Some(last) if last.progress.phase == step.progress.phase && last.progress.epoch == step.progress.epoch => {
+        Some(last)
+            if last.progress.step == step.progress.step
+                && last.progress.phase == step.progress.phase
+                && last.progress.epoch == step.progress.epoch =>
+        {
             *last = step
         }
         _ => history.push(step),
@@ -322,6 +326,15 @@ mod tests {
     fn sample(phase: &str, epoch: u32) -> metadata::ProgressSample {
         let progress = JobProgress { phase: phase.into(), epoch, ..JobProgress::default() };
         metadata::ProgressSample { progress, ..Default::default() }
+    }
+
+    #[test]
+    fn a_progress_history_keeps_two_steps_that_end_in_the_same_phase_and_epoch() {
+        let mut history = vec![sample("count_pairs", 8)];
+        let mut next_step = sample("count_pairs", 8);
+        next_step.progress.step += 1;
+        append_progress_step(&mut history, next_step);
+        assert_eq!(history.len(), 2);
     }
 
     #[test]

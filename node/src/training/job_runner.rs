@@ -218,14 +218,17 @@ impl JobRunner {
         Ok(())
     }
 
-    /// Reports progress until the channel closes. If several samples are queued, only the newest is sent.
+    /// Reports progress until the channel closes. Of the queued samples of one step, only the newest is sent.
     async fn report_progress(&self, attempt: AttemptId, mut progress: mpsc::Receiver<ProgressSample>) -> Result<()> {
-        while let Some(mut newest) = progress.recv().await {
+        while let Some(first) = progress.recv().await {
+            let mut newest_by_step = BTreeMap::from([(first.progress.step, first)]);
             while let Ok(newer) = progress.try_recv() {
-                newest = newer;
+                newest_by_step.insert(newer.progress.step, newer);
             }
-            if let Err(error) = self.report(attempt, JobUpdate::Progress(newest)).await {
-                tracing::debug!(%error, "could not report training progress");
+            for sample in newest_by_step.into_values() {
+                if let Err(error) = self.report(attempt, JobUpdate::Progress(sample)).await {
+                    tracing::debug!(%error, "could not report training progress");
+                }
             }
         }
         Ok(())

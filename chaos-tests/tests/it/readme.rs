@@ -283,6 +283,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
         let section = printed.split("== ").find(|section| section.starts_with(heading));
         assert!(section.is_some_and(|text| text.contains(expected)), "no {expected:?} under {heading:?}: {printed}");
     }
+    assert!(!printed.contains("node 10"), "the demo should call each node by its name: {printed}");
     // Ada's hobbies are in no other list. Their shares of hers vary with the cluster's random keys.
     assert!(printed.matches("┆ Coffee, ").count() + printed.matches("┆ Baking, ").count() >= 5, "{printed}");
 }

@@ -408,8 +408,10 @@ impl CollectionState {
         }
         if job.state == JobState::Running {
             let (node, percent) = job.low_cpu_shares.iter().min_by_key(|(_, percent)| **percent)?;
+            let name = cluster.nodes.get(node).and_then(|member| member.name.clone());
+            let name = name.unwrap_or_else(|| format!("node {node}"));
             return Some(format!(
-                "the processors of node {node} are busy: training gets {percent} % of the CPU time that it needs \
+                "the processors of {name} are busy: training gets {percent} % of the CPU time that it needs \
                  (settings train.cpu_share_percent and train.niceness)"
             ));
         }

@@ -341,8 +341,10 @@ impl LocalClusterLayout {
     }
 
     fn node_settings(&self, number: u16) -> Table {
-        let dir = self.member_dir(LocalMember { kind: LocalMemberKind::Node, number });
+        let member = LocalMember { kind: LocalMemberKind::Node, number };
+        let dir = self.member_dir(member);
         Table::from_iter([
+            ("name".to_owned(), Value::from(member.name())),
             ("data_dir".to_owned(), path_value(&dir.join("data"))),
             ("data_key_file".to_owned(), path_value(&self.data_key_file)),
             ("internal_listen".to_owned(), Value::from(self.node_internal_addr(number))),

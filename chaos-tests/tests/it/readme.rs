@@ -271,6 +271,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
     let shell = ReaderShell::new(None).unwrap();
     let printed = shell.run(&["bash", "-c"], &format!("docent demo --base-port {base}")).unwrap();
     for (heading, expected) in [
+        ("Importing", "stored and replicated 19,639 events"),
         ("Training", "step 5 of "),
         ("Training", ", better than "),
         ("Bought together with Two-Person Tent", "Sleeping Bag"),

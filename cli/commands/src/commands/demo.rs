@@ -208,16 +208,12 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, layout: &LocalClu
         }
     }
     for source in report.sources() {
-        let counts = &source.counts;
-        let duplicates = if counts.duplicate > 0 {
-            format!(", {} already existed", output::format_count(counts.duplicate))
-        } else {
-            String::new()
-        };
+        // Leaders still move in a new cluster. A node then repeats a write, and finds its own events to be duplicates.
+        let stored_count = source.counts.accepted + source.counts.duplicate;
         let seconds = source.elapsed.as_secs_f64();
         print_indented(&format!(
-            "stored and replicated {} {} in {seconds:.1} s{duplicates}",
-            output::format_count(counts.accepted),
+            "stored and replicated {} {} in {seconds:.1} s",
+            output::format_count(stored_count),
             source.kind
         ));
     }

@@ -1,6 +1,7 @@
 // Groups the cluster's problems by kind, and says where in the console each is fixed.
 
 import type { HealthProblem } from "@docent/client";
+import { DEFAULT_COLLECTION, hrefToCollection, NAMED_COLLECTION } from "@/api/collection";
 import { hrefTo } from "@/lib/route";
 
 type ProblemKind = HealthProblem["kind"];
@@ -61,15 +62,32 @@ const UNKNOWN_KIND: KindDescription = { title: "Something needs attention", seve
 
 const SEVERITY_ORDER: Severity[] = ["danger", "warning", "accent"];
 
-/** Returns one group for each kind, most severe first. One dead node can cause a problem for each of its shards. */
+/**
+ * Returns one group for each kind, most severe first. One dead node can cause a problem for each of its shards. A kind
+ * that is fixed inside a collection gets a group for each collection.
+ */
 export function groupProblems(problems: HealthProblem[]): ProblemGroup[] {
   const groups: ProblemGroup[] = [];
   for (const kind of new Set(problems.map((problem) => problem.kind))) {
     const problemsOfKind = problems.filter((problem) => problem.kind === kind);
     const { title, severity, link } = KINDS[kind] ?? UNKNOWN_KIND;
-    groups.push({ kind, title, severity, link: link ?? linkToSubject(problemsOfKind), problems: problemsOfKind });
+    if (link === undefined) {
+      groups.push({ kind, title, severity, link: linkToSubject(problemsOfKind), problems: problemsOfKind });
+      continue;
+    }
+    for (const collection of new Set(problemsOfKind.map((problem) => problem.collection))) {
+      const ofCollection = problemsOfKind.filter((problem) => problem.collection === collection);
+      groups.push({ kind, title, severity, link: linkIntoCollection(link, collection), problems: ofCollection });
+    }
   }
   return groups.sort((a, b) => SEVERITY_ORDER.indexOf(a.severity) - SEVERITY_ORDER.indexOf(b.severity));
+}
+
+function linkIntoCollection(link: FixLink, collection: HealthProblem["collection"]): FixLink {
+  if (collection == null || collection === (NAMED_COLLECTION ?? DEFAULT_COLLECTION)) {
+    return link;
+  }
+  return { label: link.label, href: hrefToCollection(collection, link.href) };
 }
 
 function linkToSubject([problem, ...others]: HealthProblem[]): FixLink {

@@ -10,6 +10,8 @@ from local_cluster import start_cluster
 from test_examples import CLIENT_DIR, run_code_blocks
 
 from docent_client import Client, Vectors
+from docent_client._operations import Operations
+from docent_client._training import Job
 from docent_client._vector_import import read_vectors
 
 IDS = ["lamp", "rug", "vase"]
@@ -109,3 +111,13 @@ def test_the_guides_lead_to_a_live_version_and_to_an_experiment(tmp_path):
 def assert_serves_predictions(docent, model, ranker, features):
     served = docent.preview("customer-1", version=model.version, features=True).to_pandas()
     assert list(served["score"]) == pytest.approx(ranker.predict(served[features].astype("float32")), abs=1e-5)
+
+
+def test_a_job_that_waits_for_its_turn_warns(docent, monkeypatch, caplog):
+    async def get_queued_job(_operations, job_id):
+        return Job({"id": job_id, "state": "queued", "settings": {}, "created_ms": 0, "waiting_reason": "job 6 runs"})
+
+    monkeypatch.setattr(Operations, "get_job", get_queued_job)
+    with pytest.raises(TimeoutError):
+        docent.wait_for_model(7, timeout=0)
+    assert "job 7 has not started: job 6 runs" in caplog.text

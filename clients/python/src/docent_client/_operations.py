@@ -978,7 +978,11 @@ class Operations(ABC):
             if job.is_finished:
                 raise TrainingError(str(job))
             if job.activity is not None and job.activity != logged_activity:
-                logger.info("job %d, %s", job_id, job.activity)
+                if job.state == "queued":
+                    # Python shows only warnings by default, and the wait can last as long as somebody else's job.
+                    logger.warning("job %d has not started: %s", job_id, job.activity)
+                else:
+                    logger.info("job %d, %s", job_id, job.activity)
                 logged_activity = job.activity
             await self._pause_polling(deadline, f"job {job_id} is still {job.state}")
 

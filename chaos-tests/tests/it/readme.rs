@@ -276,6 +276,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
         ("Training", ", better than "),
         ("Bought together with Two-Person Tent", "Sleeping Bag"),
         ("Similar to Two-Person Tent", "Ultralight Tent"),
+        ("Similar to Two-Person Tent", "Also listed under Tents"),
         ("Killing node-3", "4 of 4 item shards"),
         ("While that node is down", "Because of Travel Watercolours"),
         ("Starting node-3", "all 3 nodes are ready"),

@@ -178,7 +178,8 @@ impl ListEvidence<'_> {
         if is_only_like && !self.is_clearly_related(item, strongest.contribution) {
             return None;
         }
-        Some(naming(ReasonKind::History, "Because of", &item.reasons, MAX_NAMED_ITEMS))
+        let phrase = history_phrase(item.item.as_ref(), self.nameable.get(&strongest.item_id));
+        Some(naming(ReasonKind::History, phrase, &item.reasons, MAX_NAMED_ITEMS))
     }
 
     fn shared_label_reason(&self, item: &RecommendedItem) -> Option<MainReason> {
@@ -188,7 +189,7 @@ impl ListEvidence<'_> {
             Some(name) if !label.is_one_of_several => {
                 format!("Same {} as", name.trim_end_matches("_id").replace('_', " "))
             }
-            _ => format!("More {}, like", label.value),
+            _ => format!("Also listed under {}, like", label.value),
         };
         let kind = if label.attribute.is_some() { ReasonKind::SameAttribute } else { ReasonKind::SameCategory };
         let reason = naming(kind, &phrase, &item.reasons, 1);
@@ -222,6 +223,19 @@ impl ListEvidence<'_> {
         let is_new = published_ms.is_some_and(|published_ms| self.now_ms.saturating_sub(published_ms) < NEW_ITEM_MS);
         MainReason::new(if is_new { ReasonKind::New } else { ReasonKind::Unspecific })
     }
+}
+
+/// Returns the words before the like that raised an item. Readers take "Because of" to mean that the two are alike,
+/// which looks like a mistake if the catalog puts them into different categories.
+fn history_phrase(item: Option<&Item>, liked: Option<&Item>) -> &'static str {
+    if let (Some(item), Some(liked)) = (item, liked) {
+        let have_categories = !item.categories.is_empty() && !liked.categories.is_empty();
+        let share_category = item.categories.iter().any(|category| liked.categories.contains(category));
+        if have_categories && !share_category {
+            return "For people who like";
+        }
+    }
+    "Because of"
 }
 
 fn bought_with(item: &RecommendedItem) -> MainReason {
@@ -287,6 +301,15 @@ mod tests {
         assert_eq!(text("stove", &row(&[("tent", 1.0), ("mat", 0.2)], 0.0)), "Because of tent");
         assert_eq!(text("stove", &row(&[("tent", 1.0), ("mat", 0.9), ("pot", 0.8)], 0.0)), "Because of tent and mat");
         assert_eq!(text("stove", &row(&[("blocked", 1.0), ("tent", 0.1)], 0.1)), "No specific reason");
+    }
+
+    #[test]
+    fn a_like_from_another_category_is_not_presented_as_similar() {
+        let [cartoon, western] =
+            ["Animation", "Western"].map(|genre| Item { categories: vec![genre.to_owned()], ..Item::stub(id("film")) });
+        assert_eq!(history_phrase(Some(&cartoon), Some(&western)), "For people who like");
+        assert_eq!(history_phrase(Some(&western), Some(&western)), "Because of");
+        assert_eq!(history_phrase(Some(&Item::stub(id("film"))), Some(&western)), "Because of");
     }
 
     #[test]

@@ -1450,7 +1450,7 @@ pub struct CreateKeyRequest {
     /// Up to 32 scenarios, of which each request for a list must name one. Default: any scenario, or none.
     #[prost(string, repeated, tag = "7")]
     pub scenarios: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Up to 64 item attributes that responses include. Default: none.
+    /// Up to 64 item attributes that responses include. `docent.reason` allows `explain`. Default: none.
     #[prost(string, repeated, tag = "8")]
     pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds.

@@ -53,9 +53,10 @@ fn a_browser_gets_the_order_of_a_scenarios_formula_but_no_scores() {
     assert_eq!((status, &refused["error"]["field"]), (400, &json!("home.boost_formula")));
     must(shop.admin.put("/v1/scenarios/home", &json!({ "boost_formula": "if(id == 'sofa', 100 * margin, 1)" })));
 
-    let browser = shop.browser(&shop.create_key(&["--publishable"]));
-    let list = must(browser.get("/v1/popular?scenario=home&n=1"));
+    let browser = shop.browser(&shop.create_key(&["--publishable", "--attribute", "docent.reason"]));
+    let list = must(browser.get("/v1/popular?scenario=home&n=1&explain=true"));
     assert_eq!(item_ids(&list), ["sofa"]);
     assert_eq!(list["items"][0]["score"], 0.0);
+    assert!(list["items"][0]["formula_factor"].is_null());
     assert_eq!(browser.get("/v1/popular?boost_formula=margin").unwrap().0, 403);
 }

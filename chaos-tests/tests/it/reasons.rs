@@ -74,6 +74,20 @@ fn every_kind_of_list_says_what_raised_each_row() {
     assert_eq!(reason["item_id"], "tent");
     assert!((reason["contribution"].as_f64().unwrap() - score_drop).abs() < 0.05, "{full} {reduced}");
 
+    // A page gets the main reason, which names only the attributes of its key.
+    for (attribute, expected) in [("author", "Same author as solaris"), ("price", "Similar to solaris")] {
+        let key = json!({ "kind": "publishable", "attributes": ["docent.reason", attribute] });
+        let (_, created) = client.post("/v1/keys", &key).unwrap();
+        let browser = client.with_key(Some(created["secret"].as_str().unwrap()));
+        eventually("a page gets the reason", || {
+            let (_, list) = browser.get("/v1/items/solaris/similar?explain=true").unwrap();
+            assert!(!list.to_string().contains("contribution"), "{list}");
+            let mut rows = list["items"].as_array().into_iter().flatten();
+            rows.any(|row| row["id"] == "fiasco" && row["main_reason"]["text"] == expected)
+        });
+        must(browser.post("/v1/recommend", &json!({ "user_id": "visitor", "explain": true })));
+    }
+
     assert!(cluster.run_cli(&["bought-together", "pen", "--explain"]).unwrap().contains("Often bought with PEN"));
     assert!(cluster.run_cli(&["popular", "--explain"]).unwrap().contains("Popular"));
     assert!(must(client.get("/v1/onboarding?explain=true"))["items"][0]["main_reason"].is_object());

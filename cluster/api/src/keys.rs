@@ -34,7 +34,7 @@ pub struct CreateKeyRequest {
     /// Up to 32 scenarios, of which each request for a list must name one. Default: any scenario, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scenarios: Vec<String>,
-    /// Up to 64 item attributes that responses include. Default: none.
+    /// Up to 64 item attributes that responses include. `docent.reason` allows `explain`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
     /// Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds.

@@ -187,6 +187,9 @@ impl FromStr for ApiKeyKind {
     }
 }
 
+/// The name by which a [`BrowserScope`] lists an item's main reason among the attributes that responses include.
+pub const REASON_ATTRIBUTE: &str = "docent.reason";
+
 /// The limits of a publishable key, or of all tokens of a signing key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrowserScope {
@@ -202,6 +205,11 @@ pub struct BrowserScope {
 }
 
 impl BrowserScope {
+    /// Returns true if responses may include the item attribute `name`.
+    pub fn allows_attribute(&self, name: &str) -> bool {
+        self.attributes.iter().any(|allowed| allowed == name)
+    }
+
     /// Returns true if the credential may send events of a type that `schema` declares.
     pub fn allows_event_type(&self, event_type: &str, schema: &Schema) -> bool {
         if !self.event_types.is_empty() {

@@ -29,6 +29,9 @@ pub trait PipelineBackend: Sync {
     /// Returns true if the caller presented a credential that web pages hold.
     fn is_browser(&self) -> bool;
 
+    /// Returns true if the caller may see the item attribute `name`.
+    fn may_show_attribute(&self, name: &str) -> bool;
+
     /// Returns the node's clock.
     fn clock(&self) -> &dyn Clock;
 

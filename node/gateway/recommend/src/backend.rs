@@ -59,6 +59,10 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.principal().is_browser()
     }
 
+    fn may_show_attribute(&self, name: &str) -> bool {
+        self.gateway.principal().browser_key().is_none_or(|key| key.scope.allows_attribute(name))
+    }
+
     fn clock(&self) -> &dyn Clock {
         self.gateway.clock()
     }

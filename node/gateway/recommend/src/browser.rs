@@ -9,6 +9,7 @@ use docent_gateway::identity::browser::{check_browser_limit, permission_denied, 
 use docent_gateway::identity::principal::Principal;
 use docent_pipeline::session::SessionToken;
 use docent_types::Result;
+use docent_types::api_key::REASON_ATTRIBUTE;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::request_options::REQUEST_OPTIONS;
 use docent_types::rules::BusinessRules;
@@ -29,9 +30,7 @@ impl RecommendHandlers<'_> {
     /// `PermissionDenied` for another user, a scenario that the credential lacks, or a field that only servers may set.
     /// `Invalid` above a limit for browsers.
     pub(crate) fn check_browser_request(self, request: &RecommendRequest) -> Result<()> {
-        if !self.gateway.principal().is_browser() {
-            return Ok(());
-        }
+        let Some(key) = self.gateway.principal().browser_key() else { return Ok(()) };
         // This names every field, so that a new one does not compile until someone decides whether browsers may set it.
         let RecommendRequest {
             subject,
@@ -66,7 +65,10 @@ impl RecommendHandlers<'_> {
         refuse_server_field("event_types", matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
         // The scores for chosen vectors would reveal the imported model.
         refuse_server_field("user_vector", user_vector.is_some())?;
-        refuse_server_field("explain", *explain)?;
+        if *explain && !key.scope.allows_attribute(REASON_ATTRIBUTE) {
+            let message = format!("a browser may set explain only if its key lists the attribute {REASON_ATTRIBUTE}");
+            return Err(permission_denied("explain", message));
+        }
         refuse_server_field("features", *features)?;
         refuse_server_field("profile", *profile)?;
         refuse_server_field("deadline_ms", *deadline_ms != 0)?;
@@ -98,8 +100,13 @@ impl RecommendHandlers<'_> {
         response.warnings.clear();
         // Log positions would show how many writes a shard receives, and whether it stored an event.
         response.session = SessionToken::parse(Some(&response.session))?.without_log_position().encode();
-        for item in response.items.iter_mut().flat_map(|recommended| &mut recommended.item) {
-            item.attributes.retain(|name, _| key.scope.attributes.contains(name));
+        for recommended in &mut response.items {
+            // Of an explanation, a page gets only the main reason. A factor could be a private value such as a margin.
+            recommended.reasons.clear();
+            recommended.formula_factor = None;
+            if let Some(item) = &mut recommended.item {
+                item.attributes.retain(|name, _| key.scope.allows_attribute(name));
+            }
         }
         Ok(response)
     }

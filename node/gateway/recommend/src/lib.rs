@@ -183,6 +183,10 @@ impl<'a> RecommendHandlers<'a> {
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
     /// Features always need it, because they also hold counts that no anonymity threshold protects.
     fn authorize_reasons(self, request: &RecommendRequest) -> Result<()> {
+        // A browser has no roles. `check_browser_request` has checked that its key allows what it asks for.
+        if self.gateway.principal().is_browser() {
+            return Ok(());
+        }
         let has_stored_history = matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..));
         if request.features || (request.explain && has_stored_history) {
             self.gateway.principal().authorize(Operation::GetReasons)?;

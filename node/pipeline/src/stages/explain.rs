@@ -215,7 +215,11 @@ async fn read_list_evidence<'a>(
         report.warn_once(INCOMPLETE_WARNING);
     }
     let nameable = states.into_values().flatten().filter(|state| may_name(context, query, state));
-    let nameable: BTreeMap<ItemId, Item> = nameable.map(|state| (state.item.item_id.clone(), state.item)).collect();
+    let mut nameable: BTreeMap<ItemId, Item> = nameable.map(|state| (state.item.item_id.clone(), state.item)).collect();
+    // A reason must neither quote a private attribute nor show that two items share its value.
+    for item in nameable.values_mut() {
+        item.attributes.retain(|name, _| context.backend.may_show_attribute(name));
+    }
     let sampled_items = sample.item_ids.iter().filter_map(|item_id| nameable.get(item_id));
     let label_counts = LabelCounts::new(sampled_items, &context.schema().attributes.items);
     ListEvidence {

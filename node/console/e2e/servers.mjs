@@ -7,7 +7,8 @@ import { request as requestOverTls } from "node:https";
 const PICTURE = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 8 8" width="80" height="80">
   <path fill="#3d55d6" d="M0 0h8v8H0z"/><circle cx="4" cy="4" r="2" fill="#f2a54a"/></svg>`;
 
-async function listen(handler) {
+/** Starts a server on loopback. Returns its origin. */
+export async function listen(handler) {
   const server = createServer(handler).listen(0, "127.0.0.1");
   // The server must not keep the test's process alive.
   server.unref();

@@ -19,6 +19,8 @@ const SOURCES: [&str; 9] = [
     "node/console/vite.config.ts",
 ];
 const MAX_FIRST_LOAD_BYTES: usize = 300 << 10;
+/// The script for the pages of shops, which the console does not load.
+const ROW_SCRIPT: &str = "row.js";
 
 /// Returns the files at or below `path`, apart from tests and hidden files.
 fn list_source_files(path: &Path) -> Vec<PathBuf> {
@@ -35,6 +37,12 @@ fn list_source_files(path: &Path) -> Vec<PathBuf> {
 fn sha256_hex(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn compressed_size(contents: &[u8]) -> usize {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(contents).unwrap();
+    encoder.finish().unwrap().len()
 }
 
 #[test]
@@ -69,15 +77,20 @@ fn the_bundle_was_built_from_the_current_sources() {
 /// All scripts and style sheets count, so the limit holds for whichever view is opened first.
 #[test]
 fn the_first_load_is_at_most_300_kib_compressed() {
-    let files = files();
+    let mut files = files();
+    files.remove(ROW_SCRIPT);
     assert!(files.contains_key("index.html"));
     let mut compressed_bytes = 0;
     for (path, contents) in files {
         if [".html", ".js", ".css", ".svg", ".woff2"].iter().any(|extension| path.ends_with(extension)) {
-            let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-            encoder.write_all(contents).unwrap();
-            compressed_bytes += encoder.finish().unwrap().len();
+            compressed_bytes += compressed_size(contents);
         }
     }
     assert!(compressed_bytes <= MAX_FIRST_LOAD_BYTES, "the first load has {compressed_bytes} bytes");
+}
+
+#[test]
+fn the_row_is_at_most_10_kb_compressed() {
+    let compressed_bytes = compressed_size(files()[ROW_SCRIPT]);
+    assert!(compressed_bytes <= 10_000, "{ROW_SCRIPT} has {compressed_bytes} bytes");
 }

@@ -1,9 +1,7 @@
 // Finds an item's picture among its attributes, and decides whether the browser may load it.
 
 import type { Item } from "@docent/client";
-
-/** The attributes that may hold the URL of a picture, in order of preference. */
-const PICTURE_ATTRIBUTES = ["thumbnail", "image", "image_url", "image_link", "images", "picture", "poster", "photo"];
+import { PICTURE_ATTRIBUTES } from "@/row/attributes";
 
 /** Returns the URL of an item's picture, if it has one with the scheme HTTP or HTTPS. */
 export function findPictureUrl(item: Item | null | undefined): URL | undefined {

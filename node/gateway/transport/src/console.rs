@@ -24,6 +24,9 @@ pub type ConsoleFiles = BTreeMap<&'static str, &'static [u8]>;
 /// The name of each file in this folder includes a hash of its contents, so browsers may keep it for ever.
 const HASHED_FILES_FOLDER: &str = "assets/";
 
+/// The script that shows a row of recommendations. It is the only file that the pages of other sites may load.
+const ROW_SCRIPT: &str = "row.js";
+
 /// The headers that keep other sites from framing or embedding the console, and from learning its address.
 const PROTECTIVE_HEADERS: [(&str, &str); 5] = [
     ("x-content-type-options", "nosniff"),
@@ -79,6 +82,12 @@ impl StaticFile {
         headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy);
         for (name, value) in PROTECTIVE_HEADERS {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        if path == ROW_SCRIPT {
+            headers.insert("cross-origin-resource-policy", HeaderValue::from_static("cross-origin"));
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            // Without this, each of a shop's page views would ask the node for the script.
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
         }
         StaticFile { contents, compressed: OnceLock::new(), entity_tag, headers }
     }

@@ -149,6 +149,18 @@ function BrowserFields({ form, onChange }: FieldGroupProps) {
         onChange={(origins) => onChange({ origins })}
       />
       <div className="field-pairs">
+        <Checkbox
+          label="Show pictures, prices and links"
+          hint="Anybody can then read these attributes of your items."
+          isChecked={form.hasRowAttributes}
+          onChange={(hasRowAttributes) => onChange({ hasRowAttributes })}
+        />
+        <Checkbox
+          label="Show reasons"
+          hint="They name items that the visitor has viewed or bought."
+          isChecked={form.hasReasons}
+          onChange={(hasReasons) => onChange({ hasReasons })}
+        />
         <TextField
           label="Scenarios"
           placeholder="Any"
@@ -157,9 +169,9 @@ function BrowserFields({ form, onChange }: FieldGroupProps) {
           onChange={(scenarios) => onChange({ scenarios })}
         />
         <TextField
-          label="Item attributes"
+          label="Further item attributes"
           placeholder="None"
-          hint="Responses include only these."
+          hint="Responses include no others."
           value={form.attributes}
           onChange={(attributes) => onChange({ attributes })}
         />

@@ -2,10 +2,13 @@
 
 import type { CreateKeyResponse } from "@docent/client";
 import { Button, CodeBlock, Dialog, Notice } from "@/ui";
+import { RowSnippet } from "./RowSnippet";
 
-export function SecretDialog({ created: { key, secret }, onClose }: { created: CreateKeyResponse; onClose(): void }) {
+export function SecretDialog({ created, onClose }: { created: CreateKeyResponse; onClose(): void }) {
+  const { key, secret } = created;
+  const isPublishable = key.kind === "publishable";
   return (
-    <Dialog title={`The key ${key.name} is ready`} onClose={onClose}>
+    <Dialog title={`The key ${key.name} is ready`} isWide={isPublishable} onClose={onClose}>
       <Notice tone="warning" title="Copy it now">
         It is shown only this once.
       </Notice>
@@ -19,6 +22,7 @@ export function SecretDialog({ created: { key, secret }, onClose }: { created: C
           </>
         )}
       </p>
+      {isPublishable && <RowSnippet created={created} />}
       <div className="row end">
         <Button variant="primary" onClick={onClose}>
           Done

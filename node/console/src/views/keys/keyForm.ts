@@ -1,6 +1,7 @@
 // The values of the form that creates a key, and the request that they make.
 
 import type { CreateKeyRequest } from "@docent/client";
+import { REASON_ATTRIBUTE, ROW_ATTRIBUTES } from "@/row/attributes";
 
 export type KeyKind = "secret" | "publishable" | "signing";
 
@@ -18,6 +19,9 @@ export interface KeyForm {
   scenarios: string;
   attributes: string;
   eventTypes: string;
+  /** Whether responses include the attributes that a row shows, besides `attributes`. */
+  hasRowAttributes: boolean;
+  hasReasons: boolean;
 }
 
 export const EMPTY_KEY_FORM: KeyForm = {
@@ -30,6 +34,8 @@ export const EMPTY_KEY_FORM: KeyForm = {
   scenarios: "",
   attributes: "",
   eventTypes: "",
+  hasRowAttributes: true,
+  hasReasons: false,
 };
 
 /** Leaves out empty fields, and those that were filled in for another kind of key. */
@@ -43,11 +49,18 @@ export function toCreateKeyRequest(form: KeyForm): CreateKeyRequest {
   if (form.kind === "secret") {
     return { ...request, roles: form.roles };
   }
+  const attributes = splitList(form.attributes);
+  if (form.hasRowAttributes) {
+    attributes.push(...ROW_ATTRIBUTES);
+  }
+  if (form.hasReasons) {
+    attributes.push(REASON_ATTRIBUTE);
+  }
   return {
     ...request,
     origins: splitList(form.origins),
     scenarios: splitList(form.scenarios),
-    attributes: splitList(form.attributes),
+    attributes: [...new Set(attributes)],
     event_types: splitList(form.eventTypes),
   };
 }

@@ -16,7 +16,7 @@ const SCRIPT: &[u8] = b"console.log(1)";
 /// Returns a port that requires keys.
 fn port_with_console(settings: GatewaySettings) -> Router {
     let gateway = FakeCluster::new().gateway_with(settings);
-    let files = ConsoleFiles::from([("index.html", PAGE), ("assets/index-1a2b.js", SCRIPT)]);
+    let files = ConsoleFiles::from([("index.html", PAGE), ("assets/index-1a2b.js", SCRIPT), ("row.js", SCRIPT)]);
     let api = docent_transport::service(gateway.clone(), Arc::new(String::new), ListenScope::Network);
     docent_transport::console::add_routes(api, &gateway, &files)
 }
@@ -76,4 +76,13 @@ async fn the_policy_allows_other_origins_only_for_pictures_and_only_by_a_setting
     assert!(header(&page, "content-security-policy").contains("img-src 'self' data: https://cdn.example;"));
     assert!(allowing("https://cdn.example").validate(0).is_ok());
     assert!(allowing("https://cdn.example;script-src").validate(0).is_err());
+}
+
+#[tokio::test]
+async fn other_sites_may_load_only_the_script_of_the_row() {
+    let port = port_with_console(settings());
+    for (path, policy) in [("/row.js", "cross-origin"), ("/assets/index-1a2b.js", "same-origin")] {
+        let script = get(&port, path, &[("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "script")]).await;
+        assert_eq!(header(&script, "cross-origin-resource-policy"), policy);
+    }
 }

@@ -269,7 +269,11 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let base = [17_500, 27_500].into_iter().find(|base| are_ports_free(*base)).expect("no free ports for the demo");
     let shell = ReaderShell::new(None).unwrap();
-    let printed = shell.run(&["bash", "-c"], &format!("docent demo --base-port {base}")).unwrap();
+    let mut demo = shell.start(&format!("docent demo --keep --data-dir demo --base-port {base}"), "demo.log").unwrap();
+    let bash = ["bash", "-euo", "pipefail", "-c"];
+    let opened = shell.run(&bash, "until grep -q 'The shop is open' demo.log; do sleep 0.2; done");
+    let printed = shell.run(&bash, "cat demo.log").unwrap();
+    assert!(opened.is_ok(), "{printed}");
     for (heading, expected) in [
         ("Importing", "stored and replicated 19,639 events"),
         ("Training", "step 5 of "),
@@ -280,7 +284,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
         ("Killing node-3", "4 of 4 item shards"),
         ("While that node is down", "Because of Travel Watercolours"),
         ("Starting node-3", "all 3 nodes are ready"),
-        ("Stopping", &format!("http://127.0.0.1:{}/", base + 1)),
+        ("The cluster keeps running", &format!("http://127.0.0.1:{}/", base + 1)),
     ] {
         let section = printed.split("== ").find(|section| section.starts_with(heading));
         assert!(section.is_some_and(|text| text.contains(expected)), "no {expected:?} under {heading:?}: {printed}");
@@ -288,6 +292,24 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
     assert!(!printed.contains("node 10"), "the demo should call each node by its name: {printed}");
     // Ada's hobbies are in no other list. Their shares of hers vary with the cluster's random keys.
     assert!(printed.matches("┆ Coffee, ").count() + printed.matches("┆ Baking, ").count() >= 5, "{printed}");
+
+    let curl = |arguments: String| shell.run(&bash, &format!("curl -sS {arguments}")).unwrap();
+    let product_url = format!("http://127.0.0.1:{base}/products/pop-up-tent");
+    let api_url = format!("http://127.0.0.1:{}/v1", base + 1);
+    let page = curl(product_url.clone());
+    let key = page.split('"').find(|text| text.starts_with("docent_pk_")).unwrap();
+    let request = r#"{"scenario": "similar", "item_id": "pop-up-tent", "explain": true}"#;
+    crate::support::eventually("the page's key gets a row with pictures", || {
+        let headers = format!("-H 'Authorization: Bearer {key}' -H 'Origin: http://127.0.0.1:{base}'");
+        let row = curl(format!("{api_url}/recommend {headers} -d '{request}'"));
+        row.contains("/pictures/two-person-tent")
+    });
+    curl(format!("{product_url} -X POST -H 'X-Order: 1' -b docent_visitor=abc"));
+    assert!(curl(format!("{api_url}/users/publishable:abc/events")).contains("pop-up-tent"));
+    crate::support::eventually("an invented visitor sees rows", || {
+        curl(format!("{api_url}/users/visitor-1/events")).contains("impression")
+    });
+    assert!(demo.stop(Signal::SIGINT).unwrap().success());
 }
 
 #[test]

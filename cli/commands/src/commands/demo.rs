@@ -1,8 +1,11 @@
 //! `docent demo`: starts a local cluster, imports a shop's files, trains a model, and shows lists before and after it
-//! kills a node.
+//! kills a node. With `--keep`, it then serves the shop's pages.
 
 mod catalog;
 mod shop;
+mod shop_backend;
+mod storefront;
+mod visitors;
 
 use crate::commands::up::{self, STOP_TIMEOUT};
 use crate::commands::{import, recommend, train};
@@ -22,6 +25,7 @@ use docent_runtime::{Clock, SystemClock};
 use docent_types::training::{RawSettings, SettingValue};
 use std::path::PathBuf;
 use std::time::Duration;
+use storefront::Storefront;
 use tokio::time::Instant;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -121,8 +125,7 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
         _ = signals.next() => Err(CliError::failed("interrupted")),
     };
     if args.keep && outcome.is_ok() {
-        print_next_steps(&layout, args.example_user());
-        let result = up::supervise_members(&layout, &mut children, &mut signals).await;
+        let result = keep_running(args, &layout, &mut children, &mut signals).await;
         children.stop(STOP_TIMEOUT).await;
         return result;
     }
@@ -133,11 +136,39 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
         output::print_note(format!("the logs are kept in {}", layout.dir.display()));
     }
     if outcome.is_ok() {
-        print_indented("To explore this data in the console, run `make demo KEEP=1` (or `docent demo --keep`),");
+        print_indented("To explore the shop and the console, run `make demo KEEP=1` (or `docent demo --keep`),");
         print_indented(&format!("and open {} in a browser.", access::console_url(&layout)));
         print_indented("For your own data, run `docent up` and then `docent import FILE...`.");
     }
     outcome
+}
+
+/// Supervises the members until Ctrl-C. If the data is that of the invented shop, it serves that shop meanwhile.
+async fn keep_running(
+    args: &DemoArgs,
+    layout: &LocalClusterLayout,
+    children: &mut MemberProcesses,
+    signals: &mut ShutdownSignals,
+) -> Result<()> {
+    print_next_steps(layout, args.example_user());
+    if args.data.is_some() {
+        return up::supervise_members(layout, children, signals).await;
+    }
+    tokio::select! {
+        result = up::supervise_members(layout, children, signals) => result,
+        result = Box::pin(run_shop(layout)) => result,
+    }
+}
+
+/// Serves the shop. It returns only if the shop cannot be opened.
+async fn run_shop(layout: &LocalClusterLayout) -> Result<()> {
+    let storefront = Storefront::open(layout).await?;
+    print_heading(&format!("The shop is open at http://{}/", storefront.address));
+    print_indented(
+        "Its rows react to your clicks. Invented visitors shop too, and the console shows what the rows earn.",
+    );
+    storefront.run().await;
+    Ok(())
 }
 
 fn print_next_steps(layout: &LocalClusterLayout, user: &str) {

@@ -3,6 +3,8 @@
 /// The products for one hobby.
 pub(super) struct Department {
     pub name: &'static str,
+    /// The hue of its products' pictures, in degrees.
+    pub hue: u16,
     /// The first three are used together, and so are the last three.
     pub categories: [ProductCategory; 6],
 }
@@ -16,6 +18,37 @@ pub(super) struct ProductCategory {
     pub is_consumable: bool,
 }
 
+/// One product with its place in the catalog.
+#[derive(Clone, Copy)]
+pub(super) struct Product {
+    pub title: &'static str,
+    pub department: &'static Department,
+    pub category: &'static ProductCategory,
+    /// 0 for the cheapest product of the category, up to 2 for the dearest.
+    pub price_level: u8,
+}
+
+impl Product {
+    /// Returns the price in euros.
+    pub(super) fn price(self) -> f32 {
+        let lowest_price = if self.category.is_consumable { 4.5 } else { 19.5 };
+        lowest_price * f32::from(self.price_level + 1)
+    }
+}
+
+/// Returns all products, department by department.
+pub(super) fn products() -> Vec<Product> {
+    let mut products = Vec::new();
+    for department in DEPARTMENTS {
+        for category in &department.categories {
+            for (price_level, title) in (0..).zip(category.titles) {
+                products.push(Product { title, department, category, price_level });
+            }
+        }
+    }
+    products
+}
+
 const fn durable(name: &'static str, titles: [&'static str; 3]) -> ProductCategory {
     ProductCategory { name, titles, is_consumable: false }
 }
@@ -27,6 +60,7 @@ const fn consumable(name: &'static str, titles: [&'static str; 3]) -> ProductCat
 pub(super) const DEPARTMENTS: &[Department] = &[
     Department {
         name: "Coffee",
+        hue: 22,
         categories: [
             durable(
                 "Espresso machines",
@@ -41,6 +75,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Baking",
+        hue: 44,
         categories: [
             durable("Proofing baskets", ["Round Proofing Basket", "Oval Proofing Basket", "Long Proofing Basket"]),
             durable("Scrapers", ["Flexible Dough Scraper", "Steel Dough Scraper", "Beech Dough Scraper"]),
@@ -52,6 +87,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Camping",
+        hue: 165,
         categories: [
             durable("Tents", ["Pop-Up Tent", "Two-Person Tent", "Ultralight Tent"]),
             durable("Sleeping bags", ["Summer Sleeping Bag", "Three-Season Sleeping Bag", "Down Sleeping Bag"]),
@@ -63,6 +99,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Cycling",
+        hue: 210,
         categories: [
             durable("Helmets", ["City Bike Helmet", "Trail Bike Helmet", "Road Bike Helmet"]),
             durable("Lights", ["Clip-On Bike Lights", "Rechargeable Bike Lights", "Dynamo Bike Lights"]),
@@ -74,6 +111,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Garden",
+        hue: 105,
         categories: [
             durable("Planters", ["Balcony Planter", "Terracotta Planter", "Cedar Planter"]),
             consumable("Seeds", ["Basil Seeds", "Cherry Tomato Seeds", "Wildflower Seeds"]),
@@ -85,6 +123,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Art",
+        hue: 275,
         categories: [
             durable("Paints", ["Student Watercolours", "Travel Watercolours", "Studio Watercolours"]),
             durable("Brushes", ["Flat Wash Brush", "Fine Detail Brush", "Sable Brush"]),
@@ -96,6 +135,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Dogs",
+        hue: 350,
         categories: [
             durable("Leads", ["Nylon Dog Lead", "Retractable Dog Lead", "Leather Dog Lead"]),
             durable("Harnesses", ["Puppy Harness", "Padded Harness", "Reflective Harness"]),
@@ -107,6 +147,7 @@ pub(super) const DEPARTMENTS: &[Department] = &[
     },
     Department {
         name: "Running",
+        hue: 190,
         categories: [
             durable("Shoes", ["Everyday Running Shoes", "Cushioned Running Shoes", "Racing Shoes"]),
             durable("Shorts", ["Split Running Shorts", "Lined Running Shorts", "Compression Shorts"]),

@@ -1,7 +1,7 @@
 //! Writes the exports of an invented shop. Each customer has two hobbies and a budget, compares alternatives, and orders
 //! products that are used together, so anyone can tell a good list from a bad one. Docent sees only the files.
 
-use super::catalog::DEPARTMENTS;
+use super::catalog::{DEPARTMENTS, Product, products};
 use crate::error::{CliError, Result};
 use crate::generate::rng::{RandomStream, StreamPurpose};
 use docent_storage::Location;
@@ -27,6 +27,11 @@ pub(super) fn product_id(title: &str) -> String {
     title.to_lowercase().replace(' ', "-")
 }
 
+/// Returns the product with this id.
+pub(super) fn find_product(id: &str) -> Option<Product> {
+    products().into_iter().find(|product| product_id(product.title) == id)
+}
+
 /// Writes the products, and the orders and product views of the weeks before `now_ms`, into `dir`.
 pub(super) fn write_exports(dir: &Path, now_ms: i64) -> Result<Vec<Location>> {
     let midnight_ms = now_ms - now_ms % (24 * HOUR_MS);
@@ -50,22 +55,21 @@ pub(super) fn write_exports(dir: &Path, now_ms: i64) -> Result<Vec<Location>> {
 }
 
 fn products_csv() -> String {
-    let mut text = "item_id,title,categories\n".to_owned();
-    for department in DEPARTMENTS {
-        for category in &department.categories {
-            for title in category.titles {
-                text += &format!("{},{title},{}|{}\n", product_id(title), department.name, category.name);
-            }
-        }
+    let mut text = "item_id,title,categories,price,image\n".to_owned();
+    for product in products() {
+        let id = product_id(product.title);
+        let categories = format!("{}|{}", product.department.name, product.category.name);
+        text += &format!("{id},{},{categories},{},/pictures/{id}\n", product.title, product.price());
     }
     text
 }
 
 fn orders_csv(visits: &[ShopVisit]) -> String {
-    let mut text = "order_id,customer_id,item_id,timestamp\n".to_owned();
+    let prices: BTreeMap<&str, f32> = products().into_iter().map(|product| (product.title, product.price())).collect();
+    let mut text = "order_id,customer_id,item_id,price,timestamp\n".to_owned();
     for (number, visit) in (1_001..).zip(visits) {
         for title in &visit.bought {
-            text += &format!("{number},{},{},{}\n", visit.customer, product_id(title), visit.end_ms);
+            text += &format!("{number},{},{},{},{}\n", visit.customer, product_id(title), prices[title], visit.end_ms);
         }
     }
     text

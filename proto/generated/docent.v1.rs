@@ -2126,6 +2126,9 @@ pub struct ExperimentArm {
     pub purchases: ::core::option::Option<ArmMetric>,
     #[prost(message, optional, tag = "12")]
     pub revenue: ::core::option::Option<ArmMetric>,
+    /// The value of all purchases since each user's first list, clicked or not, less refunds.
+    #[prost(message, optional, tag = "13")]
+    pub total_revenue: ::core::option::Option<ArmMetric>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2191,6 +2194,8 @@ pub struct ArmDifferences {
     pub purchases: ::core::option::Option<MetricDifference>,
     #[prost(message, optional, tag = "4")]
     pub revenue: ::core::option::Option<MetricDifference>,
+    #[prost(message, optional, tag = "5")]
+    pub total_revenue: ::core::option::Option<MetricDifference>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]

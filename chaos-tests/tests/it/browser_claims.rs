@@ -52,6 +52,7 @@ fn neither_claimed_purchases_nor_one_huge_order_change_a_verdict() {
     must(admin.post("/v1/users/bob/merge", &json!({ "from": buyer })));
     let experiment = end(admin, "trial");
     assert_eq!(totals(&experiment), [210, orders, orders + 1, revenue + 7]);
+    assert_eq!(experiment["arms"][0]["total_revenue"]["total"], 1_000_007.0);
     assert_eq!(experiment["verdict"]["winner"], "new", "{experiment}");
     let warnings = experiment["warnings"].to_string();
     assert!(warnings.contains("trust_browsers") && warnings.contains("arm control are capped"), "{warnings}");

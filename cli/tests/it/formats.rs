@@ -212,11 +212,17 @@ fn describe_fields(fields: &[Named<Format>]) -> String {
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
-/// Rewrites a line of release 0.1.0 for the two declarations that have changed since without changing any bytes.
+/// Rewrites a line of release 0.1.0 for the declarations that have changed since without changing any bytes.
 fn with_current_declarations(line: &str) -> String {
     // An integer's bytes depend only on its value.
     if line.starts_with("struct ShardId ") {
         return line.replace("index: u16", "index: u64");
+    }
+    // A struct has the bytes of an array of its fields.
+    for (array, name) in [("[MetricSums; 3]", "StoredArmCounts"), ("[DifferenceEstimate; 3]", "StoredDifferences")] {
+        if line.contains(array) {
+            return line.replace(array, name);
+        }
     }
     // `codec::after_namespace` writes this constant field and the next one as a pair.
     let Some((head, rest)) = line.split_once("tenant: str, ") else { return line.to_owned() };

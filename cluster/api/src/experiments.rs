@@ -211,11 +211,12 @@ pub struct ExperimentArm {
     pub serving_version: Option<u64>,
     /// Time of the counts on which the guardrail stopped the arm. Its figures are those of that time.
     pub stopped_ms: Option<i64>,
-    /// Number of users who were shown a list.
+    /// Number of users for whom a list was requested, even if it was empty.
     pub users: u64,
     pub clicks: ArmMetric,
     pub purchases: ArmMetric,
     pub revenue: ArmMetric,
+    pub total_revenue: ArmMetric,
 }
 
 /// One metric of one arm.
@@ -282,6 +283,7 @@ pub struct ArmDifferences {
     pub clicks: MetricDifference,
     pub purchases: MetricDifference,
     pub revenue: MetricDifference,
+    pub total_revenue: MetricDifference,
 }
 
 /// A difference per user.
@@ -382,8 +384,11 @@ fn omission_warnings(
     if untrusted_count > 0 {
         warnings.push(format!(
             "events from browsers are not counted ({untrusted_count} so far), although their clicks credit the \
-             backend's purchases; to count them, start an experiment with trust_browsers"
+             backend's purchases; to count them, start an experiment that counts events from pages (trust_browsers)"
         ));
+    }
+    if results.arms.iter().any(|arm| arm.counts.total_revenue.user_count() < arm.counts.user_count()) {
+        warnings.push("total revenue is missing from the figures that release 0.1.0 recorded".to_owned());
     }
     for (arm, result) in definition.arms.iter().zip(&results.arms) {
         for metric in ExperimentMetric::ALL {
@@ -392,7 +397,7 @@ fn omission_warnings(
                 warnings.push(format!(
                     "outliers in arm {} are capped: the figures per user leave out {excess} of its {}",
                     arm.name,
-                    metric.name()
+                    metric.label()
                 ));
             }
         }
@@ -403,7 +408,7 @@ fn omission_warnings(
 impl ExperimentConclusion {
     fn new(state: &ExperimentState, verdict: &ExperimentVerdict, arms: &[ExperimentArm]) -> ExperimentConclusion {
         let metric = state.definition.metric;
-        let metric_name = metric.name();
+        let metric_name = metric.label();
         let control = &arms[CONTROL_ARM];
         let (outcome, winner, message) = match verdict {
             ExperimentVerdict::SampleRatioMismatch => {
@@ -470,6 +475,7 @@ impl ExperimentArm {
             clicks: ArmMetric::new(result, ExperimentMetric::Clicks),
             purchases: ArmMetric::new(result, ExperimentMetric::Purchases),
             revenue: ArmMetric::new(result, ExperimentMetric::Revenue),
+            total_revenue: ArmMetric::new(result, ExperimentMetric::TotalRevenue),
         }
     }
 
@@ -479,6 +485,7 @@ impl ExperimentArm {
             ExperimentMetric::Clicks => &self.clicks,
             ExperimentMetric::Purchases => &self.purchases,
             ExperimentMetric::Revenue => &self.revenue,
+            ExperimentMetric::TotalRevenue => &self.total_revenue,
         }
     }
 }
@@ -527,6 +534,7 @@ impl ExperimentHistoryPoint {
             clicks: estimates.clicks.into(),
             purchases: estimates.purchases.into(),
             revenue: estimates.revenue.into(),
+            total_revenue: estimates.total_revenue.into(),
         });
         ExperimentHistoryPoint { counted_at_ms: point.counted_at_ms, users: point.user_count, arms: arms.collect() }
     }

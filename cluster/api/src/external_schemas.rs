@@ -47,7 +47,8 @@ enumerations! {
     /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;
     /// A quantity that is measured for each user. `clicks`: recommended items that received a positive event.
-    /// `purchases`: purchases of clicked items. `revenue`: their value. Refunds are subtracted from both.
+    /// `purchases`: purchases of clicked items. `revenue`: their value. `total_revenue`: the value of all purchases
+    /// since the user's first list, clicked or not. Refunds are subtracted from all three.
     ExperimentMetric: experiment::ExperimentMetric;
     /// How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
     BaselineVerdict: quality::headline::BaselineVerdict;

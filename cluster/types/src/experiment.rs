@@ -54,12 +54,18 @@ pub enum ExperimentMetric {
     Purchases,
     /// The value of the purchases of clicked items, less refunds.
     Revenue,
+    /// The value of all purchases since the enrollment, less refunds. Only this shows whether a shop sells more.
+    TotalRevenue,
 }
 
 impl ExperimentMetric {
     /// All metrics, in the order in which they are reported.
-    pub const ALL: [ExperimentMetric; 3] =
-        [ExperimentMetric::Clicks, ExperimentMetric::Purchases, ExperimentMetric::Revenue];
+    pub const ALL: [ExperimentMetric; 4] = [
+        ExperimentMetric::Clicks,
+        ExperimentMetric::Purchases,
+        ExperimentMetric::Revenue,
+        ExperimentMetric::TotalRevenue,
+    ];
 
     /// Returns the metric's name in the API.
     pub fn name(self) -> &'static str {
@@ -67,6 +73,16 @@ impl ExperimentMetric {
             ExperimentMetric::Clicks => "clicks",
             ExperimentMetric::Purchases => "purchases",
             ExperimentMetric::Revenue => "revenue",
+            ExperimentMetric::TotalRevenue => "total_revenue",
+        }
+    }
+
+    /// Returns the metric's name in a sentence.
+    pub fn label(self) -> &'static str {
+        match self {
+            ExperimentMetric::Clicks | ExperimentMetric::Purchases => self.name(),
+            ExperimentMetric::Revenue => "attributed revenue",
+            ExperimentMetric::TotalRevenue => "total revenue",
         }
     }
 
@@ -76,7 +92,9 @@ impl ExperimentMetric {
     /// `Invalid` for `field` if there is no such metric.
     pub fn parse(field: &str, name: &str) -> Result<ExperimentMetric> {
         let metric = ExperimentMetric::ALL.into_iter().find(|metric| metric.name() == name);
-        metric.ok_or_else(|| Error::invalid(field, format!("{field} must be clicks, purchases or revenue")))
+        metric.ok_or_else(|| {
+            Error::invalid(field, format!("{field} must be clicks, purchases, revenue or total_revenue"))
+        })
     }
 }
 

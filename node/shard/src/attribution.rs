@@ -88,7 +88,7 @@ pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) ->
         apply_refunds(purchases.entry(product_id).or_default().as_mut_slice(), &refunds);
     }
 
-    let mut totals = PerMetric { clicks: clicked_items.len() as f64, purchases: 0.0, revenue: 0.0 };
+    let mut totals = PerMetric { clicks: clicked_items.len() as f64, ..PerMetric::default() };
     for purchase in purchases.values().flatten().filter(|purchase| purchase.is_credited && purchase.is_open) {
         totals.purchases += 1.0;
         totals.revenue += purchase.price - purchase.refunded;

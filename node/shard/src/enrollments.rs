@@ -43,15 +43,29 @@ struct EventsByTrust {
 impl EventsByTrust {
     /// Returns the user's totals. An untrusted click is not counted, but it credits a trusted purchase: only the page
     /// sees the click, and a stranger gains nothing by it without paying.
-    fn into_totals(self, window_ms: i64) -> PerMetric<f64> {
-        let EventsByTrust { mut trusted, untrusted } = self;
+    fn into_totals(self, rules: &AttributionRules, enrolled_ms: i64) -> PerMetric<f64> {
+        let EventsByTrust { mut trusted, untrusted, .. } = self;
+        let window_ms = i64::from(rules.window_hours) * HOUR_MS;
+        let total_revenue = revenue_since(&trusted, enrolled_ms);
         if untrusted.is_empty() {
-            return user_totals(trusted, window_ms);
+            return PerMetric { total_revenue, ..user_totals(trusted, window_ms) };
         }
         let clicks = user_totals(trusted.clone(), window_ms).clicks;
         trusted.extend(untrusted.into_iter().filter(|event| event.role == EventRole::Click));
-        PerMetric { clicks, ..user_totals(trusted, window_ms) }
+        PerMetric { clicks, total_revenue, ..user_totals(trusted, window_ms) }
     }
+}
+
+/// Returns the value of all purchases from `start_ms` on, less their refunds.
+///
+/// This is the attributed revenue if exactly those purchases name a list. Earlier purchases take part without credit,
+/// so that their refunds are not subtracted from later ones.
+fn revenue_since(events: &[AttributableEvent], start_ms: i64) -> f64 {
+    let mut orders: Vec<_> = events.iter().filter(|event| event.role != EventRole::Click).cloned().collect();
+    for event in &mut orders {
+        event.recommendation_id = (event.timestamp_ms >= start_ms).then(String::new);
+    }
+    user_totals(orders, i64::MAX).revenue
 }
 
 impl UserShard {
@@ -154,7 +168,6 @@ impl UserShard {
         context: CountContext<'_>,
     ) -> Result<ExperimentCounts> {
         let request = context.request;
-        let window_ms = i64::from(request.attribution.window_hours) * HOUR_MS;
         let mut counts = ExperimentCounts::new(context.counted_at_ms, vec![ArmCounts::default(); request.arm_count]);
         scan_enrollments(view, slots, |user_id, enrollments| {
             let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
@@ -168,7 +181,7 @@ impl UserShard {
                 Some(_) => self.attributable_events(view, &user_id, context)?,
             };
             counts.untrusted_event_count += events.untrusted.len() as u64;
-            counts.add_user(enrollment.arm, events.into_totals(window_ms));
+            counts.add_user(enrollment.arm, events.into_totals(&request.attribution, enrollment.enrolled_ms));
             Ok(())
         })?;
         Ok(counts)

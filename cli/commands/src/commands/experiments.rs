@@ -178,11 +178,11 @@ fn print_experiment(experiment: &v1::Experiment) {
         Some((ended_ms, reason)) => format!("experiment {name} ended at {}: {reason}", output::format_time(ended_ms)),
         None => format!("experiment {name} is running since {}", output::format_time(experiment.started_ms)),
     });
-    let header = ["arm", "share", "serves", "users", "clicks per user", "purchases per user", "revenue per user"];
+    let header = ["arm", "share", "serves", "users", "clicks", "purchases", "attributed revenue", "total revenue"];
     output::print_multiline_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
     if let Some(counted_at_ms) = experiment.counted_at_ms {
         let time = output::format_time(counted_at_ms);
-        output::print_line(format!("counted at {time}; differences from the control have 95% intervals"));
+        output::print_line(format!("counted at {time}; figures are per user, and differences have 95% intervals"));
     }
     if let Some(verdict) = &experiment.verdict {
         output::print_line(&verdict.message);
@@ -201,7 +201,7 @@ fn arm_row(arm: &v1::ExperimentArm) -> Vec<String> {
     }
     let share = if arm.stopped_ms.is_some() { "stopped".to_owned() } else { format!("{:.1}%", 100.0 * arm.share) };
     let mut row = vec![arm.name.clone(), share, serves, output::format_count(arm.users)];
-    for metric in [&arm.clicks, &arm.purchases, &arm.revenue] {
+    for metric in [&arm.clicks, &arm.purchases, &arm.revenue, &arm.total_revenue] {
         let figures = metric.clone().unwrap_or_default();
         let comparison = figures.comparison.map(format_comparison).unwrap_or_default();
         row.push(format!("{:.3}{comparison}", figures.per_user));

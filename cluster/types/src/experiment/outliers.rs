@@ -63,7 +63,7 @@ mod tests {
         let mut total = ExperimentCounts::new(0, vec![ArmCounts::default(); 2]);
         let mut shards = vec![total.clone(); shard_count];
         for (index, &(arm, revenue)) in users.iter().enumerate() {
-            shards[index % shard_count].add_user(arm, PerMetric { clicks: 1.0, purchases: 0.0, revenue });
+            shards[index % shard_count].add_user(arm, PerMetric { clicks: 1.0, revenue, ..PerMetric::default() });
         }
         for shard in shards {
             total.add_shard(codec::decode("counts", &codec::encode(&shard)).unwrap());

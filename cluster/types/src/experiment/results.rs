@@ -11,28 +11,47 @@ use std::ops::AddAssign;
 pub const MAX_HISTORY_POINTS: usize = 60;
 
 /// A value for each [`ExperimentMetric`].
-///
-/// It is serialized as a tuple. The test of the format version identifies a struct's layout by its name alone, so it
-/// cannot describe a generic struct that is stored with several types.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct PerMetric<T> {
     pub clicks: T,
     pub purchases: T,
     pub revenue: T,
+    /// It has its default value in results that release 0.1.0 recorded.
+    pub total_revenue: T,
 }
 
-impl<T: Serialize> Serialize for PerMetric<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (&self.clicks, &self.purchases, &self.revenue).serialize(serializer)
-    }
+/// Stores a `PerMetric<$value>` as the struct `$layout`. The test of the released layouts identifies a struct by its
+/// name alone, so it cannot describe a generic struct that is stored with several types.
+macro_rules! stored_as {
+    ($layout:ident, $value:ty) => {
+        #[derive(Serialize, Deserialize)]
+        struct $layout {
+            clicks: $value,
+            purchases: $value,
+            revenue: $value,
+            #[serde(default, with = "FieldSince34::<4>")]
+            total_revenue: $value,
+        }
+
+        impl Serialize for PerMetric<$value> {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let PerMetric { clicks, purchases, revenue, total_revenue } = *self;
+                let stored = $layout { clicks, purchases, revenue, total_revenue };
+                stored.serialize(serializer)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for PerMetric<$value> {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let $layout { clicks, purchases, revenue, total_revenue } = $layout::deserialize(deserializer)?;
+                Ok(PerMetric { clicks, purchases, revenue, total_revenue })
+            }
+        }
+    };
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for PerMetric<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PerMetric<T>, D::Error> {
-        let (clicks, purchases, revenue) = Deserialize::deserialize(deserializer)?;
-        Ok(PerMetric { clicks, purchases, revenue })
-    }
-}
+stored_as!(StoredArmCounts, MetricSums);
+stored_as!(StoredDifferences, DifferenceEstimate);
 
 impl<T> PerMetric<T> {
     /// Computes the value of each metric.
@@ -41,6 +60,7 @@ impl<T> PerMetric<T> {
             clicks: value(ExperimentMetric::Clicks),
             purchases: value(ExperimentMetric::Purchases),
             revenue: value(ExperimentMetric::Revenue),
+            total_revenue: value(ExperimentMetric::TotalRevenue),
         }
     }
 
@@ -50,6 +70,7 @@ impl<T> PerMetric<T> {
             ExperimentMetric::Clicks => &self.clicks,
             ExperimentMetric::Purchases => &self.purchases,
             ExperimentMetric::Revenue => &self.revenue,
+            ExperimentMetric::TotalRevenue => &self.total_revenue,
         }
     }
 
@@ -59,6 +80,7 @@ impl<T> PerMetric<T> {
             ExperimentMetric::Clicks => &mut self.clicks,
             ExperimentMetric::Purchases => &mut self.purchases,
             ExperimentMetric::Revenue => &mut self.revenue,
+            ExperimentMetric::TotalRevenue => &mut self.total_revenue,
         }
     }
 }
@@ -83,6 +105,7 @@ impl AddAssign for ArmCounts {
         self.clicks += other.clicks;
         self.purchases += other.purchases;
         self.revenue += other.revenue;
+        self.total_revenue += other.total_revenue;
     }
 }
 
@@ -138,7 +161,7 @@ pub struct HistoryPoint {
 }
 
 /// A difference per user, with the interval that is valid at every look.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DifferenceEstimate {
     pub difference: f64,
     pub interval: Option<Interval>,
@@ -259,6 +282,7 @@ fn decide(experiment: &ExperimentState, arms: &[ArmResult]) -> ExperimentVerdict
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec;
     use crate::experiment::tests::definition;
     use crate::experiment::{ArmState, ArmStop, ExperimentId};
 
@@ -311,6 +335,15 @@ mod tests {
         let later = evaluate(&experiment, &[arm(2000, 800), arm(500, 400), arm(2000, 800)]);
         assert_eq!(later.arms[1], at_stop.arms[1]);
         assert_eq!((later.verdict, later.harmful_arms), (ExperimentVerdict::Undecided, Vec::new()));
+    }
+
+    #[test]
+    fn the_counts_of_the_first_release_keep_their_bytes() {
+        let counts = arm(10, 3);
+        let released = codec::encode(&(counts.clicks, counts.purchases, counts.revenue));
+        let decoded: ArmCounts = codec::decode("counts", &released).unwrap();
+        assert_eq!(decoded, ArmCounts { total_revenue: MetricSums::default(), ..counts });
+        assert_eq!(codec::encode(&decoded), released);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod erasure_list;
+mod experiments;
 mod imports;
 mod items;
 mod listing;

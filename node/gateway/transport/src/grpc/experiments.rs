@@ -79,6 +79,7 @@ fn encode_arm(arm: ExperimentArm) -> v1::ExperimentArm {
         clicks: Some(encode_metric(arm.clicks)),
         purchases: Some(encode_metric(arm.purchases)),
         revenue: Some(encode_metric(arm.revenue)),
+        total_revenue: Some(encode_metric(arm.total_revenue)),
     }
 }
 
@@ -112,6 +113,7 @@ fn encode_history_point(point: ExperimentHistoryPoint) -> v1::ExperimentHistoryP
         clicks: Some(encode_difference(arm.clicks)),
         purchases: Some(encode_difference(arm.purchases)),
         revenue: Some(encode_difference(arm.revenue)),
+        total_revenue: Some(encode_difference(arm.total_revenue)),
     });
     v1::ExperimentHistoryPoint { counted_at_ms: point.counted_at_ms, users: point.users, arms: arms.collect() }
 }

@@ -105,7 +105,7 @@ def existing_path_parameters(case):
         case "delete_study":
             study = {"space": {"dim": {"one_of": [8]}}, "settings": {"activate": False}}
             return {"name": create_named("studies", study)}
-        case "get_experiment" | "end_experiment" | "delete_experiment":
+        case "get_experiment" | "end_experiment" | "roll_out_experiment" | "delete_experiment":
             return {"name": create_experiment(is_ended=operation_id(case) == "delete_experiment")}
         case "revoke_key":
             reply = client.send("POST", "/v1/keys", {"roles": ["query"]})
@@ -166,6 +166,8 @@ def make_realistic(case):
             case.body = {**with_realistic_values(case.body), "item_id": generator.choice(shop.ITEMS)}
         case "change_placement" if case.body["action"] == "split":
             case.body = {**case.body, "shard": "users/0"}
+        case "roll_out_experiment":
+            case.query = {"arm": "b"}
         case "post_experiments":
             end_experiments()
             case.body = with_realistic_values(case.body)

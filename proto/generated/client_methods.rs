@@ -219,6 +219,10 @@ pub fn get_experiment(&mut self, request: impl IntoRequest<crate::v1::GetExperim
 pub fn end_experiment(&mut self, request: impl IntoRequest<crate::v1::EndExperimentRequest>) -> GrpcCall<crate::v1::Experiment> {
     self.unary("/docent.v1.Docent/EndExperiment", request.into_request())
 }
+#[doc = " Gives all users the scenario and the version of one arm, and ends the experiment. Repeating it changes nothing.\n"]
+pub fn roll_out_experiment(&mut self, request: impl IntoRequest<crate::v1::RollOutExperimentRequest>) -> GrpcCall<crate::v1::Experiment> {
+    self.unary("/docent.v1.Docent/RollOutExperiment", request.into_request())
+}
 #[doc = " Deletes an ended experiment with its results.\n"]
 pub fn remove_experiment(&mut self, request: impl IntoRequest<crate::v1::RemoveExperimentRequest>) -> GrpcCall<crate::v1::RemoveExperimentResponse> {
     self.unary("/docent.v1.Docent/RemoveExperiment", request.into_request())

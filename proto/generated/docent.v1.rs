@@ -2024,6 +2024,14 @@ pub struct EndExperimentRequest {
     pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollOutExperimentRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Default: the winner.
+    #[prost(string, optional, tag = "2")]
+    pub arm: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveExperimentRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -2077,6 +2085,9 @@ pub struct Experiment {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "19")]
     pub trust_browsers: bool,
+    /// The arm that was given to all users.
+    #[prost(string, optional, tag = "20")]
+    pub rolled_out_arm: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -56,6 +56,7 @@ async fn start_experiment(&self, request: crate::v1::StartExperimentRequest) -> 
 async fn list_experiments(&self, request: crate::v1::ListExperimentsRequest) -> GrpcResult<crate::v1::ListExperimentsResponse>;
 async fn get_experiment(&self, request: crate::v1::GetExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
 async fn end_experiment(&self, request: crate::v1::EndExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
+async fn roll_out_experiment(&self, request: crate::v1::RollOutExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
 async fn remove_experiment(&self, request: crate::v1::RemoveExperimentRequest) -> GrpcResult<crate::v1::RemoveExperimentResponse>;
 async fn start_training(&self, request: crate::v1::StartTrainingRequest) -> GrpcResult<crate::v1::Job>;
 async fn list_jobs(&self, request: crate::v1::ListJobsRequest) -> GrpcResult<crate::v1::ListJobsResponse>;
@@ -171,6 +172,7 @@ Some(match path {
 "/docent.v1.Docent/ListExperiments" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_experiments(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/EndExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.end_experiment(decode_request(bytes)?)))),
+"/docent.v1.Docent/RollOutExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.roll_out_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/RemoveExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.remove_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartTraining" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_training(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListJobs" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_jobs(decode_request(bytes)?)))),

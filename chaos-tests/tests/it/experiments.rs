@@ -163,7 +163,7 @@ const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("start", false, &["experiment new-model is running", "version 2"]),
     ("traffic", false, &[]),
     ("results", true, &["Arm new is clearly higher than control", r#""winner":"new""#]),
-    ("decide", false, &["version 2 is live", "experiment new-model ended", "new wins"]),
+    ("decide", false, &["arm new was rolled out", "experiment new-model ended", "new wins"]),
     ("scenarios", false, &["scenario home-diverse", "of experiment variety", "experiment variety is removed"]),
     ("store", false, &["default -> keep_days 30, fatigue 10"]),
     ("click", false, &["accepted"]),

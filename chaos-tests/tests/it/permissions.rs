@@ -193,12 +193,14 @@ const MATRIX: &str = "
     GET /v1/experiments                            | train operate personal-data
     GET /v1/experiments/{name}                     | train operate personal-data
     POST /v1/experiments/{name}/end                | train
+    POST /v1/experiments/{name}/roll-out           | train
     DELETE /v1/experiments/{name}                  | train
     GET /v1/users/{id}/recommendations/history     | personal-data
     StartExperiment                                | train
     ListExperiments                                | train operate personal-data
     GetExperiment                                  | train operate personal-data
     EndExperiment                                  | train
+    RollOutExperiment                              | train
     RemoveExperiment                               | train
     GetRecommendationHistory                       | personal-data
 

@@ -151,6 +151,7 @@ def test_an_experiment_counts_every_purchase_that_was_tracked_before_its_end(doc
     revenue = ended.to_pandas().set_index(["arm", "metric"]).loc["new", "revenue"]
     assert list(revenue[["users", "total", "difference"]]) == [len(buyers), 5 * len(buyers), 5]
     assert docent.end_experiment("radio").to_polars().equals(ended.to_polars())
+    assert docent.roll_out_experiment("radio", "control").response["rolled_out_arm"] == "control"
     assert "radio" in [experiment.name for experiment in docent.list_experiments()]
 
     docent.delete_experiment("radio")

@@ -15,6 +15,7 @@ export const DEFAULT_ATTEMPT_TIMEOUT_MS = 12_000;
 const IDEMPOTENT_POSTS = new Set<string>([
   "/v1/collections",
   "/v1/collections/{name}:undrop",
+  "/v1/experiments/{name}/roll-out",
   "/v1/explain",
   "/v1/imports:preview",
   "/v1/imports:undo",

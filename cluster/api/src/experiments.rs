@@ -142,6 +142,8 @@ pub struct Experiment {
     pub ended_ms: Option<i64>,
     /// Why the experiment ended.
     pub end_reason: Option<String>,
+    /// Name of the arm that was given to all users.
+    pub rolled_out_arm: Option<String>,
     /// The figures include every event that was acknowledged before this time. Null if nothing was counted yet.
     pub counted_at_ms: Option<i64>,
     /// True if the figures were counted after the end. They never change again.
@@ -339,6 +341,7 @@ impl Experiment {
             started_ms: state.started_ms,
             ended_ms: state.end.as_ref().map(|end| end.ended_ms),
             end_reason: state.end.as_ref().map(|end| end.reason.clone()),
+            rolled_out_arm: state.rolled_out_arm().map(|index| arms[index].name.clone()),
             counted_at_ms: counts.map(|counts| counts.counted_at_ms),
             is_final: state.is_final,
             verdict: ExperimentConclusion::new(state, &results.verdict, &arms),

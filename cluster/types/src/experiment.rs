@@ -188,6 +188,11 @@ impl ExperimentDefinition {
         self.scenario.as_deref() == Some(name) || self.arms.iter().any(|arm| arm.scenario.as_deref() == Some(name))
     }
 
+    /// Returns the scenario of the arm with this index, unless it has none or that of the experiment.
+    pub fn own_scenario(&self, arm: usize) -> Option<&str> {
+        self.arms.get(arm)?.scenario.as_deref().filter(|name| Some(*name) != self.scenario.as_deref())
+    }
+
     /// Returns the index of the arm for a uniformly distributed hash.
     pub fn arm_for_hash(&self, hash: u64) -> usize {
         let total_weight: u64 = self.arms.iter().map(|arm| u64::from(arm.weight)).sum();
@@ -235,6 +240,9 @@ pub struct ExperimentState {
 pub struct ExperimentEnd {
     pub ended_ms: i64,
     pub reason: String,
+    /// The index of the arm that was given to all users, at the end or later.
+    #[serde(default, with = "FieldSince34::<3>")]
+    pub rolled_out_arm: Option<usize>,
 }
 
 /// The part of an arm that changes while its experiment runs.
@@ -261,6 +269,11 @@ impl ExperimentState {
     /// Returns true until the experiment has ended.
     pub fn is_running(&self) -> bool {
         self.end.is_none()
+    }
+
+    /// Returns the index of the arm that was rolled out.
+    pub fn rolled_out_arm(&self) -> Option<usize> {
+        self.end.as_ref()?.rolled_out_arm
     }
 
     /// Returns what a shard must know to count the experiment.
@@ -297,6 +310,9 @@ pub enum ExperimentChange {
     Record { id: ExperimentId, counts: ExperimentCounts, point: HistoryPoint, is_final: bool },
     /// Stops the arms that the guardrail found to be harmful in `counts`, and records those counts.
     StopArms { id: ExperimentId, arms: Vec<usize>, counts: ExperimentCounts, point: HistoryPoint, now_ms: i64 },
+    /// Gives the scenario and the version of the arm with this index to all users, and ends the experiment. Repeating
+    /// it changes nothing.
+    RollOut { id: ExperimentId, arm: usize, now_ms: i64 },
 }
 
 /// The record that a user was shown a list of an experiment. It is stored in the user's shard.

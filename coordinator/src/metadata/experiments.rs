@@ -29,6 +29,7 @@ impl CollectionEditor<'_> {
                 self.end_experiment(experiment.id, now_ms, "it was ended on request".to_owned());
                 CHANGED
             }
+            ExperimentChange::RollOut { id, arm, now_ms } => self.roll_out_arm(id, arm, now_ms),
             ExperimentChange::Remove { name } => {
                 if self.experiment(&name)?.is_running() {
                     return Err(conflict(format!("experiment {name} is running; end it first")));
@@ -84,6 +85,46 @@ impl CollectionEditor<'_> {
         collection.last_experiment_id = id;
         collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();
+        CHANGED
+    }
+
+    /// Gives all users what an arm got. If a step fails, the editor discards the earlier ones.
+    fn roll_out_arm(&mut self, id: ExperimentId, arm: usize, now_ms: i64) -> ApplyResult {
+        let collection = self.collection.clone();
+        let experiment =
+            collection.experiment_by_id(id).ok_or_else(|| not_found("the experiment was removed".to_owned()))?;
+        let definition = &experiment.definition;
+        let name = &definition.name;
+        let chosen = definition.arms.get(arm).ok_or_else(|| not_found(format!("experiment {name} has no such arm")))?;
+        match experiment.rolled_out_arm() {
+            Some(earlier) if earlier == arm => return UNCHANGED,
+            Some(_) => return Err(conflict(format!("another arm of experiment {name} was rolled out already"))),
+            None => {}
+        }
+
+        // The version goes live before the end, after which it may no longer count as loaded.
+        if let Some(version) = experiment.arms[arm].version {
+            self.check_version_is_loaded(version)?;
+            self.activate_manually(version)?;
+        }
+        if experiment.is_running() {
+            self.end_experiment(id, now_ms, format!("arm {} was rolled out", chosen.name));
+        }
+        // The scenario changes after the end, so that the results do not warn of an edit.
+        if let Some(source) = definition.own_scenario(arm) {
+            let Some(target) = definition.scenario.clone() else {
+                return Err(conflict(format!(
+                    "experiment {name} is not limited to a scenario that {source} could replace; end it, and add the \
+                     rules of {source} to the scenarios that should have them"
+                )));
+            };
+            self.check_scenario_exists(Some(source))?;
+            let rules = collection.scenarios[source].rules.clone();
+            self.change_scenarios([(target, Some(rules))].into())?;
+        }
+        if let Some(end) = self.experiment_mut(id).and_then(|experiment| experiment.end.as_mut()) {
+            end.rolled_out_arm = Some(arm);
+        }
         CHANGED
     }
 
@@ -236,7 +277,7 @@ impl CollectionEditor<'_> {
 
     fn end_experiment(&mut self, id: ExperimentId, ended_ms: i64, reason: String) {
         if let Some(experiment) = self.experiment_mut(id) {
-            experiment.end = Some(ExperimentEnd { ended_ms, reason });
+            experiment.end = Some(ExperimentEnd { ended_ms, reason, rolled_out_arm: None });
         }
         self.advance_activation_epoch();
     }

@@ -40,7 +40,9 @@ impl CoordinatorCommand {
             | Self::SetSchema(_)
             | Self::EditScenarios { .. }
             | Self::ChangeScenarios(_) => true,
-            Self::ChangeExperiment(change) => matches!(change, ExperimentChange::Start { .. }),
+            Self::ChangeExperiment(change) => {
+                matches!(change, ExperimentChange::Start { .. } | ExperimentChange::RollOut { .. })
+            }
             Self::ChangeModelUploads { change, .. } => *change != ModelUploadChange::RemoveExpired,
             Self::RestoreServingRecord(record) => matches!(record, ServingRecord::Experiment(_)),
             // A full collection must be able to replace a leaked key, and to import take-downs or undo an import. Both

@@ -1,4 +1,4 @@
-//! `docent experiments start|list|show|end|remove`.
+//! `docent experiments start|list|show|end|roll-out|remove`.
 
 use crate::error::Result;
 use crate::global_flags::{GlobalFlags, print_confirmation};
@@ -23,6 +23,14 @@ pub enum ExperimentsCommand {
     End {
         /// The experiment's name
         name: String,
+    },
+    /// Give all users the winner's scenario and model version, and end the experiment
+    RollOut {
+        /// The experiment's name
+        name: String,
+        /// Roll out this arm, whatever the verdict is
+        #[arg(long)]
+        arm: Option<String>,
     },
     /// Delete an ended experiment with its results
     Remove {
@@ -122,6 +130,9 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
         ExperimentsCommand::Show { name } => {
             cluster.call_idempotent(GrpcClient::get_experiment, v1::GetExperimentRequest { name }).await?
         }
+        ExperimentsCommand::RollOut { name, arm } => {
+            cluster.call_idempotent(GrpcClient::roll_out_experiment, v1::RollOutExperimentRequest { name, arm }).await?
+        }
         ExperimentsCommand::End { name } => {
             cluster.call_idempotent(GrpcClient::end_experiment, v1::EndExperimentRequest { name }).await?
         }
@@ -186,6 +197,9 @@ fn print_experiment(experiment: &v1::Experiment) {
     }
     if let Some(verdict) = &experiment.verdict {
         output::print_line(&verdict.message);
+    }
+    if let Some(arm) = &experiment.rolled_out_arm {
+        output::print_line(format!("Arm {arm} was given to all users."));
     }
     experiment.warnings.iter().for_each(output::print_note);
 }

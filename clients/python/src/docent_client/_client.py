@@ -193,6 +193,7 @@ class Client:
     get_experiment = _blocking(Operations.get_experiment)
     list_experiments = _blocking(Operations.list_experiments)
     end_experiment = _blocking(Operations.end_experiment)
+    roll_out_experiment = _blocking(Operations.roll_out_experiment)
     delete_experiment = _blocking(Operations.delete_experiment)
 
     create_collection = _blocking(Operations.create_collection)

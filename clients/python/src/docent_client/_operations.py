@@ -815,6 +815,12 @@ class Operations(ABC):
             experiment = await self.get_experiment(name)
         return experiment
 
+    async def roll_out_experiment(self, name: str, arm: str | None = None) -> Experiment:
+        """Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment."""
+        await self._send_tracked_events_first()
+        query = "" if arm is None else f"?arm={quote_id(arm)}"
+        return Experiment(await self._call("POST", f"/v1/experiments/{quote_id(name)}/roll-out{query}"))
+
     async def delete_experiment(self, name: str) -> None:
         """Deletes an ended experiment with its results."""
         await self._call("DELETE", f"/v1/experiments/{quote_id(name)}")

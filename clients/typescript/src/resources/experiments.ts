@@ -26,6 +26,11 @@ export class ExperimentsResource extends Resource {
     return this.routes.json("post", "/v1/experiments/{name}/end", { path: { name } }, options);
   }
 
+  /** Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment. */
+  rollOut(name: string, query: { arm?: string } = {}, options?: CallOptions): Promise<api.Experiment> {
+    return this.routes.json("post", "/v1/experiments/{name}/roll-out", { path: { name }, query }, options);
+  }
+
   /** Removes an experiment that has ended, with its results. */
   delete(name: string, options?: CallOptions): Promise<api.Empty> {
     return awaitDeletion(this.routes.json("delete", "/v1/experiments/{name}", { path: { name } }, options), {});

@@ -1092,6 +1092,22 @@ operations! {
                 .returns::<Experiment>("The experiment has ended")
                 .error(NotFound, NO_SUCH_EXPERIMENT),
         }
+        /// Gives all users what one arm got. Replacing a scenario also needs the permission to change scenarios.
+        RollOutExperiment {
+            name: "roll_out_experiment",
+            permission: write(&[Train]).audit_admin(),
+            rpcs: ["RollOutExperiment"],
+            RollOutExperiment: post("/v1/experiments/{name}/roll-out", "roll_out_experiment")
+                .summary("Roll out an experiment's winner")
+                .description(
+                    "In one step, the arm's scenario is copied over the experiment's, its version goes live, and the \
+                     experiment ends. Repeating the request changes nothing."
+                )
+                .query::<String>("arm", "Name of the arm, whatever the verdict is. Default: the winner")
+                .returns::<Experiment>("The arm is rolled out")
+                .error(NotFound, "There is no such experiment, arm, scenario or version")
+                .error(Conflict, "There is no winner, another arm was rolled out, or this one cannot be"),
+        }
         /// Deletes an ended experiment with its results.
         RemoveExperiment {
             name: "remove_experiment",

@@ -94,20 +94,65 @@ impl<'a> ExperimentHandlers<'a> {
             check_name(&name)?;
             let end = ExperimentChange::End { name: name.clone(), now_ms: self.gateway.clock().now_ms() };
             self.change_experiment(end).await?;
-            let experiment = self.find_experiment(&name)?;
-            if experiment.is_running() {
-                return Err(not_seen_yet_error(&name, "ended"));
-            }
-            if !experiment.is_final {
-                let counts = match self.count_experiment(&experiment, REPORT_TIMEOUT).await {
-                    Ok(counts) => counts,
-                    Err(error) => return Ok(self.report_without_shards(&experiment, &error)),
-                };
-                self.record_counts(&experiment, counts).await?;
-            }
-            Ok(self.report(&*self.find_experiment(&name)?).await)
+            self.report_ended(&name).await
         };
         self.gateway.admit(Operation::EndExperiment, work)
+    }
+
+    /// Gives all users the scenario and the version of an arm, by default the winner, and ends the experiment.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown experiment or arm; `Conflict` if there is no winner or the arm cannot be rolled out;
+    /// `PermissionDenied` if it replaces a scenario, and the caller may not change scenarios.
+    pub fn roll_out_experiment(self, name: String, arm_name: Option<String>) -> BoxFuture<'a, Result<Experiment>> {
+        let work = async move {
+            let experiment = self.find_experiment(&name)?;
+            let arm = match (arm_name, experiment.rolled_out_arm()) {
+                (Some(arm_name), _) => find_arm(&experiment, &arm_name)?,
+                (None, Some(arm)) => arm,
+                (None, None) => self.find_winner(&experiment).await?,
+            };
+            if experiment.definition.own_scenario(arm).is_some() {
+                self.gateway.principal().authorize(Operation::ChangeScenarios)?;
+            }
+            let now_ms = self.gateway.clock().now_ms();
+            self.change_experiment(ExperimentChange::RollOut { id: experiment.id, arm, now_ms }).await?;
+            self.report_ended(&name).await
+        };
+        self.gateway.admit(Operation::RollOutExperiment, work)
+    }
+
+    /// Returns the index of the winning arm. Unlike a report, it fails if a shard cannot count.
+    async fn find_winner(self, experiment: &ExperimentState) -> Result<usize> {
+        let counts = if experiment.is_final {
+            experiment.counts.clone()
+        } else {
+            Some(self.count_experiment(experiment, REPORT_TIMEOUT).await?)
+        };
+        match self.report_with(experiment, counts.as_ref()).verdict.winner {
+            Some(winner) => find_arm(experiment, &winner),
+            None => {
+                let name = &experiment.definition.name;
+                let message = format!("experiment {name} has no winner; name an arm to roll it out anyway");
+                Err(Error::new(ErrorKind::Conflict, message))
+            }
+        }
+    }
+
+    /// Reports an experiment that was just ended, and records its final counts if all shards can count.
+    async fn report_ended(self, name: &str) -> Result<Experiment> {
+        let experiment = self.find_experiment(name)?;
+        if experiment.is_running() {
+            return Err(not_seen_yet_error(name, "ended"));
+        }
+        if !experiment.is_final {
+            let counts = match self.count_experiment(&experiment, REPORT_TIMEOUT).await {
+                Ok(counts) => counts,
+                Err(error) => return Ok(self.report_without_shards(&experiment, &error)),
+            };
+            self.record_counts(&experiment, counts).await?;
+        }
+        Ok(self.report(&*self.find_experiment(name)?).await)
     }
 
     /// Deletes an ended experiment with its results.
@@ -280,6 +325,15 @@ impl<'a> ExperimentHandlers<'a> {
         let is_final = !experiment.is_running();
         self.change_experiment(ExperimentChange::Record { id: experiment.id, counts, point, is_final }).await
     }
+}
+
+fn find_arm(experiment: &ExperimentState, arm_name: &str) -> Result<usize> {
+    let definition = &experiment.definition;
+    let names: Vec<&str> = definition.arms.iter().map(|arm| arm.name.as_str()).collect();
+    names.iter().position(|name| *name == arm_name).ok_or_else(|| {
+        let message = format!("experiment {} has no such arm; its arms are {}", definition.name, names.join(", "));
+        Error::new(ErrorKind::NotFound, message).with_field_prefix("arm")
+    })
 }
 
 fn needs_monitor(collection: &CollectionState) -> bool {

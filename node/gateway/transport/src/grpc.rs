@@ -461,6 +461,11 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.experiments().end_experiment(request.name).await, experiments::encode_experiment)
     }
 
+    async fn roll_out_experiment(&self, request: v1::RollOutExperimentRequest) -> GrpcResult<v1::Experiment> {
+        let result = self.gateway.experiments().roll_out_experiment(request.name, request.arm).await;
+        to_grpc_response(result, experiments::encode_experiment)
+    }
+
     async fn remove_experiment(
         &self,
         request: v1::RemoveExperimentRequest,

@@ -254,6 +254,7 @@ fn handler(route: Route) -> RouteHandler {
         Route::GetExperiments => boxed(experiments::list),
         Route::GetExperiment => boxed(experiments::get),
         Route::EndExperiment => boxed(experiments::end),
+        Route::RollOutExperiment => boxed(experiments::roll_out),
         Route::DeleteExperiment => boxed(experiments::remove),
         Route::GetRecommendationHistory => boxed(experiments::history),
 

@@ -48,6 +48,7 @@ pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {
         started_ms: experiment.started_ms,
         ended_ms: experiment.ended_ms,
         end_reason: experiment.end_reason,
+        rolled_out_arm: experiment.rolled_out_arm,
         counted_at_ms: experiment.counted_at_ms,
         is_final: experiment.is_final,
         verdict: Some(v1::ExperimentConclusion {

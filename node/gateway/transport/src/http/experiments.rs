@@ -30,6 +30,22 @@ pub(super) async fn end(State(app): State<HttpState>, name: PathSegment, _: Empt
     Ok(axum::Json(app.gateway.experiments().end_experiment(decode_segment(name)?).await?))
 }
 
+/// The query parameters of a roll-out.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RollOutParams {
+    arm: Option<String>,
+}
+
+pub(super) async fn roll_out(
+    State(app): State<HttpState>,
+    name: PathSegment,
+    StrictQuery(RollOutParams { arm }): StrictQuery<RollOutParams>,
+    _: EmptyBody,
+) -> JsonResult<Experiment> {
+    Ok(axum::Json(app.gateway.experiments().roll_out_experiment(decode_segment(name)?, arm).await?))
+}
+
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
     app.gateway.experiments().remove_experiment(decode_segment(name)?).await?;
     Ok(axum::Json(Empty {}))

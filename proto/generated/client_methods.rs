@@ -207,6 +207,10 @@ pub fn import_model(&mut self, request: impl IntoRequest<crate::v1::ImportModelR
 pub fn start_experiment(&mut self, request: impl IntoRequest<crate::v1::StartExperimentRequest>) -> GrpcCall<crate::v1::Experiment> {
     self.unary("/docent.v1.Docent/StartExperiment", request.into_request())
 }
+#[doc = " Estimates from recent traffic how long an experiment would need, and suggests what it should count.\n"]
+pub fn plan_experiment(&mut self, request: impl IntoRequest<crate::v1::StartExperimentRequest>) -> GrpcCall<crate::v1::ExperimentPlan> {
+    self.unary("/docent.v1.Docent/PlanExperiment", request.into_request())
+}
 #[doc = " Returns the experiments with their results but without their history, newest first.\n"]
 pub fn list_experiments(&mut self, request: impl IntoRequest<crate::v1::ListExperimentsRequest>) -> GrpcCall<crate::v1::ListExperimentsResponse> {
     self.unary("/docent.v1.Docent/ListExperiments", request.into_request())

@@ -2005,6 +2005,31 @@ pub struct ArmRequest {
     #[prost(string, optional, tag = "5")]
     pub schedule: ::core::option::Option<::prost::alloc::string::String>,
 }
+/// The fields are those of the type `ExperimentPlan` in the OpenAPI document.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExperimentPlan {
+    /// Empty if there are too few events.
+    #[prost(message, repeated, tag = "1")]
+    pub durations: ::prost::alloc::vec::Vec<ExperimentDuration>,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub suggested_metric: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub suggested_trust_browsers: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The days after which four experiments in five have found a difference of this fraction of the control's mean.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ExperimentDuration {
+    #[prost(double, tag = "1")]
+    pub lift: f64,
+    #[prost(uint32, tag = "2")]
+    pub days: u32,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListExperimentsRequest {}
 #[derive(serde::Serialize)]

@@ -53,6 +53,7 @@ async fn start_model_upload(&self, request: crate::v1::StartModelUploadRequest) 
 async fn put_model_chunk(&self, request: crate::v1::PutModelChunkRequest) -> GrpcResult<crate::v1::PutModelChunkResponse>;
 async fn import_model(&self, request: crate::v1::ImportModelRequest) -> GrpcResult<crate::v1::Job>;
 async fn start_experiment(&self, request: crate::v1::StartExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
+async fn plan_experiment(&self, request: crate::v1::StartExperimentRequest) -> GrpcResult<crate::v1::ExperimentPlan>;
 async fn list_experiments(&self, request: crate::v1::ListExperimentsRequest) -> GrpcResult<crate::v1::ListExperimentsResponse>;
 async fn get_experiment(&self, request: crate::v1::GetExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
 async fn end_experiment(&self, request: crate::v1::EndExperimentRequest) -> GrpcResult<crate::v1::Experiment>;
@@ -169,6 +170,7 @@ Some(match path {
 "/docent.v1.Docent/PutModelChunk" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_model_chunk(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_model(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_experiment(decode_request(bytes)?)))),
+"/docent.v1.Docent/PlanExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.plan_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListExperiments" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_experiments(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_experiment(decode_request(bytes)?)))),
 "/docent.v1.Docent/EndExperiment" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.end_experiment(decode_request(bytes)?)))),

@@ -57,6 +57,11 @@ fn neither_claimed_purchases_nor_one_huge_order_change_a_verdict() {
     let warnings = experiment["warnings"].to_string();
     assert!(warnings.contains("trust_browsers") && warnings.contains("arm control are capped"), "{warnings}");
 
+    let request = json!({ "name": "next", "arms": [{ "name": "a" }, { "name": "b" }] });
+    let plan = must(admin.post("/v1/experiments:plan", &request));
+    assert_eq!(plan["suggested_metric"], "total_revenue");
+    assert_eq!(plan["suggested_trust_browsers"], false);
+
     start_experiment(admin, "trusting", true);
     assert_eq!(send_events(&page, json!([purchase(&probe(&page, "w"), 9)])).0, 200);
     wait_for_totals(admin, "trusting", [1, 1, 1, 9]);

@@ -194,6 +194,7 @@ const MATRIX: &str = "
     GET /v1/experiments/{name}                     | train operate personal-data
     POST /v1/experiments/{name}/end                | train
     POST /v1/experiments/{name}/roll-out           | train
+    POST /v1/experiments:plan                      | train
     DELETE /v1/experiments/{name}                  | train
     GET /v1/users/{id}/recommendations/history     | personal-data
     StartExperiment                                | train
@@ -201,6 +202,7 @@ const MATRIX: &str = "
     GetExperiment                                  | train operate personal-data
     EndExperiment                                  | train
     RollOutExperiment                              | train
+    PlanExperiment                                 | train
     RemoveExperiment                               | train
     GetRecommendationHistory                       | personal-data
 

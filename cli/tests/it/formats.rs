@@ -290,6 +290,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
+        layout::<experiment::traffic::TrafficSample>(),
         layout::<docent_types::history_items::HistoryItems>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),

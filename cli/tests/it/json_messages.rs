@@ -21,6 +21,8 @@ fn a_message_that_is_printed_as_json_has_the_fields_of_its_openapi_schema() {
         ListExperimentsResponse,
         Experiment,
         ExperimentConclusion,
+        ExperimentPlan,
+        ExperimentDuration,
         SampleRatio,
         ExperimentArm,
         ArmMetric,

@@ -16,6 +16,7 @@ const IDEMPOTENT_POSTS = new Set<string>([
   "/v1/collections",
   "/v1/collections/{name}:undrop",
   "/v1/experiments/{name}/roll-out",
+  "/v1/experiments:plan",
   "/v1/explain",
   "/v1/imports:preview",
   "/v1/imports:undo",

@@ -1,5 +1,6 @@
 //! Experiments: their definitions, their results and their verdicts.
 
+use crate::experiment_plans::{describe_durations, estimate_durations};
 use crate::{external_schemas, list};
 use docent_types::experiment::results::{
     self, ArmResult, DifferenceEstimate, ExperimentCounts, ExperimentResults, ExperimentVerdict,
@@ -344,7 +345,7 @@ impl Experiment {
             rolled_out_arm: state.rolled_out_arm().map(|index| arms[index].name.clone()),
             counted_at_ms: counts.map(|counts| counts.counted_at_ms),
             is_final: state.is_final,
-            verdict: ExperimentConclusion::new(state, &results.verdict, &arms),
+            verdict: ExperimentConclusion::new(state, counts, &results.verdict, &arms),
             sample_ratio: SampleRatio {
                 is_mismatch: results.sample_ratio.is_mismatch(),
                 p_value: results.sample_ratio.p_value,
@@ -408,8 +409,22 @@ fn omission_warnings(
     warnings
 }
 
+/// Returns a sentence, after a space, that says how long an undecided experiment needs at its own pace.
+fn advice_to_wait(state: &ExperimentState, counts: Option<&ExperimentCounts>) -> String {
+    let durations = estimate_durations(|lift| counts?.required_days(&state.definition, state.started_ms, lift));
+    if durations.is_empty() {
+        return " More users may show one.".to_owned();
+    }
+    format!(" Counted from the start, a difference shows after about {}.", describe_durations(&durations))
+}
+
 impl ExperimentConclusion {
-    fn new(state: &ExperimentState, verdict: &ExperimentVerdict, arms: &[ExperimentArm]) -> ExperimentConclusion {
+    fn new(
+        state: &ExperimentState,
+        counts: Option<&ExperimentCounts>,
+        verdict: &ExperimentVerdict,
+        arms: &[ExperimentArm],
+    ) -> ExperimentConclusion {
         let metric = state.definition.metric;
         let metric_name = metric.label();
         let control = &arms[CONTROL_ARM];
@@ -424,7 +439,7 @@ impl ExperimentConclusion {
                 (ExperimentOutcome::Undecided, None, message.to_owned())
             }
             ExperimentVerdict::Undecided => {
-                let advice = if state.is_running() { " More users may show one." } else { "" };
+                let advice = if state.is_running() { advice_to_wait(state, counts) } else { String::new() };
                 let message = format!("There is no clear winner on {metric_name} per user.{advice}");
                 (ExperimentOutcome::Undecided, None, message)
             }

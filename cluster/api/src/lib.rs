@@ -21,6 +21,7 @@
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`model_uploads`] | importing item vectors and rankers |
+//! | [`experiment_plans`] | how long an experiment will need, and what it should count |
 //! | [`experiments`] | experiments and their results |
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
@@ -55,6 +56,7 @@ mod document;
 mod empty;
 pub mod errors;
 pub mod events;
+pub mod experiment_plans;
 pub mod experiments;
 mod external_schemas;
 mod field_combinations;

@@ -1,9 +1,11 @@
 //! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users (decision 0076).
 //!
 //! [`results`] has the counts and what follows from them, and [`outliers`] limits the influence of single users.
+//! [`traffic`] estimates how long an experiment will need.
 
 pub mod outliers;
 pub mod results;
+pub mod traffic;
 
 use crate::codec::FieldSince34;
 use crate::collection::CollectionState;
@@ -295,6 +297,14 @@ pub struct CountRequest {
     pub attribution: AttributionRules,
     /// If true, a count that was cached while the experiment ran is too old.
     pub has_ended: bool,
+}
+
+impl CountRequest {
+    /// Returns the request for a [`traffic::TrafficSample`], which has one arm and keeps the events of browsers apart.
+    pub fn for_sample(rules: AttributionRules) -> CountRequest {
+        let attribution = AttributionRules { trust_browsers: false, ..rules };
+        CountRequest { id: ExperimentId::default(), arm_count: 1, attribution, has_ended: false }
+    }
 }
 
 /// A change of the experiments in the cluster metadata. Times are by the proposer's clock.

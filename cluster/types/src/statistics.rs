@@ -23,6 +23,6 @@ mod sample_ratio;
 #[cfg(test)]
 mod simulation;
 
-pub use comparison::{Interval, MIN_USERS_PER_ARM, MeanComparison, Verdict};
+pub use comparison::{Interval, MIN_USERS_PER_ARM, MeanComparison, Verdict, required_effective_users};
 pub use metric_sums::MetricSums;
 pub use sample_ratio::{ArmSize, SampleRatioCheck};

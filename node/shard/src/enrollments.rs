@@ -7,11 +7,12 @@
 use crate::attribution::{AttributableEvent, EventRole, user_totals};
 use crate::key::{self, RecordKind};
 use crate::orders::OrderReference;
-use crate::record::{EventRecord, check_stored_id, decode, encode};
+use crate::record::{EventRecord, UserRecord, check_stored_id, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_placement::ExperimentHasher;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
+use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, EnrollmentStatus, ExperimentId};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
@@ -19,6 +20,8 @@ use docent_types::{ItemId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
 const HOUR_MS: i64 = 3_600_000;
+/// A sample of traffic ends with the slot in which it has read this many users and events.
+const MAX_SAMPLED_RECORDS: usize = 200_000;
 /// Only users without any opt-out are enrolled and counted.
 const FULL_CONSENT: Consent = Consent { collect: true, recommend: true, train: true };
 
@@ -38,9 +41,31 @@ pub struct CountContext<'a> {
 struct EventsByTrust {
     trusted: Vec<AttributableEvent>,
     untrusted: Vec<AttributableEvent>,
+    /// The number of stored events that were read to find these.
+    read_count: usize,
 }
 
 impl EventsByTrust {
+    /// Adds the user to a sample, as if they had been enrolled at the start of its period.
+    fn add_to_sample(mut self, rules: &AttributionRules, sample: &mut TrafficSample) {
+        let start_ms = sample.start_ms();
+        for event in self.trusted.iter_mut().chain(&mut self.untrusted) {
+            if event.recommendation_id.is_some() {
+                sample.first_click_ms = sample.first_click_ms.min(event.timestamp_ms);
+            }
+            if event.role == EventRole::Purchase && event.value.is_some_and(|price| price > 0.0) {
+                sample.first_revenue_ms = sample.first_revenue_ms.min(event.timestamp_ms);
+            }
+            if event.timestamp_ms < start_ms {
+                event.recommendation_id = None;
+            }
+        }
+        let trusted = [self.trusted.as_slice(), self.untrusted.as_slice()].concat();
+        let with_browsers = EventsByTrust { trusted, ..EventsByTrust::default() };
+        sample.with_browsers.add_user(0, with_browsers.into_totals(rules, start_ms));
+        sample.backend.add_user(0, self.into_totals(rules, start_ms));
+    }
+
     /// Returns the user's totals. An untrusted click is not counted, but it credits a trusted purchase: only the page
     /// sees the click, and a stranger gains nothing by it without paying.
     fn into_totals(self, rules: &AttributionRules, enrolled_ms: i64) -> PerMetric<f64> {
@@ -168,6 +193,7 @@ impl UserShard {
         context: CountContext<'_>,
     ) -> Result<ExperimentCounts> {
         let request = context.request;
+        let hasher = ExperimentHasher::new(&self.hasher, request.id);
         let mut counts = ExperimentCounts::new(context.counted_at_ms, vec![ArmCounts::default(); request.arm_count]);
         scan_enrollments(view, slots, |user_id, enrollments| {
             let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
@@ -178,7 +204,7 @@ impl UserShard {
                 None => EventsByTrust::default(),
                 // A visitor who is being merged is counted with the account.
                 Some(user) if user.consent != FULL_CONSENT || user.redirects_writes() => return Ok(()),
-                Some(_) => self.attributable_events(view, &user_id, context)?,
+                Some(_) => self.attributable_events(view, &user_id, context, Some(&hasher))?,
             };
             counts.untrusted_event_count += events.untrusted.len() as u64;
             counts.add_user(enrollment.arm, events.into_totals(&request.attribution, enrollment.enrolled_ms));
@@ -187,19 +213,57 @@ impl UserShard {
         Ok(counts)
     }
 
-    /// Reads a user's purchases and refunds, and their positive events on the experiment's lists.
+    /// Counts the recent events of the users of the first of `slots`, as if all lists had been part of an experiment.
+    /// The context's request comes from [`CountRequest::for_sample`].
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn sample_traffic(
+        &self,
+        view: &dyn StateView,
+        slots: SlotRange,
+        context: CountContext<'_>,
+    ) -> Result<TrafficSample> {
+        let mut sample = TrafficSample::new(context.counted_at_ms);
+        let mut read_count = 0;
+        for slot in slots.first..slots.end {
+            let prefix = key::prefix(Slot(slot), RecordKind::User);
+            view.scan_prefix(&prefix, &mut |key, value| {
+                read_count += 1;
+                let user: UserRecord = decode("user", value)?;
+                if user.consent == FULL_CONSENT && !user.redirects_writes() {
+                    let (user_id, _) = key::split_id(&key[prefix.len()..])?;
+                    let user_id = check_stored_id(UserId::new(user_id))?;
+                    let events = self.attributable_events(view, &user_id, context, None)?;
+                    read_count += events.read_count;
+                    events.add_to_sample(&context.request.attribution, &mut sample);
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            sample.slot_count += 1;
+            if read_count >= MAX_SAMPLED_RECORDS {
+                break;
+            }
+        }
+        Ok(sample)
+    }
+
+    /// Reads a user's purchases and refunds, and their positive events on the lists that `hasher` has marked, or
+    /// without one on all lists.
     fn attributable_events(
         &self,
         view: &dyn StateView,
         user_id: &UserId,
         CountContext { request, schema, product_id, .. }: CountContext<'_>,
+        hasher: Option<&ExperimentHasher>,
     ) -> Result<EventsByTrust> {
-        let hasher = ExperimentHasher::new(&self.hasher, request.id);
         let AttributionRules { purchase_types, refund_types, .. } = &request.attribution;
         let mut events = EventsByTrust::default();
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
+            events.read_count += 1;
             let event: EventRecord<'_> = decode("event", value)?;
-            let recommendation_id = event.recommendation_id.filter(|id| hasher.has_mark(id));
+            let recommendation_id =
+                event.recommendation_id.filter(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
             let role = if purchase_types.iter().any(|name| name == event.event_type) {
                 EventRole::Purchase
             } else if refund_types.iter().any(|name| name == event.event_type) {

@@ -245,14 +245,16 @@ impl ShardService {
             ShardRequest::CountExperiment { shard, request } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 let collection = self.collections.get(shard.collection)?;
-                let counter = ExperimentCounter {
-                    schema: collection.state().schema.clone(),
-                    product_directories: &collection.product_directories,
-                    clock: self.clock.clone(),
-                    threads: self.threads,
-                };
+                let counter = ExperimentCounter::new(&collection, self.clock.clone(), self.threads);
                 let counts = counter.count(&replica, users, request, deadline).await?;
                 Ok(ShardResponse::ExperimentCounts(counts))
+            }
+            ShardRequest::SampleTraffic { shard, request } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let collection = self.collections.get(shard.collection)?;
+                let counter = ExperimentCounter::new(&collection, self.clock.clone(), self.threads);
+                let sample = counter.sample_traffic(&replica, users, request, deadline).await?;
+                Ok(ShardResponse::TrafficSample(Box::new(sample)))
             }
 
             // Listings.

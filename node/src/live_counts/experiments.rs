@@ -3,6 +3,7 @@
 
 use crate::internal_error;
 use crate::replicas::backup::ensure_not_restoring;
+use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::service_state::ServiceState;
@@ -12,6 +13,7 @@ use docent_shard::enrollments::{CountContext, scan_enrollments};
 use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::results::ExperimentCounts;
+use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, ExperimentId};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
@@ -57,13 +59,37 @@ struct CachedExperimentCounts {
 
 /// Counts experiments on the shards that this node leads.
 pub(crate) struct ExperimentCounter<'a> {
-    pub(crate) schema: Arc<Schema>,
-    pub(crate) product_directories: &'a ProductDirectories,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) threads: BlockingExecutor,
+    schema: Arc<Schema>,
+    product_directories: &'a ProductDirectories,
+    clock: Arc<dyn Clock>,
+    threads: BlockingExecutor,
 }
 
-impl ExperimentCounter<'_> {
+impl<'a> ExperimentCounter<'a> {
+    pub(crate) fn new(collection: &'a LocalCollection, clock: Arc<dyn Clock>, threads: BlockingExecutor) -> Self {
+        let schema = collection.state().schema.clone();
+        ExperimentCounter { schema, product_directories: &collection.product_directories, clock, threads }
+    }
+
+    /// Returns a sample of a shard's recent traffic. Its size is limited, so it needs neither a budget nor a cache.
+    pub(crate) async fn sample_traffic(
+        self,
+        replica: &LocalReplica,
+        users: Arc<UserReplicaState>,
+        request: CountRequest,
+        deadline: Deadline,
+    ) -> Result<TrafficSample> {
+        let ExperimentCounter { schema, product_directories, clock, threads } = self;
+        let product_id = product_lookup(&schema, product_directories, deadline).await?;
+        let counted_at_ms = clock.now_ms();
+        let slots = replica.slots;
+        read_blocking_at_leader(replica, threads, deadline, move |view| {
+            let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
+            users.machine.sample_traffic(view, slots, context)
+        })
+        .await
+    }
+
     /// Returns a shard's counts: current ones if the budget allows, and otherwise the latest. If the caller times out,
     /// the count still finishes and is cached for the next call.
     pub(crate) async fn count(
@@ -93,17 +119,10 @@ impl ExperimentCounter<'_> {
             }
         }
 
-        let directory = match &schema.product_attribute {
-            Some(attribute) => Some(product_directories.wait_for(attribute, deadline).await?),
-            None => None,
-        };
+        let product_id = product_lookup(&schema, product_directories, deadline).await?;
         let slots = replica.slots;
         let count_and_cache = move || {
             let started_at = clock.monotonic();
-            let product_id = |item_id: ItemId| match &directory {
-                Some(directory) => directory.product_id(&item_id),
-                None => item_id,
-            };
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
             let counts = users.machine.count_experiment(&*view, slots, context)?;
 
@@ -120,6 +139,17 @@ impl ExperimentCounter<'_> {
         };
         threads.run_blocking(count_and_cache).await.map_err(internal_error)?
     }
+}
+
+/// Returns a function that gives the product of a variant, and any other item unchanged.
+async fn product_lookup(
+    schema: &Schema,
+    directories: &ProductDirectories,
+    deadline: Deadline,
+) -> Result<Box<dyn Fn(ItemId) -> ItemId + Send>> {
+    let Some(attribute) = &schema.product_attribute else { return Ok(Box::new(|item_id: ItemId| item_id)) };
+    let directory = directories.wait_for(attribute, deadline).await?;
+    Ok(Box::new(move |item_id: ItemId| directory.product_id(&item_id)))
 }
 
 /// The task that removes the enrollments of experiments whose results are final, from the shards that this node leads.

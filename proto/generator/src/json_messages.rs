@@ -9,6 +9,8 @@ const MESSAGES: &[&str] = &[
     "ListExperimentsResponse",
     "Experiment",
     "ExperimentConclusion",
+    "ExperimentPlan",
+    "ExperimentDuration",
     "SampleRatio",
     "ExperimentArm",
     "ArmMetric",

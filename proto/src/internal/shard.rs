@@ -16,6 +16,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::experiment::results::ExperimentCounts;
+use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, EnrollmentStatus, ExperimentId};
 use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::ItemState;
@@ -224,6 +225,8 @@ pub enum ShardRequest {
         /// The last key of the previous page, or empty for the first page.
         after: Vec<u8>,
     },
+    /// Counts the recent events of some of the shard's users, to plan an experiment; leader only.
+    SampleTraffic { shard: ShardId, request: CountRequest },
 }
 
 impl ShardRequest {
@@ -549,6 +552,8 @@ pub enum ShardResponse {
     CopiedTrainingItems,
     /// Reply to `ReadTrainingItems`, with stored keys and values. It is empty after the last page.
     TrainingItems(Vec<(Vec<u8>, Vec<u8>)>),
+    /// Reply to `SampleTraffic`.
+    TrafficSample(Box<TrafficSample>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

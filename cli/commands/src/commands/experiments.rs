@@ -69,6 +69,9 @@ pub struct StartArgs {
     /// Also count the events of publishable keys and user tokens, which anybody can forge
     #[arg(long)]
     trust_browsers: bool,
+    /// Only say how long the experiment would need at the recent traffic
+    #[arg(long)]
+    dry_run: bool,
 }
 
 fn parse_arm(text: &str) -> std::result::Result<v1::ArmRequest, String> {
@@ -113,6 +116,7 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
                 purchase_types,
                 refund_types,
                 trust_browsers,
+                dry_run,
             } = *args;
             let request = v1::StartExperimentRequest {
                 name,
@@ -125,6 +129,16 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
                 refund_types,
                 trust_browsers,
             };
+            if dry_run {
+                return plan(flags, &cluster, request).await;
+            }
+            if !flags.is_json() {
+                // A plan needs every user shard, but a start does not. The start reports an invalid request itself.
+                match cluster.call_at_most_once(GrpcClient::plan_experiment, request.clone()).await {
+                    Ok(plan) => print_plan(&plan, &request),
+                    Err(_) => output::print_note("the duration could not be estimated; --dry-run says why"),
+                }
+            }
             cluster.call_idempotent(GrpcClient::start_experiment, request).await?
         }
         ExperimentsCommand::Show { name } => {
@@ -143,6 +157,24 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
         print_experiment(&experiment);
     }
     Ok(())
+}
+
+async fn plan(flags: &GlobalFlags, cluster: &ClusterClient, request: v1::StartExperimentRequest) -> Result<()> {
+    let plan = cluster.call_idempotent(GrpcClient::plan_experiment, request.clone()).await?;
+    if flags.is_json() {
+        output::print_json(&plan);
+    } else {
+        print_plan(&plan, &request);
+    }
+    Ok(())
+}
+
+fn print_plan(plan: &v1::ExperimentPlan, request: &v1::StartExperimentRequest) {
+    output::print_line(&plan.message);
+    plan.warnings.iter().for_each(output::print_note);
+    if request.metric.is_none() {
+        output::print_line(format!("The metric that suits this collection's events is {}.", plan.suggested_metric));
+    }
 }
 
 async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {

@@ -16,6 +16,11 @@ export class ExperimentsResource extends Resource {
     return this.routes.json("get", "/v1/experiments/{name}", { path: { name } }, options);
   }
 
+  /** Estimates from recent traffic how long an experiment would need, and suggests what it should count. */
+  plan(request: api.StartExperimentRequest, options?: CallOptions): Promise<api.ExperimentPlan> {
+    return this.routes.json("post", "/v1/experiments:plan", { body: request }, options);
+  }
+
   /** Starts an experiment. Its first arm is the control. Throws `conflict` if it overlaps with a running one. */
   start(request: api.StartExperimentRequest, options?: CallOptions): Promise<api.Experiment> {
     return this.routes.json("post", "/v1/experiments", { body: request }, options);

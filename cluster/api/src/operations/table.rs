@@ -18,6 +18,7 @@ use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
 use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
+use crate::experiment_plans::ExperimentPlan;
 use crate::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use crate::external_schemas::TrainSettings;
 use crate::imports::{ListImportsResponse, UndoImportProgress, UndoImportRequest};
@@ -1061,6 +1062,17 @@ operations! {
                 .returns::<Experiment>("The experiment is running")
                 .error(NotFound, "There is no such scenario, version or schedule")
                 .error(Conflict, "The name is taken, a running experiment overlaps, or a version is not loaded"),
+        }
+        /// Estimates how long an experiment would need, and suggests what it should count.
+        PlanExperiment {
+            name: "plan_experiment",
+            permission: read(&[Train]),
+            rpcs: ["PlanExperiment"],
+            PlanExperiment: post("/v1/experiments:plan", "plan_experiment")
+                .summary("Plan an experiment")
+                .description("It reads a sample of the users' events. It does not check that the experiment can start.")
+                .body::<StartExperimentRequest>()
+                .returns::<ExperimentPlan>("The forecast"),
         }
         /// Lists the experiments with their results.
         ListExperiments {

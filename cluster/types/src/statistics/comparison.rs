@@ -10,6 +10,10 @@ const ALPHA: f64 = 0.05;
 pub const MIN_USERS_PER_ARM: u64 = 10;
 /// Two arms count as balanced while the larger has at most this many times the users of the smaller.
 const MAX_BALANCED_SIZE_RATIO: f64 = 1.4;
+/// The standard normal quantile of 0.8, the probability with which a planned experiment finds its effect.
+const POWER_QUANTILE: f64 = 0.8416;
+/// The size at which a plan takes the critical value, which hardly depends on it.
+const TYPICAL_USER_COUNT: f64 = 10_000.0;
 
 /// A confidence interval. Both ends are finite.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -109,6 +113,21 @@ impl MeanComparison {
             _ => Verdict::Undecided,
         }
     }
+}
+
+/// Returns the [`MetricSums::effective_user_count`] of all arms together at which the smallest treatment arm shows a
+/// relative `lift` in four experiments of five. `weights` are positive and begin with the control's. Returns `None`
+/// without a treatment arm.
+///
+/// The mean square stands in for the variance. It is an upper bound, which is close where most users buy nothing, and
+/// which holds however many visitors have left no event.
+pub fn required_effective_users(weights: &[f64], lift: f64) -> Option<f64> {
+    let (control, treatments) = weights.split_first()?;
+    let smallest = treatments.iter().copied().reduce(f64::min)?;
+    let total: f64 = weights.iter().sum();
+    let alpha = ALPHA / treatments.len() as f64;
+    let critical_value = confidence_sequence::critical_value(TYPICAL_USER_COUNT, TYPICAL_USER_COUNT, alpha)?;
+    Some((total / control + total / smallest) * ((critical_value + POWER_QUANTILE) / lift).powi(2))
 }
 
 /// The estimated variances of the means of two arms, each of which has at least two users.
@@ -231,6 +250,17 @@ mod tests {
             assert_eq!(interval.contains(0.0), comparison.verdict() == Verdict::Undecided, "{treatment_buyers}");
         }
         assert_eq!(MeanComparison::new(&buyers(3, 1_000), &buyers(90, 1_000), 1).relative_lift_interval, None);
+    }
+
+    #[test]
+    fn a_lift_shows_with_the_planned_number_of_users_but_not_with_half_of_them() {
+        let planned_buyers = required_effective_users(&[1.0, 1.0], 0.1).unwrap() as u32 / 2;
+        let verdict = |count: u32| {
+            MeanComparison::new(&buyers(count, 20 * count), &buyers(count * 11 / 10, 20 * count), 1).verdict()
+        };
+        assert_eq!(verdict(planned_buyers), Verdict::Higher);
+        assert_eq!(verdict(planned_buyers / 2), Verdict::Undecided);
+        assert!(required_effective_users(&[9.0, 1.0], 0.1) > required_effective_users(&[1.0, 1.0], 0.1));
     }
 
     #[test]

@@ -61,6 +61,12 @@ impl MetricSums {
         self.sum as f64 / UNITS_PER_ONE / self.user_count.max(1) as f64
     }
 
+    /// Returns the number of users with equal values whose sum would be as precise as this one (Kish, "Survey
+    /// Sampling", 1965). Users who did nothing do not change it.
+    pub fn effective_user_count(&self) -> f64 {
+        (self.sum as f64).powi(2) / self.sum_of_squares.max(1) as f64
+    }
+
     /// Returns the unbiased sample variance of the users' values, or 0 if there are fewer than two users.
     pub(super) fn variance(&self) -> f64 {
         if self.user_count < 2 {

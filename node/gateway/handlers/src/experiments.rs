@@ -3,6 +3,7 @@
 //! A report asks every user shard for its counts, and needs no coordinator. If a shard is missing, it shows the counts
 //! that were recorded last and says so, because a partial sum would be misleading.
 
+use docent_api::experiment_plans::ExperimentPlan;
 use docent_api::experiments::{Experiment, ExperimentPhase, StartExperimentRequest};
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
@@ -14,7 +15,8 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shar
 use docent_runtime::Deadline;
 use docent_types::collection::CollectionState;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
-use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentState};
+use docent_types::experiment::traffic::TrafficSample;
+use docent_types::experiment::{CountRequest, ExperimentChange, ExperimentMetric, ExperimentState};
 use docent_types::schedule::check_name;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, Result};
 use futures::StreamExt;
@@ -29,6 +31,8 @@ use std::time::Duration;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the monitor waits for them. Nobody is waiting for it, and a large shard may need this long.
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a plan waits for the shards' samples.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time between two checks of the running experiments.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -59,6 +63,34 @@ impl<'a> ExperimentHandlers<'a> {
             Ok(self.report_with(&experiment, experiment.counts.as_ref()))
         };
         self.gateway.admit(Operation::StartExperiment, work)
+    }
+
+    /// Estimates how long an experiment would need, from a sample of every user shard.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field; `Unavailable` if a shard is missing.
+    pub fn plan_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<ExperimentPlan>> {
+        let work = async move {
+            let definition = request.into_definition(&self.gateway.current_schema())?;
+            let sample = self.sample_traffic(&CountRequest::for_sample(definition.attribution.clone())).await?;
+            Ok(ExperimentPlan::new(&definition, &sample))
+        };
+        self.gateway.admit(Operation::PlanExperiment, work)
+    }
+
+    async fn sample_traffic(self, request: &CountRequest) -> Result<TrafficSample> {
+        let deadline = Deadline::after(PLAN_TIMEOUT);
+        let sample_shard = |shard| async move {
+            let request = ShardRequest::SampleTraffic { shard, request: request.clone() };
+            match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+                ShardResponse::TrafficSample(sample) => Ok(*sample),
+                _ => Err(unexpected_shard_response(shard)),
+            }
+        };
+        let sample_all_shards = || async {
+            try_join_all(self.gateway.metadata_view()?.shards(Keyspace::Users).into_iter().map(sample_shard)).await
+        };
+        Ok(TrafficSample::from_shards(retry_after_splits(sample_all_shards).await?))
     }
 
     /// Lists all experiments with their results but without their history, newest first.

@@ -447,6 +447,11 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.experiments().start_experiment(request).await, experiments::encode_experiment)
     }
 
+    async fn plan_experiment(&self, request: v1::StartExperimentRequest) -> GrpcResult<v1::ExperimentPlan> {
+        let request = experiments::decode_start_request(request).map_err(to_status)?;
+        to_grpc_response(self.gateway.experiments().plan_experiment(request).await, experiments::encode_plan)
+    }
+
     async fn list_experiments(&self, _: v1::ListExperimentsRequest) -> GrpcResult<v1::ListExperimentsResponse> {
         to_grpc_response(self.gateway.experiments().list_experiments().await, |listed| v1::ListExperimentsResponse {
             experiments: listed.into_iter().map(experiments::encode_experiment).collect(),

@@ -251,6 +251,7 @@ fn handler(route: Route) -> RouteHandler {
         Route::PutModelChunk => boxed(model_uploads::put_chunk),
         Route::ImportModel => boxed(model_uploads::import),
         Route::PostExperiments => boxed(experiments::start),
+        Route::PlanExperiment => boxed(experiments::plan),
         Route::GetExperiments => boxed(experiments::list),
         Route::GetExperiment => boxed(experiments::get),
         Route::EndExperiment => boxed(experiments::end),

@@ -8,7 +8,7 @@ use docent_types::UserId;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::experiment::results::ArmCounts;
-use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, ExperimentId};
+use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, ExperimentId, ExperimentMetric};
 use docent_types::schema::Schema;
 use docent_types::statistics::{MeanComparison, Verdict};
 
@@ -139,4 +139,22 @@ fn total_revenue_has_the_purchases_since_the_enrollment_less_their_own_refunds()
     shopper.add("refund", 1, Some(2.0), START_MS + 3);
     let arms = count(&apply(&shopper.into_commands(NO_ROW)));
     assert_eq!(arms[NO_ROW].total_revenue.total(), 45.0);
+}
+
+#[test]
+fn a_sample_of_traffic_counts_what_an_experiment_does_until_the_events_are_old() {
+    let state = simulate(0, 200, 0.0);
+    let request = CountRequest::for_sample(rules());
+    let schema = Schema::default();
+    let sample_at = |counted_at_ms| {
+        let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &|id| id };
+        user_shard().sample_traffic(&state, ALL_SLOTS, context).unwrap().backend.arms[0]
+    };
+    let arms = count(&state);
+    let mut expected = arms[NO_ROW];
+    expected += arms[ROW];
+    for metric in ExperimentMetric::ALL {
+        assert_eq!(sample_at(START_MS + DAY_MS).get(metric).total(), expected.get(metric).total());
+        assert_eq!(sample_at(START_MS + 30 * DAY_MS).get(metric).total(), 0.0);
+    }
 }

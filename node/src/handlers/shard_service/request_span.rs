@@ -23,6 +23,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::GetReceipt { shard, .. } => record("get_receipt", &[*shard]),
         ShardRequest::ExportUser { shard, .. } => record("export_user", &[*shard]),
         ShardRequest::ListStoredRecommendations { shard, .. } => record("list_stored_recommendations", &[*shard]),
+        ShardRequest::SampleTraffic { shard, .. } => record("sample_traffic", &[*shard]),
         ShardRequest::CountExperiment { shard, .. } => record("count_experiment", &[*shard]),
         ShardRequest::CheckAudience { shard, .. } => record("check_audience", &[*shard]),
         ShardRequest::ScanAudience(scan) => record("scan_audience", &[scan.page.shard]),

@@ -1,5 +1,6 @@
 //! Converts experiments between their JSON types and the messages of `docent.v1`.
 
+use docent_api::experiment_plans::{ExperimentDuration, ExperimentPlan};
 use docent_api::experiments::{
     ArmComparison, ArmMetric, ArmRequest, ConfidenceInterval, DifferenceDirection, Experiment, ExperimentArm,
     ExperimentHistoryPoint, ExperimentOutcome, ExperimentPhase, MetricDifference, StartExperimentRequest,
@@ -23,6 +24,18 @@ pub(super) fn decode_start_request(request: v1::StartExperimentRequest) -> Resul
         refund_types: Some(request.refund_types).filter(|types| !types.is_empty()),
         trust_browsers: Some(request.trust_browsers),
     })
+}
+
+pub(super) fn encode_plan(plan: ExperimentPlan) -> v1::ExperimentPlan {
+    let durations =
+        plan.durations.into_iter().map(|ExperimentDuration { lift, days }| v1::ExperimentDuration { lift, days });
+    v1::ExperimentPlan {
+        durations: durations.collect(),
+        message: plan.message,
+        suggested_metric: plan.suggested_metric.name().to_owned(),
+        suggested_trust_browsers: plan.suggested_trust_browsers,
+        warnings: plan.warnings,
+    }
 }
 
 pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {

@@ -6,6 +6,7 @@ use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::Empty;
+use docent_api::experiment_plans::ExperimentPlan;
 use docent_api::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use docent_api::recommendation_store::RecommendationHistory;
 use docent_types::UserId;
@@ -16,6 +17,13 @@ pub(super) async fn start(
     StrictJson(request): StrictJson<StartExperimentRequest>,
 ) -> JsonResult<Experiment> {
     Ok(axum::Json(app.gateway.experiments().start_experiment(request).await?))
+}
+
+pub(super) async fn plan(
+    State(app): State<HttpState>,
+    StrictJson(request): StrictJson<StartExperimentRequest>,
+) -> JsonResult<ExperimentPlan> {
+    Ok(axum::Json(app.gateway.experiments().plan_experiment(request).await?))
 }
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListExperimentsResponse> {

@@ -295,28 +295,42 @@ describe("a new user on three nodes", () => {
     });
   });
 
-  step("starts an experiment, in which the playground takes no part", async () => {
+  step("ends an experiment, in which the playground has taken no part", async () => {
+    await client.experiments.start({ name: "everywhere", arms: [{ name: "a" }, { name: "b", scenario: "comedies" }] });
+    await tab.openView("Experiments");
+    await tab.openView("Playground");
+    await waitForSameListAsApi("List A", {});
+    await tab.openView("Experiments");
+    await link("everywhere").click();
+    await button("End").click();
+    await confirm("End experiment");
+    await button("Delete").waitFor();
+    const { arms } = await client.experiments.get("everywhere");
+    assert.equal(arms[0].users + arms[1].users, 0);
+  });
+
+  step("starts an experiment on one row", async () => {
+    await client.scenarios.put("front-page", { n: 3 });
     await tab.openView("Experiments");
     await button("New experiment").click();
     await dialog().getByLabel("Name", { exact: true }).fill("more-comedies");
     await dialog().getByRole("group", { name: "Arm 2" }).getByLabel("Scenario").selectOption("comedies");
+    await dialog().getByText("cannot be rolled out").waitFor();
+    await dialog().getByLabel("Who takes part").selectOption("front-page");
+    await dialog().getByText("too little data on clicks").waitFor();
     await tab.inspect("experiments-new");
     await confirm("Start experiment");
     await region("Verdict").getByRole("heading", { name: "No winner yet" }).waitFor();
     await tab.inspect("experiment-new");
-
-    // The next step counts the experiment's users, and this one is not among them.
-    await tab.openView("Playground");
-    await waitForSameListAsApi("List A", {});
   });
 
-  step("reads the verdict once users have clicked, and ends the experiment", async () => {
+  step("reads the verdict once users have clicked, and rolls out the winner", async () => {
     const USER_COUNT = 240;
     await tab.openView("Experiments");
     await link("more-comedies").click();
     for (let index = 0; index < USER_COUNT; index++) {
       const user_id = String(2 + index);
-      const { items, experiment, recommendation_id } = await client.recommend({ user_id, n: 3 });
+      const { items, experiment, recommendation_id } = await client.recommend({ user_id, scenario: "front-page" });
       const hasClicked = index % 10 < (experiment.arm === "control" ? 2 : 8);
       const click = { user_id, item_id: items[0].id, recommendation_id, type: "click" };
       const purchase = { ...click, type: "purchase", value: 5 + (index % 7) };
@@ -330,15 +344,22 @@ describe("a new user on three nodes", () => {
     const armName = page.getByRole("table", { name: "Clicks" }).getByText("treatment", { exact: true });
     assert.equal(await tab.countLinesOnPhone(armName), 1);
 
-    await button("End").click();
-    await confirm("End experiment");
+    await button("Roll out the winner").click();
+    await tab.inspect("experiment-roll-out");
+    await confirm("Roll out");
     await button("Delete").waitFor();
+    assert.equal((await client.scenarios.get("front-page")).filter, COMEDIES);
     const { arms } = await client.experiments.get("more-comedies");
     assert.equal(arms[0].users + arms[1].users, USER_COUNT);
     await tab.inspect("experiment");
     await tab.openView("Experiments");
     await page.getByRole("row", { name: /more-comedies.*Ended.*“treatment” wins/ }).waitFor();
     await tab.inspect("experiments");
+
+    // The backend has now reported purchases with prices.
+    await button("New experiment").click();
+    await dialog().getByText("a difference in total revenue shows after").waitFor();
+    await dialog().getByRole("button", { name: "Cancel" }).click();
   });
 
   step("takes an item down and restores it", async () => {

@@ -12,6 +12,7 @@ import { hrefTo } from "@/lib/route";
 import { ActionDialog, Age, Badge, Button, Card, type Column, Facts, Loaded, Page, RelativeTime, Table } from "@/ui";
 import { HistoryCard } from "./HistoryCard";
 import { ResultsCard } from "./ResultsCard";
+import { RollOutButton } from "./RollOutButton";
 import { StateBadge } from "./StateBadge";
 import { ExperimentNotices, VerdictCard } from "./VerdictCard";
 import { describeArmModel, METRIC_LABELS } from "./wording";
@@ -33,6 +34,7 @@ export function ExperimentPage({ name }: { name: string }) {
   const actions = experiment && (
     <>
       {polled.error && <Age of={polled} />}
+      <RollOutButton experiment={experiment} />
       {experiment.state === "running" ? <EndButton name={name} /> : <DeleteButton name={name} onDeleted={leave} />}
     </>
   );
@@ -66,6 +68,8 @@ function SetupCard({ experiment }: { experiment: Experiment }) {
     { label: "Decided by", value: `${METRIC_LABELS[metric]} per user` },
     { label: "Guardrail", value: guardrail == null ? "None" : `${METRIC_LABELS[guardrail]} per user` },
     { label: "Attribution window", value: experiment.attribution_window },
+    { label: "Counts events from", value: experiment.trust_browsers ? "Your backend and pages" : "Your backend" },
+    { label: "Rolled out", value: experiment.rolled_out_arm ?? undefined },
     { label: "Started", value: <RelativeTime timeMs={started_ms} /> },
     { label: "Ended", value: ended_ms == null ? undefined : <RelativeTime timeMs={ended_ms} /> },
   ];
@@ -123,10 +127,7 @@ function EndButton({ name }: { name: string }) {
               All users go back to the live model and to the scenario that their request names. The results are counted
               once more and then kept as they are. The experiment cannot be resumed.
             </p>
-            <p className="muted">
-              A winner is not rolled out by itself: use its scenario in your requests, or activate its model before you
-              end the experiment, since it may be unloaded afterwards.
-            </p>
+            <p className="muted">Nothing is rolled out, and a model that is not live may be unloaded afterwards.</p>
           </ActionDialog>
         )}
       </>

@@ -5,10 +5,11 @@ import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { useScenarios, useScheduleNames, useServableModels } from "@/api/choices";
 import { client } from "@/api/client";
-import { formatPercent } from "@/lib/format";
+import { usePolled } from "@/api/usePolled";
+import { formatPercent, toSentence } from "@/lib/format";
 import { navigate } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { ActionDialog, Button, type Choice, IconButton, SelectField, TextField } from "@/ui";
+import { ActionDialog, Button, type Choice, IconButton, Notice, SelectField, TextField } from "@/ui";
 import { METRIC_CHOICES } from "./wording";
 
 /** The server's limits on the arms of an experiment, and on their names and its own. */
@@ -54,32 +55,55 @@ function toArmRequest({ name, scenario, model, weight }: ArmForm): StartExperime
   };
 }
 
+/** Reads the forecast for a request. Each call samples the stored events, so it is not repeated. */
+function usePlan(request: StartExperimentRequest, isEnabled = true) {
+  return usePolled(["experiment-plan", request], (signal) => client.experiments.plan(request, { signal }), {
+    isReadOnce: true,
+    keepsPreviousData: true,
+    isEnabled,
+  });
+}
+
 export function NewExperimentDialog({ onClose }: { onClose(): void }) {
   const [name, setName] = useState("");
   const [scenario, setScenario] = useState("");
   const [arms, setArms] = useState([newArm("control"), newArm("treatment")]);
-  const [metric, setMetric] = useState<ExperimentMetric>("clicks");
+  const [chosenMetric, setMetric] = useState<ExperimentMetric>();
   const [guardrail, setGuardrail] = useState<ExperimentMetric | "">("");
   const [attributionWindow, setAttributionWindow] = useState("7d");
-  const [trusted, setTrusted] = useState("backend");
+  const [chosenTrusted, setTrusted] = useState<string>();
   const scenarioChoices = Array.from(useScenarios().keys(), (name) => ({ value: name, label: name }));
+
+  // Names do not change a plan, and may still be incomplete.
+  const plannedArms = arms.map((arm, index) => toArmRequest({ ...arm, name: `arm-${index}` }));
+  const setup = { name: "plan", scenario: scenario || undefined };
+  const defaults = usePlan({ ...setup, arms: plannedArms.map(({ name, scenario }) => ({ name, scenario })) });
+  const metric = chosenMetric ?? defaults.data?.suggested_metric ?? "total_revenue";
+  const trusted = chosenTrusted ?? (defaults.data?.suggested_trust_browsers ? "browsers" : "backend");
+  const settings = { ...setup, metric, attribution_window: attributionWindow, trust_browsers: trusted === "browsers" };
+  const hasWeights = arms.every((arm) => Number(arm.weight) >= 1);
+  const plan = usePlan({ ...settings, arms: plannedArms }, hasWeights && !defaults.isFetching);
 
   async function start(): Promise<string> {
     await client.experiments.start({
+      ...settings,
       name,
-      scenario: scenario || undefined,
       arms: arms.map(toArmRequest),
-      metric,
       guardrail: guardrail || undefined,
-      attribution_window: attributionWindow,
-      trust_browsers: trusted === "browsers" || undefined,
     });
     navigate(hrefTo(["experiments", name]));
     return `Started the experiment ${name}.`;
   }
 
   return (
-    <ActionDialog title="New experiment" isWide confirmLabel="Start experiment" onConfirm={start} onClose={onClose}>
+    <ActionDialog
+      title="New experiment"
+      isWide
+      confirmLabel="Start experiment"
+      isConfirmDisabled={defaults.isFetching || plan.isFetching}
+      onConfirm={start}
+      onClose={onClose}
+    >
       <div className="experiment-fields">
         <TextField
           label="Name"
@@ -132,6 +156,14 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
           onChange={setTrusted}
         />
       </div>
+      <Notice tone={plan.error ? "warning" : "neutral"} title="How long it will need">
+        {plan.error ? toSentence(plan.error.message) : (plan.data?.message ?? "Reading the recent traffic…")}
+      </Notice>
+      {plan.data?.warnings.map((warning) => (
+        <Notice key={warning} tone="warning">
+          {toSentence(warning)}
+        </Notice>
+      ))}
     </ActionDialog>
   );
 }

@@ -3,7 +3,7 @@
 import type { ArmMetric, DifferenceDirection, Experiment, ExperimentArm, ExperimentMetric } from "@docent/client";
 import { formatChange, formatCompact, formatCount, NO_VALUE } from "@/lib/format";
 import { Badge, Card, type Column, Table, type Tone } from "@/ui";
-import { formatDifference, METRIC_CHOICES, METRIC_LABELS } from "./wording";
+import { formatDifference, METRIC_CHOICES, METRIC_HINTS, METRIC_LABELS } from "./wording";
 
 const DIRECTIONS: Record<DifferenceDirection, { label: string; tone: Tone }> = {
   higher: { label: "Higher", tone: "good" },
@@ -59,7 +59,7 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
     <div className="metric-results">
       <div className="row">
         <h3>{METRIC_LABELS[metric]}</h3>
-        {metric === "revenue" && <span className="muted small">less refunds</span>}
+        <span className="muted small">{METRIC_HINTS[metric]}</span>
         {metric === experiment.metric && <Badge tone="accent">Decides the verdict</Badge>}
         {metric === experiment.guardrail && <Badge>Guardrail</Badge>}
       </div>

@@ -5,9 +5,17 @@ import { formatCompact } from "@/lib/format";
 import type { Choice, Tone } from "@/ui";
 
 export const METRIC_LABELS: Record<ExperimentMetric, string> = {
+  total_revenue: "Total revenue",
+  revenue: "Attributed revenue",
   clicks: "Clicks",
   purchases: "Purchases",
-  revenue: "Revenue",
+};
+
+export const METRIC_HINTS: Record<ExperimentMetric, string> = {
+  total_revenue: "all that users bought since they joined, less refunds",
+  revenue: "after a click on the item, less refunds",
+  clicks: "on recommended items",
+  purchases: "after a click on the item",
 };
 
 export const METRIC_CHOICES = Object.entries(METRIC_LABELS).map(([value, label]) => ({

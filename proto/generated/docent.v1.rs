@@ -1959,7 +1959,7 @@ pub struct ActivateModelRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackModelRequest {}
-/// See docs/experiments.md. A metric is `clicks`, `purchases` or `revenue`.
+/// See docs/experiments.md. A metric is `clicks`, `purchases`, `revenue` or `total_revenue`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartExperimentRequest {
     #[prost(string, tag = "1")]
@@ -1970,7 +1970,7 @@ pub struct StartExperimentRequest {
     /// The control, followed by 1 to 5 arms that are compared with it.
     #[prost(message, repeated, tag = "3")]
     pub arms: ::prost::alloc::vec::Vec<ArmRequest>,
-    /// The metric that decides the verdict. Default: `clicks`.
+    /// The metric that decides the verdict. Default: `total_revenue` if the arms differ in `list`, or else `clicks`.
     #[prost(string, optional, tag = "4")]
     pub metric: ::core::option::Option<::prost::alloc::string::String>,
     /// The time after a click within which a purchase of that item counts, `1h` to `90d`. Default: `7d`.

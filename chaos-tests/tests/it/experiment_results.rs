@@ -217,6 +217,7 @@ fn experiments_name_the_right_winner_and_keep_it() {
     check_the_end_changes_nothing(&client);
     check_the_guardrail(&client);
     check_a_wrong_ratio_is_flagged(&client);
+    check_a_row_is_judged_by_all_revenue(&client);
 }
 
 /// Everybody buys once. Under version 1, half of the users come back for three more lists and buy once more. That is
@@ -273,6 +274,47 @@ fn check_the_guardrail(client: &NodeClient) {
         assert_eq!((&response["model"]["version"], &response["experiment"]), (&json!(2), &Value::Null));
     }
     assert_eq!(end(client, "guarded")["verdict"]["winner"], "good");
+}
+
+/// Every second new visitor buys, and the personal row only redirects those purchases. Best sellers then add some.
+fn check_a_row_is_judged_by_all_revenue(client: &NodeClient) {
+    for (name, list) in [("front", "recommendations"), ("hidden", "none"), ("best", "popular")] {
+        must(client.put(&format!("/v1/scenarios/{name}"), &json!({ "list": list, "n": 3 })));
+    }
+    let arms = json!([
+        { "name": "hidden", "scenario": "hidden" },
+        { "name": "personal" },
+        { "name": "best", "scenario": "best" },
+    ]);
+    let request = json!({ "name": "proof", "scenario": "front", "arms": arms });
+    assert_eq!(client.post("/v1/experiments", &with(request.clone(), "metric", "revenue")).unwrap().0, 400);
+    assert_eq!(must(client.post("/v1/experiments", &request))["metric"], "total_revenue");
+
+    let visitors = users("session:new", 240);
+    let visits = visit_with(client, &visitors, &json!({ "scenario": "front" }));
+    assert!(visits.iter().all(|visit| item_ids(&visit.response).is_empty() == (visit.arm() == "hidden")));
+    assert!(visit(client, &visitors[..20]).iter().all(|other_row| item_ids(&other_row.response).len() == 3));
+    let order = |visit: &Visit| json!({ "user_id": visit.user, "item_id": "i1", "type": "purchase", "value": 10 });
+    send(client, in_arm(&visits, "hidden").step_by(2).chain(in_arm(&visits, "best").step_by(2)).map(order));
+    let redirected: Vec<&Visit> = in_arm(&visits, "personal").step_by(2).collect();
+    send(client, redirected.iter().map(|visit| with(visit.event("purchase"), "value", 10)));
+    let count = redirected.len() as u64;
+    let experiment = wait_for_totals(client, "proof", [240, count, count, 10 * count]);
+    assert_eq!(experiment["arms"][1]["revenue"]["comparison"]["direction"], "higher");
+    assert_eq!(experiment["verdict"]["outcome"], "undecided", "{experiment}");
+    let roll_out = |query: &str| client.post(&format!("/v1/experiments/proof/roll-out{query}"), &json!({}));
+    assert_eq!(roll_out("").unwrap().0, 409);
+    assert_eq!(must(client.post("/v1/experiments:plan", &request))["durations"][1]["lift"], 0.1);
+
+    send(client, in_arm(&visits, "best").map(|visit| with(order(visit), "item_id", "i2")));
+    poll_until(|| read(client, "proof"), |experiment| experiment["verdict"]["winner"] == "best");
+    for _ in 0..2 {
+        let ended = must(roll_out(""));
+        assert_eq!([&ended["state"], &ended["rolled_out_arm"]], ["ended", "best"]);
+        assert!(!ended["warnings"].to_string().contains("was edited"), "{ended}");
+    }
+    assert_eq!(must(client.get("/v1/scenarios/front"))["list"], "popular");
+    assert_eq!(roll_out("?arm=hidden").unwrap().0, 409);
 }
 
 fn check_a_wrong_ratio_is_flagged(client: &NodeClient) {

@@ -1,6 +1,7 @@
 //! What can be said about an experiment before it starts: how long it will need, and what it should count.
 
 use crate::external_schemas;
+use docent_types::collection::CollectionState;
 use docent_types::experiment::traffic::{MetricChoice, SAMPLED_DAYS, TrafficSample};
 use docent_types::experiment::{ExperimentDefinition, ExperimentMetric};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,11 @@ pub struct ExperimentDuration {
 
 impl ExperimentPlan {
     /// Plans an experiment from a sample of all user shards.
-    pub fn new(definition: &ExperimentDefinition, sample: &TrafficSample) -> ExperimentPlan {
+    pub fn new(
+        collection: &CollectionState,
+        definition: &ExperimentDefinition,
+        sample: &TrafficSample,
+    ) -> ExperimentPlan {
         let metric = definition.metric;
         let label = metric.label();
         let durations = estimate_durations(|lift| sample.required_days(definition, lift));
@@ -51,7 +56,12 @@ impl ExperimentPlan {
                  users take part, or if the same ones keep returning."
             )
         };
-        let suggested = sample.suggest(&PREFERRED_METRICS).unwrap_or(MetricChoice { metric, trust_browsers: false });
+        let metrics: &[ExperimentMetric] = if collection.has_arm_without_row(definition) {
+            &[ExperimentMetric::TotalRevenue]
+        } else {
+            &PREFERRED_METRICS
+        };
+        let suggested = sample.suggest(metrics).unwrap_or(MetricChoice { metric, trust_browsers: false });
         ExperimentPlan {
             durations,
             message,

@@ -2,6 +2,7 @@
 
 use crate::experiment_plans::{describe_durations, estimate_durations};
 use crate::{external_schemas, list};
+use docent_types::collection::CollectionState;
 use docent_types::experiment::results::{
     self, ArmResult, DifferenceEstimate, ExperimentCounts, ExperimentResults, ExperimentVerdict,
 };
@@ -10,7 +11,6 @@ use docent_types::experiment::{
     ExperimentDefinition, ExperimentMetric, ExperimentState, invalid_attribution_window,
 };
 use docent_types::query::parse_window_hours;
-use docent_types::schema::Schema;
 use docent_types::statistics::{self, MeanComparison, Verdict};
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub struct StartExperimentRequest {
     /// The control, followed by the arms that are compared with it.
     #[serde(deserialize_with = "list::bounded")]
     pub arms: Vec<ArmRequest>,
-    /// Metric that decides the verdict. Default: `clicks`.
+    /// Metric that decides the verdict. Default: `total_revenue` if the arms differ in `list`, or else `clicks`.
     #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
     pub metric: Option<ExperimentMetric>,
     /// Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`.
@@ -68,11 +68,11 @@ pub struct ArmRequest {
 }
 
 impl StartExperimentRequest {
-    /// Fills in the defaults, some of which come from the schema, and validates the result.
+    /// Fills in the defaults, some of which come from the schema and the scenarios, and validates the result.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
-    pub fn into_definition(self, schema: &Schema) -> Result<ExperimentDefinition> {
+    pub fn into_definition(self, collection: &CollectionState) -> Result<ExperimentDefinition> {
         let mut arms = Vec::with_capacity(self.arms.len());
         for (index, ArmRequest { name, weight, scenario, version, schedule }) in self.arms.into_iter().enumerate() {
             let model = match (version, schedule) {
@@ -90,7 +90,7 @@ impl StartExperimentRequest {
             Some(text) => parse_window_hours(text).map_err(|_| invalid_attribution_window())?,
             None => DEFAULT_ATTRIBUTION_WINDOW_HOURS,
         };
-        let definition = ExperimentDefinition {
+        let mut definition = ExperimentDefinition {
             name: self.name,
             scenario: self.scenario,
             arms,
@@ -98,12 +98,25 @@ impl StartExperimentRequest {
             guardrail: self.guardrail,
             attribution: AttributionRules {
                 window_hours,
-                purchase_types: self.purchase_types.unwrap_or_else(|| schema.purchase_types()),
+                purchase_types: self.purchase_types.unwrap_or_else(|| collection.schema.purchase_types()),
                 refund_types: self.refund_types.unwrap_or_else(|| DEFAULT_REFUND_TYPES.map(str::to_owned).into()),
                 trust_browsers: self.trust_browsers.unwrap_or_default(),
             },
         };
         definition.validate()?;
+
+        let list_kinds = collection.arm_list_kinds(&definition);
+        let varies_list = list_kinds.iter().any(|kind| *kind != list_kinds[CONTROL_ARM]);
+        let has_arm_without_row = collection.has_arm_without_row(&definition);
+        if self.metric.is_none() && (varies_list || has_arm_without_row) {
+            definition.metric = ExperimentMetric::TotalRevenue;
+        }
+        for (field, metric) in [("metric", self.metric), ("guardrail", self.guardrail)] {
+            if has_arm_without_row && metric.is_some_and(|metric| metric != ExperimentMetric::TotalRevenue) {
+                let message = format!("an arm without a row gets no clicks, so the {field} must be total_revenue");
+                return Err(Error::invalid(field, message));
+            }
+        }
         Ok(definition)
     }
 }

@@ -11,6 +11,7 @@ use crate::codec::FieldSince34;
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
+use crate::list_kind::ListKind;
 use crate::metadata::{ClusterMetadata, ModelState};
 use crate::rules::{check_range, validate_list};
 use crate::schedule::check_name;
@@ -371,6 +372,17 @@ impl CollectionState {
             let limited_to = experiment.definition.scenario.as_deref();
             limited_to.is_none() || limited_to == scenario
         })
+    }
+
+    /// Returns the kind of list that each arm's scenario chooses, or `None` where that is left to the request.
+    pub fn arm_list_kinds(&self, definition: &ExperimentDefinition) -> Vec<Option<ListKind>> {
+        let names = definition.arms.iter().map(|arm| arm.scenario.as_ref().or(definition.scenario.as_ref()));
+        names.map(|name| self.scenarios.get(name?)?.rules.list).collect()
+    }
+
+    /// Returns true if some arm shows no row. Its users cannot click, so only total revenue can judge it.
+    pub fn has_arm_without_row(&self, definition: &ExperimentDefinition) -> bool {
+        self.arm_list_kinds(definition).contains(&Some(ListKind::None))
     }
 
     /// Iterates over the arms that are serving users.

@@ -51,7 +51,7 @@ pub struct StartArgs {
     /// Limit the experiment to the requests that name this scenario
     #[arg(long)]
     scenario: Option<String>,
-    /// The metric that decides the verdict [default: clicks]
+    /// The metric that decides the verdict [default: total_revenue if the arms differ in list, or else clicks]
     #[arg(long, value_parser = ExperimentMetric::ALL.map(ExperimentMetric::name))]
     metric: Option<String>,
     /// Stop an arm that is clearly below the control on this metric

@@ -55,7 +55,7 @@ impl<'a> ExperimentHandlers<'a> {
     /// taken, if a running experiment overlaps, or if a version cannot serve.
     pub fn start_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<Experiment>> {
         let work = async move {
-            let definition = request.into_definition(&self.gateway.current_schema())?;
+            let definition = request.into_definition(&self.gateway.collection())?;
             let name = definition.name.clone();
             self.change_experiment(ExperimentChange::Start { definition, now_ms: self.gateway.clock().now_ms() })
                 .await?;
@@ -71,9 +71,9 @@ impl<'a> ExperimentHandlers<'a> {
     /// `Invalid`, naming the field; `Unavailable` if a shard is missing.
     pub fn plan_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<ExperimentPlan>> {
         let work = async move {
-            let definition = request.into_definition(&self.gateway.current_schema())?;
+            let definition = request.into_definition(&self.gateway.collection())?;
             let sample = self.sample_traffic(&CountRequest::for_sample(definition.attribution.clone())).await?;
-            Ok(ExperimentPlan::new(&definition, &sample))
+            Ok(ExperimentPlan::new(&self.gateway.collection(), &definition, &sample))
         };
         self.gateway.admit(Operation::PlanExperiment, work)
     }

@@ -52,8 +52,8 @@ impl ExperimentPlan {
         } else {
             let estimates = describe_durations(&durations);
             format!(
-                "At the recent traffic, a difference in {label} shows after about {estimates}. It takes longer if only some \
-                 users take part, or if the same ones keep returning."
+                "At the recent traffic, a difference in {label} shows after about {estimates}. It takes longer \
+                 if only some users take part, or if the same ones keep returning."
             )
         };
         let metrics: &[ExperimentMetric] = if collection.has_arm_without_row(definition) {

@@ -262,6 +262,10 @@ impl UserShard {
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
             events.read_count += 1;
             let event: EventRecord<'_> = decode("event", value)?;
+            // In a sample, an import without dates would look like the traffic of a single day.
+            if hasher.is_none() && event.trusted_time_ms().is_none() {
+                return Ok(ControlFlow::Continue(()));
+            }
             let recommendation_id =
                 event.recommendation_id.filter(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
             let role = if purchase_types.iter().any(|name| name == event.event_type) {

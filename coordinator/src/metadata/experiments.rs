@@ -9,6 +9,7 @@ use docent_types::experiment::{
     ArmDefinition, ArmModel, ArmState, ArmStop, CONTROL_ARM, ExperimentChange, ExperimentDefinition, ExperimentEnd,
     ExperimentId, ExperimentState, MAX_EXPERIMENTS, MAX_RUNNING_EXPERIMENTS,
 };
+use docent_types::rules::ScenarioEdit;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::{Error, Result};
 use std::collections::BTreeSet;
@@ -120,7 +121,8 @@ impl CollectionEditor<'_> {
             };
             self.check_scenario_exists(Some(source))?;
             let rules = collection.scenarios[source].rules.clone();
-            self.change_scenarios([(target, Some(rules))].into())?;
+            let edit = ScenarioEdit { changes: [(target, Some(rules))].into(), if_revision: None };
+            self.edit_scenarios(edit, now_ms)?;
         }
         if let Some(end) = self.experiment_mut(id).and_then(|experiment| experiment.end.as_mut()) {
             end.rolled_out_arm = Some(arm);

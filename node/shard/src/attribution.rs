@@ -1,4 +1,4 @@
-//! Turns one user's events into their clicks, purchases and revenue in an experiment.
+//! Turns one user's events into their clicks, purchases and revenue, for experiments and for the results.
 //!
 //! The result depends only on the set of events, so it is the same in whichever order they arrived.
 
@@ -34,16 +34,21 @@ pub(crate) struct AttributableEvent {
 }
 
 /// A purchase, and how much of it was refunded.
-struct PurchaseBalance<'a> {
-    event: &'a AttributableEvent,
+pub(crate) struct PurchaseBalance<'a> {
+    pub(crate) event: &'a AttributableEvent,
     price: f64,
     refunded: f64,
-    is_credited: bool,
+    /// The click to which the purchase is credited.
+    pub(crate) click: Option<&'a AttributableEvent>,
     /// False once it is refunded in full.
     is_open: bool,
 }
 
 impl PurchaseBalance<'_> {
+    pub(crate) fn net_revenue(&self) -> f64 {
+        self.price - self.refunded
+    }
+
     fn refund(&mut self, value: Option<f32>) {
         // Shops write the amount of a refund with either sign.
         self.refunded += value.map_or(self.price, |value| f64::from(value.abs()));
@@ -51,20 +56,29 @@ impl PurchaseBalance<'_> {
     }
 }
 
-/// Returns a user's totals.
+/// What one user's events amount to.
+pub(crate) struct UserAttribution<'a> {
+    /// The first event on each product of each list.
+    pub(crate) clicks: Vec<&'a AttributableEvent>,
+    /// The purchases that are not refunded in full, whether or not they are credited.
+    pub(crate) purchases: Vec<PurchaseBalance<'a>>,
+}
+
+/// Matches a user's purchases with their clicks and refunds.
 ///
 /// - Each item of a list counts as at most one click. A purchase that names a list is its own click, if there was none.
 /// - A purchase is credited if the latest click on its product is at most `window_ms` old.
 /// - A refund applies to the purchase of its product in the order that it names, or else to the latest earlier one
 ///   that is not known to be of another order, whether or not that was credited. Without a value, it refunds all of it.
-pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) -> PerMetric<f64> {
+pub(crate) fn attribute(events: &mut [AttributableEvent], window_ms: i64) -> UserAttribution<'_> {
     events.sort_by_key(|event| (event.timestamp_ms, event.role));
 
     let mut clicked_items = BTreeSet::new();
-    let mut latest_click_ms: BTreeMap<&ItemId, i64> = BTreeMap::new();
+    let mut clicks = Vec::new();
+    let mut latest_clicks: BTreeMap<&ItemId, &AttributableEvent> = BTreeMap::new();
     let mut purchases: BTreeMap<&ItemId, Vec<PurchaseBalance<'_>>> = BTreeMap::new();
     let mut refunds: BTreeMap<&ItemId, Vec<&AttributableEvent>> = BTreeMap::new();
-    for event in &events {
+    for event in &*events {
         let product_id = &event.product_id;
         if event.role == EventRole::Refund {
             refunds.entry(product_id).or_default().push(event);
@@ -72,26 +86,35 @@ pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) ->
         }
         if let Some(recommendation_id) = &event.recommendation_id {
             let is_first = clicked_items.insert((recommendation_id, product_id));
+            if is_first {
+                clicks.push(event);
+            }
             if is_first || event.role == EventRole::Click {
-                latest_click_ms.insert(product_id, event.timestamp_ms);
+                latest_clicks.insert(product_id, event);
             }
         }
         if event.role == EventRole::Purchase {
-            let click_ms = latest_click_ms.get(product_id);
-            let is_credited = click_ms.is_some_and(|click_ms| event.timestamp_ms - click_ms <= window_ms);
+            let latest_click = latest_clicks.get(product_id).copied();
+            let click = latest_click.filter(|click| event.timestamp_ms - click.timestamp_ms <= window_ms);
             let price = f64::from(event.value.unwrap_or(0.0).max(0.0));
-            let purchase = PurchaseBalance { event, price, refunded: 0.0, is_credited, is_open: true };
+            let purchase = PurchaseBalance { event, price, refunded: 0.0, click, is_open: true };
             purchases.entry(product_id).or_default().push(purchase);
         }
     }
     for (product_id, refunds) in refunds {
         apply_refunds(purchases.entry(product_id).or_default().as_mut_slice(), &refunds);
     }
+    let purchases = purchases.into_values().flatten().filter(|purchase| purchase.is_open).collect();
+    UserAttribution { clicks, purchases }
+}
 
-    let mut totals = PerMetric { clicks: clicked_items.len() as f64, ..PerMetric::default() };
-    for purchase in purchases.values().flatten().filter(|purchase| purchase.is_credited && purchase.is_open) {
+/// Returns a user's totals in an experiment.
+pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) -> PerMetric<f64> {
+    let UserAttribution { clicks, purchases } = attribute(&mut events, window_ms);
+    let mut totals = PerMetric { clicks: clicks.len() as f64, ..PerMetric::default() };
+    for purchase in purchases.iter().filter(|purchase| purchase.click.is_some()) {
         totals.purchases += 1.0;
-        totals.revenue += purchase.price - purchase.refunded;
+        totals.revenue += purchase.net_revenue();
     }
     totals
 }

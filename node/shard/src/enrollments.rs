@@ -4,7 +4,7 @@
 //! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction. An enrollment does
 //! not make its user *known*, so it changes nothing about the user's lists.
 
-use crate::attribution::{AttributableEvent, EventRole, user_totals};
+use crate::attribution::{AttributableEvent, EventRole, attribute, user_totals};
 use crate::key::{self, RecordKind};
 use crate::orders::OrderReference;
 use crate::record::{EventRecord, UserRecord, check_stored_id, decode, encode};
@@ -83,14 +83,16 @@ impl EventsByTrust {
 
 /// Returns the value of all purchases from `start_ms` on, less their refunds.
 ///
-/// This is the attributed revenue if exactly those purchases name a list. Earlier purchases take part without credit,
-/// so that their refunds are not subtracted from later ones.
+/// Earlier purchases are matched too, so that their refunds are not subtracted from later ones.
 fn revenue_since(events: &[AttributableEvent], start_ms: i64) -> f64 {
     let mut orders: Vec<_> = events.iter().filter(|event| event.role != EventRole::Click).cloned().collect();
-    for event in &mut orders {
-        event.recommendation_id = (event.timestamp_ms >= start_ms).then(String::new);
+    let mut revenue = 0.0;
+    for purchase in attribute(&mut orders, 0).purchases {
+        if purchase.event.timestamp_ms >= start_ms {
+            revenue += purchase.net_revenue();
+        }
     }
-    user_totals(orders, i64::MAX).revenue
+    revenue
 }
 
 impl UserShard {

@@ -12,6 +12,7 @@
 //! | [`serving_groups`] | the sets of nodes that each hold a whole catalog |
 //! | [`item_owners`] | the nodes that train the items of a large job |
 //! | [`split`] | the halves of a slot range, and the splits that lead to a given set of shards |
+//! | `origin_tag` | the scenario and the kind of list in a recommendation id |
 //! | `balance` | the flow network of shards and nodes that `moves` and `leaders` solve |
 //! | `flow` | minimum-cost flow |
 
@@ -24,9 +25,11 @@ pub mod item_owners;
 pub mod leaders;
 mod list_signature;
 pub mod moves;
+mod origin_tag;
 pub mod serving_groups;
 pub mod split;
 
 pub use experiment_hash::ExperimentHasher;
 pub use hash::SlotHasher;
 pub use list_signature::{ListSigner, list_holder, set_list_holder};
+pub use origin_tag::OriginTag;

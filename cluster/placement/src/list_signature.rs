@@ -3,7 +3,7 @@
 //! A signed id keeps the first 24 of a new id's 32 hexadecimal digits. Then come 8 digits of a message authentication
 //! code, and a tag of two letters or digits for each item. Both are SipHash-2-4 under the cluster's placement key. The
 //! code covers the collection, the user and all tags. It leaves out the first 8 digits and anything from a hyphen on,
-//! which an experiment uses for its mark.
+//! which an experiment uses for its mark, and the [tag of the list's origin](crate::OriginTag).
 //!
 //! The id of a list that waits in a node's memory also names that node, its holder (decision 0144).
 
@@ -55,7 +55,7 @@ impl ListSigner {
     /// An invented id passes with a probability of 2^-32. With a real id, another item passes with a probability of 1
     /// in 3,844 for each item of the list.
     pub fn has_listed(&self, recommendation_id: &str, item_id: &ItemId) -> bool {
-        let id = recommendation_id.split_once('-').map_or(recommendation_id, |(id, _)| id);
+        let id = recommendation_id.split_once(['_', '-']).map_or(recommendation_id, |(id, _)| id);
         if !id.is_ascii() || id.len() < AUTHENTICATION_CODE.end {
             return false;
         }
@@ -113,9 +113,10 @@ fn holder_mask(placement: &SlotHasher, recommendation_id: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ExperimentHasher;
+    use crate::{ExperimentHasher, OriginTag};
     use docent_types::experiment::ExperimentId;
     use docent_types::limits::MAX_ID_BYTES;
+    use docent_types::results::OriginId;
 
     const NEW_ID: &str = "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34";
 
@@ -158,8 +159,15 @@ mod tests {
     fn the_id_of_a_long_list_in_an_experiment_is_valid_in_an_event() {
         let items = items(1_000);
         let ann = signer(u32::MAX, "ann");
-        let id = format!("{}-{}", ann.sign(NEW_ID, items.iter()), u32::MAX);
-        let marked = ExperimentHasher::new(&SlotHasher::new(&[1; 16]), ExperimentId(1)).mark(&id);
+        let placement = SlotHasher::new(&[1; 16]);
+        let origin = OriginId(0xabc);
+        let tagged = OriginTag::append(&placement, &ann.sign(NEW_ID, items.iter()), origin);
+        let id = format!("{tagged}-{}", u32::MAX);
+        let marked = ExperimentHasher::new(&placement, ExperimentId(1)).mark(&id);
         assert!(marked.len() <= MAX_ID_BYTES && ann.has_listed(&marked, &items[99]));
+        assert_eq!(OriginTag::parse(&placement, &marked), Some(OriginTag { origin, is_signed: true }));
+        for other in [NEW_ID, "_", "€_€€€€", &marked.replace("_00000abc", "_00000abd")] {
+            assert_eq!(OriginTag::parse(&placement, other), None, "{other}");
+        }
     }
 }

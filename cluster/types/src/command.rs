@@ -14,8 +14,9 @@ use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::purge::ReceiptId;
 use crate::recommendation_store::StoredRecommendation;
+use crate::results::{ServedListBatch, UserContribution};
 use crate::retention::ExpiryProgress;
-use crate::shard::SlotRange;
+use crate::shard::{Slot, SlotRange};
 use crate::split::{SplitCommand, SplitCommandOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
 use crate::user_vector::{SkippedUserVectors, UserVectorRow};
@@ -205,6 +206,11 @@ pub enum UserCommand {
     PutVectors { vector_set: u64, rows: Vec<UserVectorRow> },
     /// Removes vectors, each named by its user and its vector set. Since format 34.
     RemoveVectors { vectors: Vec<(UserId, u64)> },
+    /// Adds served lists to the results. It goes to the shard that owns slot 0. Since format 34.
+    CountServedLists(ServedListBatch),
+    /// Applies an erasure or an expiry, and adds what the deleted events contributed to the results to the totals in
+    /// `slot`. The leader wraps it around all other commands. Since format 34.
+    KeepResults { slot: Slot, contributions: Vec<UserContribution>, command: Box<UserCommand> },
 }
 
 impl UserCommand {

@@ -22,6 +22,7 @@
 //! | [`reason`] | the main reason for an item's place in a list |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
+//! | [`results`] | the counts of what lists have earned |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
 //! | [`click_model`] | the features and weights by which lists learn from what was shown |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
@@ -98,6 +99,7 @@ pub mod ranker_examples;
 pub mod reason;
 pub mod recommendation_store;
 pub mod request_options;
+pub mod results;
 pub mod retention;
 pub mod rules;
 pub mod sabotage;

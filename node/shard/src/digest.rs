@@ -56,6 +56,8 @@ impl ContentHashChain {
                 let without_sequence = skip_first_field::<EventSequence>("event", value)?;
                 self.extend_chain(key, &[&[BASE_FORMAT], without_sequence]);
             }
+            // Backups contain these totals, but queries change them although no client has written anything.
+            RecordKind::Results => {}
             // Backups do not contain these records.
             RecordKind::UserLineage
             | RecordKind::ItemLineage

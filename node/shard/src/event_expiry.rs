@@ -15,8 +15,9 @@ use std::ops::ControlFlow;
 
 /// The most events that one step reads.
 const MAX_SCANNED_EVENTS: usize = 50_000;
-/// The most events that one step deletes. With the longest ids, its log entry has about 1.5 MB.
-const MAX_DELETED_EVENTS: usize = 2_000;
+/// The most events that one step deletes. The longest ids take about 1.5 MB of its log entry, which also has the
+/// events' contributions to the results.
+const MAX_DELETED_EVENTS: usize = 1_000;
 
 /// The position at which a scan for expired events continues.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -75,6 +75,8 @@ pub enum RecordKind {
     UserWriteTimes = 35,
     /// A user's imported vector. The id of its vector set follows the user id in the key. Since format 34.
     UserVector = 36,
+    /// Totals of the results that name no user, in a shard's first slot. Since format 34.
+    Results = 37,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -125,6 +127,7 @@ impl RecordKind {
             Enrollments,
             UserWriteTimes,
             UserVector,
+            Results,
             IngestCount,
             UserSplit,
             Purge,

@@ -48,6 +48,7 @@
 //! | [`exposure`] | what users were shown and clicked on, and its counts |
 //! | [`fatigue`] | the items that a user keeps ignoring |
 //! | [`enrollments`] | the arms of users, and the counts of experiments |
+//! | [`results`] | what lists have earned, by day, scenario and item |
 //! | `orders` | the order of a purchase or refund, and refunds that arrive before their order |
 //! | `attribution` | one user's clicks, purchases and revenue in an experiment |
 
@@ -89,6 +90,7 @@ pub mod purge;
 pub mod recommendation_store;
 pub mod record;
 pub mod restore;
+pub mod results;
 pub mod shard_wide_cache;
 pub mod split;
 pub mod training;

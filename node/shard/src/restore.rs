@@ -10,6 +10,7 @@ use crate::item_import::UndoRecord;
 use crate::item_import::store_rows::StoreRecord;
 use crate::key::{self, RecordKind};
 use crate::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord, decode, encode};
+use crate::results;
 use crate::view::{StateView, Transaction};
 use docent_placement::SlotHasher;
 use docent_types::backup::{RestoreId, restored_backup_id};
@@ -138,6 +139,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         StoredRecommendation | RecommendationWindow => true,
         // A restored experiment counts its results from the enrollments.
         Enrollments => false,
+        // These totals cannot be derived from the events.
+        Results => false,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
@@ -292,6 +295,9 @@ fn is_valid_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[
         return key == key::imported_erasure_keys() && is_valid_value(parsed.kind, value);
     }
     let has_namespace = key.starts_with(&key::prefix(parsed.slot, parsed.kind));
+    if parsed.kind == RecordKind::Results {
+        return has_namespace && results::stored::is_valid_record(parsed.suffix, value);
+    }
     has_namespace && has_valid_slot_and_suffix(hasher, &parsed) && is_valid_value(parsed.kind, value)
 }
 
@@ -344,6 +350,8 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
             .is_ok_and(|vector| validate_user_vector("vector", &vector).is_ok()),
         RecordKind::Enrollments => decode::<Vec<Enrollment>>("list of enrollments", value).is_ok(),
         RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
+        // The type of the value depends on the key, so `is_valid_record` checks them together.
+        RecordKind::Results => false,
         RecordKind::MergeActivity
         | RecordKind::PendingErasures
         | RecordKind::UserLineage

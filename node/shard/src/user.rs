@@ -6,7 +6,7 @@ use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
-use crate::{ApplyEffects, idempotency, purge, restore, split};
+use crate::{ApplyEffects, idempotency, purge, restore, results, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
@@ -73,7 +73,8 @@ impl UserShard {
         command: impl Into<UserCommandView<'a>>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let command = command.into();
-        if let UserCommandView::Owned(command @ UserCommand::Split(_)) = command {
+        // The command inside `KeepResults` comes through here again, and passes the checks below.
+        if let UserCommandView::Owned(command @ (UserCommand::Split(_) | UserCommand::KeepResults { .. })) = command {
             return self.execute(tx, log_index, command);
         }
         let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
@@ -192,6 +193,13 @@ impl UserShard {
                 }
                 // No version uses these vectors, so no cached query is affected.
                 Ok((UserOutcome::Done, ApplyEffects::default()))
+            }
+            UserCommand::CountServedLists(batch) => {
+                results::stored::count_served_lists(tx, &batch)?;
+                Ok((UserOutcome::Done, ApplyEffects::default()))
+            }
+            UserCommand::KeepResults { slot, contributions, command } => {
+                self.apply_and_keep_results(tx, log_index, slot, contributions, *command)
             }
             UserCommand::ExpireEvents { events, progress } => self.expire_events(tx, events, &progress),
             UserCommand::RefundOrder { user_id, session_id, timestamp_ms } => {

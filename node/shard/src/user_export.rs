@@ -79,6 +79,7 @@ mod tests {
             // These name a person only during a merge or an erasure, which the gateway finishes before an export.
             PendingErasures | MergeActivity => false,
             // These name no person.
+            Results => false,
             UserLineage | WriteOutcome | WriteExpiry | IngestCount | UserSplit | Purge | Receipt | EventExpiry => false,
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,

@@ -12,7 +12,7 @@ use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::collection::CollectionState;
 use docent_types::command::{ItemCommand, UserCommand};
-use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, Slot, UserId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -152,6 +152,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         UserCommand::Forwarded { command, .. } | UserCommand::Idempotent { command, .. } => {
             return owner_of_user_command(view, command);
         }
+        UserCommand::CountServedLists(_) => return view.shard_for_slot(Keyspace::Users, Slot(0)).ok(),
         UserCommand::Digest
         | UserCommand::RestoreErasureList { .. }
         | UserCommand::Restore(_)
@@ -159,6 +160,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::ImportErasures { .. }
         | UserCommand::ExpireEvents { .. }
         | UserCommand::RemoveVectors { .. }
+        | UserCommand::KeepResults { .. }
         | UserCommand::MarkPurge { .. }
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,

@@ -11,6 +11,7 @@ mod merges;
 mod model;
 mod recommendation_store;
 mod restore;
+mod results;
 mod splits;
 mod support;
 mod users;

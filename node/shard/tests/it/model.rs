@@ -130,6 +130,9 @@ impl Model {
             UserCommand::RefundOrder { .. } | UserCommand::PutVectors { .. } | UserCommand::RemoveVectors { .. } => {
                 unreachable!("these commands are tested on a cluster")
             }
+            UserCommand::CountServedLists(_) | UserCommand::KeepResults { .. } => {
+                unreachable!("these commands are tested in results.rs")
+            }
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } | UserCommand::ExpireEvents { .. } => {

@@ -21,6 +21,7 @@ use crate::internal_error;
 use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::popularity_refresher::{CONCURRENT_RETRIES, PopularityRefresher};
+use crate::live_counts::results::{LiveResults, ResultsUpdater};
 use crate::membership::certificates::NodeCertificates;
 use crate::membership::coordinators::{self, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver};
 use crate::membership::identity::NodeIdentity;
@@ -54,6 +55,7 @@ use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
 use docent_gateway::data::recommendation_store::RecommendationStore;
+use docent_gateway::data::served_lists;
 use docent_gateway::{Gateway, GatewaySettings, QueryServer};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -104,6 +106,7 @@ fn service_state_factory(cache_bytes: u64) -> ServiceStateFactory {
             .with::<HistoryCache>(histories.new_cache(slots, changes.clone()))
             .with(ShardPopularity::default())
             .with(ExperimentCountCache::default())
+            .with(LiveResults::default())
             .with(ReplicaSnapshots::default())
     })
 }
@@ -385,6 +388,7 @@ impl Node {
             let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
             // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
             transfer_all_leaderships(&self.replicas, step_timeout).await;
+            served_lists::flush(&self.gateway).await;
             // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
             let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
             let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
@@ -923,6 +927,7 @@ impl NodeDependencies {
 
         let event_expiry = EventExpiry {
             replicas: shared.replicas.clone(),
+            collections: shared.collections.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             gateway: gateway.clone(),
             clock: self.platform.clock.clone(),
@@ -964,6 +969,14 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("enrollment sweeper", OnExit::Fatal, enrollment_sweeper.run());
+        supervisor.spawn_cancellable("served list writer", OnExit::Fatal, served_lists::run_writer(gateway.clone()));
+        let results_updater = ResultsUpdater {
+            replicas: shared.replicas.clone(),
+            collections: shared.collections.clone(),
+            clock: self.platform.clock.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("results updater", OnExit::Fatal, results_updater.run());
 
         if self.settings.verify_interval_s > 0 {
             let verify = crate::replicas::digest::verify_periodically(

@@ -292,6 +292,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
         layout::<experiment::traffic::TrafficSample>(),
         layout::<docent_types::history_items::HistoryItems>(),
+        layout::<docent_types::results::ShardResults>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),

@@ -29,6 +29,7 @@ use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
 use crate::state::pauses::PauseDetector;
 use crate::state::public_items::PublicItems;
+use crate::state::served_lists::ServedLists;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
 use bytes::Bytes;
@@ -130,6 +131,7 @@ struct GatewayInner {
     public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
     list_references: ListReferenceQueue,
+    served_lists: ServedLists,
     freshness: FreshnessSampler,
     clock: Arc<dyn Clock>,
     backend_pool: AdmissionPool,
@@ -164,6 +166,7 @@ impl Gateway {
         recent_alerts: RecentAlerts,
     ) -> Gateway {
         let settings = Arc::new(settings);
+        let id_generator = IdGenerator::new(&*clock);
         let inner = GatewayInner {
             authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone(), &data_key)),
             audit_log: Arc::new(AuditLog::new(local_node_id, clock.clone())),
@@ -187,7 +190,8 @@ impl Gateway {
 
             metadata_confirmations: Mutex::default(),
             pause_detector: Mutex::default(),
-            id_generator: IdGenerator::new(&*clock),
+            served_lists: ServedLists::new(id_generator.next_u64()),
+            id_generator,
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
             local_items: OnceLock::new(),
@@ -286,6 +290,10 @@ impl Gateway {
 
     pub fn recommendation_outbox(&self) -> &RecommendationOutbox {
         &self.inner.recommendation_outbox
+    }
+
+    pub fn served_lists(&self) -> &ServedLists {
+        &self.inner.served_lists
     }
 
     pub(crate) fn list_references(&self) -> &ListReferenceQueue {

@@ -8,5 +8,6 @@ pub(crate) mod metadata_age;
 pub mod outbox;
 pub(crate) mod pauses;
 pub(crate) mod public_items;
+pub mod served_lists;
 pub mod traffic;
 pub mod unused_input;

@@ -9,6 +9,7 @@ use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::results::{ListOrigin, OriginId};
 use docent_types::rules::Scenario;
 use docent_types::{Error, ItemId, NodeId, Result, ShardId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,14 +41,18 @@ pub trait PipelineBackend: Sync {
 
     /// Returns a new recommendation id, unique in the cluster, that has the mark of `experiment`.
     /// With a user, it proves that `items` were served to them. With `is_held`, it names this node, so that
-    /// any other can find the [held list](Self::hold_recommendation).
+    /// any other can find the [held list](Self::hold_recommendation). With `origin`, its events count in the results.
     fn next_recommendation_id(
         &self,
         user_id: Option<&UserId>,
         items: &[RecommendedItem],
         experiment: Option<ExperimentId>,
         is_held: bool,
+        origin: Option<OriginId>,
     ) -> String;
+
+    /// Counts a list in the results, without waiting for a write.
+    fn count_served_list(&self, origin: ListOrigin, now_ms: i64);
 
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;

@@ -373,7 +373,7 @@ pub(crate) fn experiment_for_request<'a>(
 ///
 /// An arm's scenario replaces the one to which its experiment is limited. An experiment on all requests ignores
 /// their scenarios, so it must keep their filters.
-fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssignment<'a>>) -> Vec<&'a str> {
+pub(crate) fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssignment<'a>>) -> Vec<&'a str> {
     let of_arm = assignment.and_then(|assignment| assignment.settings().scenario.as_deref());
     let is_limited = assignment.is_some_and(|assignment| assignment.experiment.definition.scenario.is_some());
     let is_replaced = is_limited && of_arm.is_some();

@@ -14,6 +14,7 @@ use crate::housekeeping::split;
 use crate::internal_error;
 use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
+use crate::live_counts::results::{LiveResults, ResultRules};
 use crate::queries::audience::AudienceReader;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::queries::{listing, purchases, replica_blocks};
@@ -240,6 +241,12 @@ impl ShardService {
             }
             ShardRequest::GetStoredBytes { shard } => {
                 self.stored_bytes(shard, deadline).await.map(ShardResponse::StoredBytes)
+            }
+            ShardRequest::ReadResults { shard, query } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let live = users.services.get::<LiveResults>();
+                let results = Box::pin(live.read(&replica, query, self.threads, deadline)).await?;
+                Ok(ShardResponse::Results(results))
             }
             ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
             ShardRequest::CountExperiment { shard, request } => {
@@ -472,9 +479,17 @@ impl ShardService {
             UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
             UserCommandView::Owned(_) => RejectedEvents::default(),
         };
+        let payload = match &command {
+            UserCommandView::Owned(erasure) if matches!(erasure.innermost(), UserCommand::DeleteUser { .. }) => {
+                let collection = self.collections.get(shard.collection)?;
+                let rules = ResultRules::current(&collection, &users);
+                let wrapped = Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
+                codec::encode(&wrapped)
+            }
+            _ => rejected.remove_from(ShardRequest::user_command(body)?)?,
+        };
         // The memory is freed while it is still in the processor's cache, and is not held during replication.
         drop(command);
-        let payload = rejected.remove_from(ShardRequest::user_command(body)?)?;
         let (position, bytes) = replica.propose(payload, deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             UserOutcome::Restoring => Err(restoring_error(shard)),

@@ -5,7 +5,9 @@
 //! schema to change.
 
 use crate::internal_error;
+use crate::live_counts::results::ResultRules;
 use crate::replicas::backup::{ensure_not_restoring, restoring_error};
+use crate::replicas::local_collection::LocalCollections;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
@@ -32,6 +34,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The task that deletes expired events.
 pub(crate) struct EventExpiry {
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) collections: Arc<LocalCollections>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) gateway: Gateway,
     pub(crate) clock: Arc<dyn Clock>,
@@ -137,6 +140,10 @@ impl EventExpiry {
             None => progress.finish(),
         }
         let command = UserCommand::ExpireEvents { events: found.events, progress: progress.clone() };
+        let collection = self.collections.get(replica.shard_id.collection)?;
+        let (_, users) = self.replicas.user_replica(replica.shard_id)?;
+        let rules = ResultRules::current(&collection, &users);
+        let command = rules.keep_results(replica, command, self.threads, Deadline::after(STEP_TIMEOUT)).await?;
         let (_, outcome) = replica.propose(codec::encode(&command), Deadline::after(STEP_TIMEOUT)).await?;
         match codec::decode("a write's outcome", &outcome)? {
             UserOutcome::Deleted(count) => metrics::counter!("docent_events_expired_total").increment(count),

@@ -5,7 +5,9 @@
 //! | `popularity_counter` | counts likes on user shards |
 //! | `popularity_refresher` | fetches those counts for item shards |
 //! | `experiments` | counts experiments on a shard, and removes the enrollments of those that are over |
+//! | `results` | keeps what lists have earned up to date |
 
 pub(crate) mod experiments;
 pub mod popularity_counter;
 pub(crate) mod popularity_refresher;
+pub(crate) mod results;

@@ -27,6 +27,7 @@ use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{FeatureContribution, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
 use docent_types::store_row::StoreRow;
 use docent_types::user::{Consent, User};
@@ -227,6 +228,8 @@ pub enum ShardRequest {
     },
     /// Counts the recent events of some of the shard's users, to plan an experiment; leader only.
     SampleTraffic { shard: ShardId, request: CountRequest },
+    /// Reads what lists have earned, at the leader of a user shard. Since format 34.
+    ReadResults { shard: ShardId, query: ResultsQuery },
 }
 
 impl ShardRequest {
@@ -554,6 +557,8 @@ pub enum ShardResponse {
     TrainingItems(Vec<(Vec<u8>, Vec<u8>)>),
     /// Reply to `SampleTraffic`.
     TrafficSample(Box<TrafficSample>),
+    /// Reply to `ReadResults`.
+    Results(ShardResults),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

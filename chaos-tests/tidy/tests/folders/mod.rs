@@ -18,7 +18,7 @@ const NODE_FOLDERS: &FolderTable = &[
     ("live_counts", &["replicas"]),
     ("queries", &["replicas", "models"]),
     ("training", &["replicas", "membership", "models", "queries"]),
-    ("housekeeping", &["replicas", "membership", "models", "training"]),
+    ("housekeeping", &["replicas", "membership", "models", "live_counts", "training"]),
     ("handlers", &["replicas", "membership", "live_counts", "queries", "training", "housekeeping"]),
     ("settings_check", &["settings", "membership"]),
     (

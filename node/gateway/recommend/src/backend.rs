@@ -23,6 +23,7 @@ use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::results::{ListOrigin, OriginId};
 use docent_types::rules::Scenario;
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
@@ -77,6 +78,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         items: &[RecommendedItem],
         experiment: Option<ExperimentId>,
         is_held: bool,
+        origin: Option<OriginId>,
     ) -> String {
         let mut id = self.gateway.id_generator().next_id();
         if is_held {
@@ -85,9 +87,19 @@ impl PipelineBackend for GatewayBackend<'_> {
         if let Some(user_id) = user_id {
             id = self.view.list_signer(user_id).sign(&id, items.iter().map(|item| &item.item_id));
         }
+        if let Some(origin) = origin {
+            id = self.view.tag_recommendation_id(&id, origin);
+        }
         match experiment {
             Some(experiment) => self.view.mark_recommendation_id(experiment, id),
             None => id,
+        }
+    }
+
+    fn count_served_list(&self, origin: ListOrigin, now_ms: i64) {
+        // After a split this response is discarded, and the one that replaces it is counted instead.
+        if !self.has_met_split() {
+            self.gateway.served_lists().record(self.view.collection.id, origin, now_ms);
         }
     }
 

@@ -1,10 +1,11 @@
 //! One request's view of the cluster metadata: the shard of each id, the replicas of each shard, and the model version.
 
-use docent_placement::{ExperimentHasher, ListSigner, SlotHasher};
+use docent_placement::{ExperimentHasher, ListSigner, OriginTag, SlotHasher};
 use docent_types::collection::CollectionState;
 use docent_types::experiment::ExperimentId;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::pseudonym::parse_stored;
+use docent_types::results::OriginId;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, Slot, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,6 +122,11 @@ impl MetadataView {
     pub(crate) fn list_holder(&self, recommendation_id: &str) -> Option<NodeId> {
         let holder = docent_placement::list_holder(&self.hasher, recommendation_id)?;
         self.cluster_metadata.nodes.contains_key(&holder).then_some(holder)
+    }
+
+    /// Writes a list's origin into its id, after that is signed and before it is marked.
+    pub fn tag_recommendation_id(&self, id: &str, origin: OriginId) -> String {
+        OriginTag::append(&self.hasher, id, origin)
     }
 
     /// Gives a new recommendation id the mark of an experiment. Outside `default`, the id also ends with the number of

@@ -2,7 +2,7 @@
 //! fatigue and the ranker's training. The response never waits for the write.
 
 use crate::backend::PipelineBackend;
-use crate::context::QueryContext;
+use crate::context::{QueryContext, ResponseDetail, scenario_names};
 use crate::report::QueryReport;
 use crate::stages::assign::credited_arm;
 use crate::stages::build_query::PreparedQuery;
@@ -11,6 +11,7 @@ use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
+use docent_types::results::ListOrigin;
 use docent_types::schema::attribute::parse_location;
 
 /// The maximum number of entries in a stored context.
@@ -42,11 +43,29 @@ pub(crate) fn record_recommendation(
         if is_shown_to_user { choose_write_policy(context, query, report) } else { ListWritePolicy::Never };
     let is_held = write_policy == ListWritePolicy::OnFirstEvent;
     let user_id = context.request.user_id();
-    let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held);
+    let origin = origin_in_results(context, items);
+    let origin_id = origin.as_ref().map(ListOrigin::id);
+    let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held, origin_id);
+    if let Some(origin) = origin {
+        context.backend.count_served_list(origin, context.now_ms);
+    }
     if write_policy != ListWritePolicy::Never {
         store_or_hold(context, query, &recommendation_id, items, is_held, report);
     }
     recommendation_id
+}
+
+/// Returns the origin under which the results count the list. Nobody sees an export, a preview or an empty list.
+fn origin_in_results(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    items: &[RecommendedItem],
+) -> Option<ListOrigin> {
+    if context.detail != ResponseDetail::Full || context.is_preview || items.is_empty() {
+        return None;
+    }
+    // In an experiment on all requests, an arm's scenario is added to every row, and must not merge their results.
+    let scenario = scenario_names(&context.request, context.assignment).pop().map(str::to_owned);
+    Some(ListOrigin { scenario, list: context.request.subject.result_name().to_owned() })
 }
 
 fn choose_write_policy(

@@ -25,6 +25,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::ListStoredRecommendations { shard, .. } => record("list_stored_recommendations", &[*shard]),
         ShardRequest::SampleTraffic { shard, .. } => record("sample_traffic", &[*shard]),
         ShardRequest::CountExperiment { shard, .. } => record("count_experiment", &[*shard]),
+        ShardRequest::ReadResults { shard, .. } => record("read_results", &[*shard]),
         ShardRequest::CheckAudience { shard, .. } => record("check_audience", &[*shard]),
         ShardRequest::ScanAudience(scan) => record("scan_audience", &[scan.page.shard]),
         ShardRequest::ReadHistoryItems(read) => record("read_history_items", &[read.shard]),

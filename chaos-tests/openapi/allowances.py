@@ -65,6 +65,8 @@ ALLOWANCES = [
         r"is for recommendations to a user$",
     ),
     Allowance(PARAMETERS, r"^(item_id|user_id)$", r"does not match the path$"),
+    Allowance(PARAMETERS, r"^from$", r"^the period must have"),
+    Allowance(COMPARISON, r"^(from|to)$", r"must be a date since 1970"),
     Allowance(PARAMETERS, r"^title$", r"^give either title or prefix"),
     Allowance(PARAMETERS, r"^from$", r"^the visitor and the user are already the same$"),
     Allowance(NUMBERS, "", r"floating point|all written out", needs_in_request=r"9007199254740992\.0"),

@@ -277,6 +277,10 @@ pub fn list_imports(&mut self, request: impl IntoRequest<crate::v1::ListImportsR
 pub fn get_data_quality(&mut self, request: impl IntoRequest<crate::v1::GetDataQualityRequest>) -> GrpcCall<crate::v1::DataQualityReport> {
     self.unary("/docent.v1.Docent/GetDataQuality", request.into_request())
 }
+#[doc = " Reports lists, impressions, clicks, orders and revenue by scenario, item and day.\n"]
+pub fn get_results(&mut self, request: impl IntoRequest<crate::v1::GetResultsRequest>) -> GrpcCall<crate::v1::ResultsReport> {
+    self.unary("/docent.v1.Docent/GetResults", request.into_request())
+}
 #[doc = " Starts a hyperparameter search. Its trials are training jobs that run one after another.\n"]
 pub fn start_study(&mut self, request: impl IntoRequest<crate::v1::StartStudyRequest>) -> GrpcCall<crate::v1::Study> {
     self.unary("/docent.v1.Docent/StartStudy", request.into_request())

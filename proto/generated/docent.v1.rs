@@ -2488,6 +2488,81 @@ pub struct ListImportsResponse {
     #[prost(message, repeated, tag = "1")]
     pub imports: ::prost::alloc::vec::Vec<Import>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetResultsRequest {
+    /// The first and the last day in UTC, as `YYYY-MM-DD`. By default, the period has 30 days and ends today.
+    #[prost(string, optional, tag = "1")]
+    pub from: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub to: ::core::option::Option<::prost::alloc::string::String>,
+    /// Any of `scenario`, `item` and `day`, separated by commas. The default is `scenario`.
+    #[prost(string, optional, tag = "3")]
+    pub by: ::core::option::Option<::prost::alloc::string::String>,
+    /// Counts only the lists of this scenario.
+    #[prost(string, optional, tag = "4")]
+    pub scenario: ::core::option::Option<::prost::alloc::string::String>,
+    /// Returns only the rows of this item.
+    #[prost(string, optional, tag = "5")]
+    pub item_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// The maximum number of rows, up to 20,000. The default is 1,000.
+    #[prost(uint32, optional, tag = "6")]
+    pub limit: ::core::option::Option<u32>,
+}
+/// What lists have earned. The fields of this message and its parts are those of `GET /v1/results`.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResultsReport {
+    #[prost(string, tag = "1")]
+    pub first_day: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub last_day: ::prost::alloc::string::String,
+    #[prost(int64, tag = "3")]
+    pub counted_at_ms: i64,
+    #[prost(message, optional, tag = "4")]
+    pub total: ::core::option::Option<ResultRow>,
+    #[prost(message, repeated, tag = "5")]
+    pub rows: ::prost::alloc::vec::Vec<ResultRow>,
+    #[prost(string, repeated, tag = "6")]
+    pub attribution: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<ResultsWarning>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResultRow {
+    #[prost(string, optional, tag = "1")]
+    pub day: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub scenario: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub list: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub item_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(int64, optional, tag = "5")]
+    pub lists: ::core::option::Option<i64>,
+    #[prost(int64, tag = "6")]
+    pub impressions: i64,
+    #[prost(int64, tag = "7")]
+    pub clicks: i64,
+    #[prost(int64, tag = "8")]
+    pub orders: i64,
+    #[prost(int64, tag = "9")]
+    pub purchases: i64,
+    #[prost(double, tag = "10")]
+    pub revenue: f64,
+    #[prost(int64, tag = "11")]
+    pub shop_orders: i64,
+    #[prost(double, tag = "12")]
+    pub shop_revenue: f64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResultsWarning {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetDataQualityRequest {}
 #[derive(serde::Serialize)]

@@ -71,6 +71,7 @@ async fn apply_schema(&self, request: crate::v1::ApplySchemaRequest) -> GrpcResu
 async fn record_import(&self, request: crate::v1::Import) -> GrpcResult<crate::v1::Import>;
 async fn list_imports(&self, request: crate::v1::ListImportsRequest) -> GrpcResult<crate::v1::ListImportsResponse>;
 async fn get_data_quality(&self, request: crate::v1::GetDataQualityRequest) -> GrpcResult<crate::v1::DataQualityReport>;
+async fn get_results(&self, request: crate::v1::GetResultsRequest) -> GrpcResult<crate::v1::ResultsReport>;
 async fn start_study(&self, request: crate::v1::StartStudyRequest) -> GrpcResult<crate::v1::Study>;
 async fn list_studies(&self, request: crate::v1::ListStudiesRequest) -> GrpcResult<crate::v1::ListStudiesResponse>;
 async fn remove_study(&self, request: crate::v1::RemoveStudyRequest) -> GrpcResult<crate::v1::RemoveStudyResponse>;
@@ -188,6 +189,7 @@ Some(match path {
 "/docent.v1.Docent/RecordImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.record_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListImports" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_imports(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetDataQuality" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_data_quality(decode_request(bytes)?)))),
+"/docent.v1.Docent/GetResults" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_results(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartStudy" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_study(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListStudies" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_studies(decode_request(bytes)?)))),
 "/docent.v1.Docent/RemoveStudy" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.remove_study(decode_request(bytes)?)))),

@@ -41,19 +41,33 @@ impl WorkloadRunner<'_> {
         }
     }
 
-    /// Waits until all nodes report the same click rates. The load must have stopped.
+    /// Waits until all nodes report the same click rates and results. The load must have stopped.
     ///
     /// # Errors
     /// Fails if they still differ after the retry timeout, or if no item has a click rate.
     pub fn wait_for_equal_click_rates(&self) -> Result<()> {
         let start = Instant::now();
         loop {
-            let result = self.compare_click_rates();
+            let result = self.compare_click_rates().and_then(|()| self.compare_results());
             if result.is_ok() || start.elapsed() > RETRY_TIMEOUT {
-                return result.context("the click rates did not converge after the faults were healed");
+                return result.context("the click rates or the results did not converge after the faults were healed");
             }
             std::thread::sleep(RETRY_PAUSE);
         }
+    }
+
+    /// Checks that every node reports the same clicks from all shards.
+    fn compare_results(&self) -> Result<()> {
+        let mut expected = None;
+        for (member, gateway) in &self.gateway_tracker.usable() {
+            let (status, report) = gateway.client.get("/v1/results")?;
+            let is_complete = status == 200 && !report["warnings"].to_string().contains("missing_shard");
+            ensure!(is_complete, "the results on {member} are incomplete: {report}");
+            let clicks = report["total"]["clicks"].as_i64().unwrap_or_default();
+            let first = *expected.get_or_insert(clicks);
+            ensure!(clicks > 0 && clicks == first, "{member} reports {clicks} clicks, and the first node {first}");
+        }
+        Ok(())
     }
 
     fn compare_click_rates(&self) -> Result<()> {

@@ -393,6 +393,9 @@ fn check_scenarios_and_rows(client: &NodeClient) {
             assert_eq!(is_pinned(&visit), is_control || scenario.is_null());
         }
         if scenario.is_null() {
+            // The lists of both arms count for the row that was requested.
+            let counted_lists = || must(client.get("/v1/results?scenario=home"))["total"]["lists"].as_u64();
+            poll_until(counted_lists, |lists| *lists >= Some(40));
             // There is no scenario to replace, so the arm's version must not go live either.
             assert_eq!(client.post("/v1/experiments/everywhere/roll-out?arm=short", &json!({})).unwrap().0, 409);
             assert_eq!(read(client, name)["arms"][0]["serving_version"], 2);

@@ -91,6 +91,7 @@ mod replayed_lists;
 mod reported_problems;
 mod reranking;
 mod restored_service;
+mod results;
 mod retention;
 mod round_trip;
 mod scenario_rows;

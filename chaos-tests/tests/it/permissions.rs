@@ -214,6 +214,9 @@ const MATRIX: &str = "
     UndoImport                                     | catalog operate
     GET /v1/data-quality                           | train operate
     GetDataQuality                                 | train operate
+    GET /v1/results                                | catalog train operate
+    GET /v1/results.csv                            | catalog train operate
+    GetResults                                     | catalog train operate
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
     ImportEvents                                   |

@@ -4,8 +4,8 @@ use crate::collection_flag;
 use crate::commands::{
     apply, audience, backup, collections, completions, connect, data_key, data_quality, demo, evaluate, experiments,
     export, features, generate, import, imports, items, jobs, keys, manpages, models, placement, profile, purge,
-    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users,
-    verify,
+    recommend, recover, report, results, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade,
+    users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -163,6 +163,8 @@ enum CliCommand {
     Connect(connect::ConnectCommand),
     /// Look for problems in the stored data and in what lists have shown, and show what the collector has not used
     DataQuality,
+    /// Show what lists have earned, by scenario, item or day
+    Results(results::ResultsArgs),
     /// Generate a synthetic dataset
     Generate(generate::GenerateArgs),
     /// Store the addresses, CA and API key of a cluster under a name
@@ -315,6 +317,7 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
         CliCommand::Imports(command) => imports::run(flags, &command).await,
         CliCommand::Connect(command) => connect::run(flags, &command, binary).await,
         CliCommand::DataQuality => data_quality::run(flags).await,
+        CliCommand::Results(args) => results::run(flags, args).await,
         CliCommand::Generate(args) => generate::run(&args),
         CliCommand::Profile(command) => profile::run(flags, &command),
         CliCommand::Completions(args) => completions::run(&args, root_command(binary)),

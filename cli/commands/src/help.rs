@@ -26,6 +26,7 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "rows",
             "onboarding",
             "audience",
+            "results",
             "explain",
             "features",
             "scenario",

@@ -53,6 +53,9 @@ fn a_message_that_is_printed_as_json_has_the_fields_of_its_openapi_schema() {
         DataQualityWarning,
         DataSampleSize,
         ExposureDay,
+        ResultsReport,
+        ResultRow,
+        ResultsWarning,
         JoinToken,
         ListJoinTokensResponse
     ] {

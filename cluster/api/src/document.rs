@@ -230,6 +230,7 @@ fn describe_response(route: &RouteSpec, spec: &ResponseSpec, schemas: &mut Named
     let response = ResponseBuilder::new().description(spec.description);
     match &spec.body {
         ResponseBody::Text => response.content("text/plain", Content::new(Some(String::schema()))),
+        ResponseBody::Csv => response.content("text/csv", Content::new(Some(String::schema()))),
         ResponseBody::Error => response.content(JSON, json_content(&JsonType::for_type::<ErrorResponse>(), schemas)),
         ResponseBody::Json(body_type) if route.returns_etag => {
             let etag = HeaderBuilder::new().schema(String::schema()).description(Some("The value for `If-Match`"));

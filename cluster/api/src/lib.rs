@@ -23,6 +23,7 @@
 //! | [`model_uploads`] | importing item vectors and rankers |
 //! | [`experiment_plans`] | how long an experiment will need, and what it should count |
 //! | [`experiments`] | experiments and their results |
+//! | [`results`] | what lists have earned |
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
 //! | [`overview`] | the health, size and traffic of the whole cluster |
@@ -84,6 +85,7 @@ pub mod recommendation_store;
 pub mod recommendations;
 mod reference;
 mod request_options;
+pub mod results;
 mod route;
 pub mod rules;
 pub mod schedules;

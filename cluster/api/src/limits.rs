@@ -25,6 +25,7 @@ use docent_types::listing::MAX_TITLE_QUERY_BYTES;
 use docent_types::model_import::{MAX_IMPORTED_DIM, MAX_IMPORTED_VALUE};
 use docent_types::model_import::{MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SAMPLE_FEATURES, MAX_SOURCE_BYTES};
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
+use docent_types::results::MAX_RESULT_ROWS;
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
     BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_CONDITION_BYTES, MAX_FILTER_BYTES, MAX_FILTER_RULES,
@@ -332,6 +333,9 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         ("get_audience", "n") => Integer(1, MAX_AUDIENCE_SIZE),
         ("get_audience", "scan_ms") => Integer(1, MAX_AUDIENCE_SCAN_MS),
         ("get_recommendation_history", "n") => Integer(1, MAX_STORED_RECOMMENDATIONS),
+        ("get_results" | "get_results_csv", "limit") => Integer(1, MAX_RESULT_ROWS),
+        ("get_results" | "get_results_csv", "from" | "to") => Keywords(|| json!({"format": "date"})),
+        ("get_results" | "get_results_csv", "by") => Pattern("^(scenario|item|day)(,(scenario|item|day))*$"),
         (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
         ("get_collection" | "patch_collection" | "drop_collection" | "undrop_collection", "name" | "confirm") => {
             COLLECTION_NAME

@@ -70,6 +70,7 @@ pub(crate) struct QueryParameter {
 pub(crate) enum ResponseBody {
     Json(JsonType),
     Text,
+    Csv,
     /// An [`ErrorResponse`](crate::errors::ErrorResponse).
     Error,
 }
@@ -183,6 +184,11 @@ impl RouteSpec {
     /// Declares a plain-text response.
     pub(crate) fn returns_text(self, status: u16, description: &'static str) -> RouteSpec {
         self.response(status, ResponseBody::Text, description)
+    }
+
+    /// Declares that the successful response is CSV.
+    pub(crate) fn returns_csv(self, description: &'static str) -> RouteSpec {
+        self.response(200, ResponseBody::Csv, description)
     }
 
     /// Documents what an error means for this route. Errors that any route can return are described once, in

@@ -41,6 +41,9 @@ const MESSAGES: &[&str] = &[
     "DataQualityWarning",
     "DataSampleSize",
     "ExposureDay",
+    "ResultsReport",
+    "ResultRow",
+    "ResultsWarning",
     "JoinToken",
     "ListJoinTokensResponse",
 ];

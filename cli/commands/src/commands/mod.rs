@@ -32,6 +32,7 @@ pub mod query_flags;
 pub mod recommend;
 pub mod recover;
 pub mod report;
+pub mod results;
 pub mod rows;
 pub mod scenario;
 pub mod schedule;

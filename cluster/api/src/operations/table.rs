@@ -38,6 +38,7 @@ use crate::recommendations::{
     ExplainPreviewRequest, Explanation, PreviewRequest, RecommendBatchRequest, RecommendBatchResponse,
     RecommendRequest, RecommendResponse, RecommendRowsRequest,
 };
+use crate::results::ResultsReport;
 use crate::rules::{ListScenariosResponse, Scenario, ScenarioHistory};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
@@ -1141,6 +1142,24 @@ operations! {
                 .query::<u32>("n", "Number of recommendations, 1 to 100. Default: 20")
                 .returns::<RecommendationHistory>("The recommendations with their attributed events")
                 .error(Conflict, STORE_IS_OFF),
+        }
+    }
+
+    group "results", "What lists have earned" {
+        /// Reports lists, impressions, clicks, orders and revenue by scenario, item and day.
+        GetResults {
+            name: "get_results",
+            permission: read(&[Catalog, Train, Operate]),
+            rpcs: ["GetResults"],
+            GetResults: get("/v1/results", "get_results")
+                .summary("Read what lists have earned")
+                .with_results_parameters()
+                .returns::<ResultsReport>("The figures, what they attribute, and what is missing"),
+            GetResultsCsv: get("/v1/results.csv", "get_results_csv")
+                .summary("Download the results as CSV")
+                .description("Fails while a shard is missing.")
+                .with_results_parameters()
+                .returns_csv("The rows, with a header"),
         }
     }
 

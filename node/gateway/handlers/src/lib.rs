@@ -18,6 +18,7 @@
 //! | `collections` | creating, describing, limiting and dropping collections |
 //! | `training` | jobs, schedules and studies |
 //! | `experiments` | experiments, their results and their guardrails |
+//! | `results` | what lists have earned |
 //! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
 //! | `backups` | backup and restore of shards, models and the erasure list |
 //! | `listing`, `schema_writer`, `statistics`, `event_deleter`, `event_mappings`, `purge_status` | shared code |
@@ -36,6 +37,7 @@ pub mod keys;
 mod listing;
 mod purge_status;
 pub mod quality;
+pub mod results;
 pub mod scenarios;
 pub mod schema;
 pub mod schema_writer;

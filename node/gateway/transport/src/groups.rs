@@ -14,6 +14,7 @@ use docent_handlers::imports::ImportHandlers;
 use docent_handlers::items::ItemHandlers;
 use docent_handlers::keys::KeyHandlers;
 use docent_handlers::quality::QualityHandlers;
+use docent_handlers::results::ResultsHandlers;
 use docent_handlers::scenarios::ScenarioHandlers;
 use docent_handlers::schema::SchemaHandlers;
 use docent_handlers::training::TrainingHandlers;
@@ -36,6 +37,7 @@ pub trait HandlerGroups {
     fn keys(&self) -> KeyHandlers<'_>;
     fn quality(&self) -> QualityHandlers<'_>;
     fn recommendations(&self) -> RecommendHandlers<'_>;
+    fn results(&self) -> ResultsHandlers<'_>;
     fn scenarios(&self) -> ScenarioHandlers<'_>;
     fn schema(&self) -> SchemaHandlers<'_>;
     fn training(&self) -> TrainingHandlers<'_>;
@@ -97,6 +99,10 @@ impl HandlerGroups for Gateway {
 
     fn recommendations(&self) -> RecommendHandlers<'_> {
         RecommendHandlers::new(self)
+    }
+
+    fn results(&self) -> ResultsHandlers<'_> {
+        ResultsHandlers::new(self)
     }
 
     fn scenarios(&self) -> ScenarioHandlers<'_> {

@@ -10,6 +10,7 @@ mod experiments;
 mod keys;
 mod model_uploads;
 mod purges;
+mod results;
 mod serving_state;
 
 use crate::groups::HandlerGroups;
@@ -604,6 +605,11 @@ impl Docent for GrpcService {
     async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {
         let result = self.gateway.imports().list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })
+    }
+
+    async fn get_results(&self, request: v1::GetResultsRequest) -> GrpcResult<v1::ResultsReport> {
+        let request = results::decode_request(request);
+        to_grpc_response(self.gateway.results().get_results(request).await, results::encode_report)
     }
 
     async fn get_data_quality(&self, _: v1::GetDataQualityRequest) -> GrpcResult<v1::DataQualityReport> {

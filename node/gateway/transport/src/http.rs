@@ -16,6 +16,7 @@
 //! | `imports` | handlers for imports, uploads and data quality |
 //! | `model_uploads` | handlers that import item vectors and rankers |
 //! | `recommend` | handlers for recommendations |
+//! | `results` | handlers for what lists have earned |
 //! | `admin` | handlers for the cluster, models, jobs and health |
 //! | `audience`, `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
@@ -38,6 +39,7 @@ mod model_uploads;
 mod preconditions;
 pub mod query;
 pub mod recommend;
+mod results;
 mod scenario;
 mod schedule;
 mod schema;
@@ -265,6 +267,8 @@ fn handler(route: Route) -> RouteHandler {
         Route::UploadChunk => boxed(imports::upload_chunk),
         Route::UndoImport => boxed(imports::undo),
         Route::GetDataQuality => boxed(imports::data_quality),
+        Route::GetResults => boxed(results::json),
+        Route::GetResultsCsv => boxed(results::csv),
 
         Route::FinalizeUpgrade => boxed(admin::finalize_upgrade),
         Route::GetCluster => with_metadata_age(boxed(admin::cluster)),

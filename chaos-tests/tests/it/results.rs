@@ -1,0 +1,174 @@
+//! Tests that the results equal a client's own count of what it was served and has sent.
+
+use crate::browsers::{BrowserTestCluster, send_events};
+use crate::experiment_results::{DEADLINE_MS, Visit, send, with};
+use crate::experiments::{poll_until, send_likes, wait_for_metadata};
+use crate::support::must;
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Every order has this item, and no list.
+const UNLISTED_ITEM: &str = "bag";
+
+/// Figures by the name of their row and their column. Those that are 0 are left out.
+type Figures = BTreeMap<(String, &'static str), u64>;
+
+/// What the client expects of the rows of the scenarios, of the items and of the shop.
+#[derive(Default)]
+struct OwnCount(Figures);
+
+impl OwnCount {
+    fn add(&mut self, row: &str, column: &'static str, amount: u64) {
+        if amount > 0 {
+            *self.0.entry((row.to_owned(), column)).or_default() += amount;
+        }
+    }
+
+    /// Requests a list until it has an item. Empty lists do not count.
+    fn serve(&mut self, client: &NodeClient, scenario: &str, request: Value) -> Value {
+        let request = with(with(request, "scenario", scenario), "deadline_ms", DEADLINE_MS);
+        let request = with(request, "exclude_ids", json!([UNLISTED_ITEM]));
+        let read = || client.recommend_with(request.clone()).unwrap_or_default();
+        self.add(scenario, "lists", 1);
+        poll_until(read, |list| list["items"][0].is_object())
+    }
+
+    /// Lets visitors click in a row, log in, order that item and another one, and get a part of the price back.
+    fn shop(&mut self, client: &NodeClient, round: &str) {
+        for number in 0..6 {
+            let visitor = format!("{round}-visitor{number}");
+            let account = format!("{round}-account{number}");
+            let (scenario, request) = match number % 2 {
+                0 => ("home", json!({ "user_id": visitor })),
+                _ => ("best", json!({ "list": "popular" })),
+            };
+            let visit = Visit { user: visitor.clone(), response: self.serve(client, scenario, request) };
+            send(client, [visit.event("impression"), visit.event("click"), visit.event("click")]);
+            if number == 0 {
+                // The visitor's shard counts these events before the merge, and so has to subtract them again.
+                must(client.get("/v1/results"));
+            }
+            must(client.post(&format!("/v1/users/{account}/merge"), &json!({ "from": visitor })));
+
+            let item = visit.response["items"][0]["id"].as_str().unwrap();
+            let lines = [("purchase", item, 40), ("purchase", UNLISTED_ITEM, 5), ("refund", item, 10)];
+            let order = json!({ "user_id": account, "context": { "order_id": "1" } });
+            let events = lines.map(|(kind, item, value)| {
+                with(with(with(order.clone(), "type", kind), "item_id", item), "value", value)
+            });
+            send(client, events);
+            for (column, amount) in [("impressions", 1), ("clicks", 1), ("orders", 1), ("revenue", 30)] {
+                self.add(scenario, column, amount);
+                self.add(item, column, amount);
+            }
+            self.add("shop", "shop_orders", 1);
+            self.add("shop", "shop_revenue", 35);
+        }
+    }
+
+    #[track_caller]
+    fn wait_for_equal_results(&self, client: &NodeClient) {
+        println!("expecting {:?}", self.0);
+        poll_until(|| read_figures(client), |figures| *figures == self.0);
+    }
+}
+
+fn read_figures(client: &NodeClient) -> Figures {
+    let mut figures = OwnCount::default();
+    let by_scenario = must(client.get("/v1/results?by=scenario,day"));
+    let by_item = must(client.get("/v1/results?by=item"));
+    for (report, label) in [(&by_scenario, "scenario"), (&by_item, "item_id")] {
+        for row in report["rows"].as_array().unwrap() {
+            let name = row[label].as_str().unwrap_or("unnamed");
+            for column in ["lists", "impressions", "clicks", "orders", "revenue"] {
+                figures.add(name, column, row[column].as_f64().unwrap_or_default() as u64);
+            }
+        }
+    }
+    for column in ["shop_orders", "shop_revenue"] {
+        figures.add("shop", column, by_item["total"][column].as_f64().unwrap() as u64);
+    }
+    figures.0
+}
+
+fn kill_and_restart(cluster: &mut TestCluster, node: usize) {
+    cluster.nodes[node].kill().unwrap();
+    cluster.nodes[node].start().unwrap();
+    cluster.wait_ready(READY_TIMEOUT).unwrap();
+}
+
+#[test]
+fn results_equal_the_clients_count_after_merges_an_erasure_kills_a_split_and_a_restore() {
+    let options = TestClusterOptions { coordinators: 1, user_shards: 1, item_shards: 1, ..Default::default() };
+    let mut cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
+    send_likes(&client, "u", 20);
+    for scenario in ["home", "best"] {
+        must(client.put(&format!("/v1/scenarios/{scenario}"), &json!({ "n": 3 })));
+    }
+    wait_for_metadata(&cluster);
+    let mut own = OwnCount::default();
+    own.shop(&client, "first");
+    must(client.delete("/v1/users/first-account0"));
+    own.wait_for_equal_results(&client);
+
+    cluster.run_cli(&["shards", "split", "users", "--wait"]).unwrap();
+    own.shop(&client, "second");
+    // Every node dies once, and so does every leader. A node that survives loses no count.
+    kill_and_restart(&mut cluster, 1);
+    kill_and_restart(&mut cluster, 2);
+    own.wait_for_equal_results(&client);
+
+    // A crash loses at most the lists that its node has served since its last write, and nothing else.
+    for _ in 0..5 {
+        own.serve(&client, "best", json!({ "list": "popular" }));
+    }
+    kill_and_restart(&mut cluster, 0);
+    let client = cluster.client(1);
+    let lists_key = ("best".to_owned(), "lists");
+    let served = own.0[&lists_key];
+    let is_within_bound = |figures: &Figures| {
+        let counted = figures.get(&lists_key).copied().unwrap_or_default();
+        let mut expected = own.0.clone();
+        expected.insert(lists_key.clone(), counted.clamp(served - 5, served));
+        *figures == expected
+    };
+    own = OwnCount(poll_until(|| read_figures(&client), is_within_bound));
+
+    let dir = tempfile::tempdir().unwrap();
+    cluster.run_cli(&["backup", "create", dir.path().to_str().unwrap(), "--name", "shop"]).unwrap();
+    let restored = cluster.start_another(&options).unwrap();
+    restored.run_cli(&["backup", "restore", dir.path().join("shop").to_str().unwrap()]).unwrap();
+    own.shop(&restored.client(0), "third");
+    own.wait_for_equal_results(&restored.client(1));
+    let csv = restored.run_cli(&["results", "--csv"]).unwrap();
+    assert!(csv.contains("\n,home,recommendations,,9,9,9,9,9,270,18,630,"), "{csv}");
+
+    cluster.nodes[0].kill().unwrap();
+    cluster.nodes[2].kill().unwrap();
+    poll_until(|| must(client.get("/v1/results")), |report| report["warnings"][0]["kind"] == "missing_shard");
+}
+
+#[test]
+fn a_click_on_a_page_earns_the_order_that_the_backend_sends_without_a_list() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let request = json!({ "list": "popular", "user_id": "visitor" });
+    let response = poll_until(|| page.post("/v1/recommend", &request).unwrap().1, |list| list["items"][0].is_object());
+    let visit = Visit { user: "visitor".to_owned(), response };
+    assert_eq!(send_events(&page, json!([visit.event("click")])).0, 200);
+    assert_eq!(send_events(&page, json!([with(visit.event("click"), "user_id", "stranger")])).0, 200);
+    let order = with(visit.event_without_list("purchase"), "value", 19.99);
+    send(&shop.admin, [with(order, "user_id", "publishable:visitor")]);
+
+    let is_counted = |report: &Value| {
+        report["rows"][0]["revenue"] == 19.99 && report["warnings"].to_string().contains("unproven_events")
+    };
+    let report = poll_until(|| must(shop.admin.get("/v1/results")), is_counted);
+    assert_eq!(report["rows"][0]["list"], "popular");
+    assert_eq!(report["total"]["clicks"], 1);
+}

@@ -1,0 +1,94 @@
+//! `docent results`.
+
+use crate::error::Result;
+use crate::global_flags::GlobalFlags;
+use crate::output::{self, format_count};
+use clap::Args;
+use docent_api::results::{ResultRow, ResultsReport};
+use docent_client::GrpcClient;
+use docent_proto::v1;
+use docent_types::results::MAX_RESULT_ROWS;
+use docent_types::{Error, ErrorKind};
+
+/// The flags of `docent results`.
+#[derive(Debug, Args)]
+pub struct ResultsArgs {
+    /// First day in UTC, such as 2027-01-31. By default, the period has 30 days
+    #[arg(long, value_name = "DATE")]
+    from: Option<String>,
+    /// Last day in UTC, by default today
+    #[arg(long, value_name = "DATE")]
+    to: Option<String>,
+    /// What a row stands for: any of scenario, item and day, separated by commas
+    #[arg(long, value_name = "GROUPS", default_value = "scenario")]
+    by: String,
+    /// Count only the lists of this scenario
+    #[arg(long, value_name = "NAME")]
+    scenario: Option<String>,
+    /// Show only the rows of this item
+    #[arg(long, value_name = "ID")]
+    item: Option<String>,
+    /// Maximum number of rows, by default 1,000, or 20,000 as CSV
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
+    /// Print the rows as CSV
+    #[arg(long)]
+    csv: bool,
+}
+
+/// Prints what lists have earned.
+pub async fn run(flags: &GlobalFlags, args: ResultsArgs) -> Result<()> {
+    let ResultsArgs { from, to, by, scenario, item, limit, csv } = args;
+    if csv && flags.is_json() {
+        return Err(Error::invalid("csv", "choose either --csv or --output json").into());
+    }
+    let limit = limit.or(csv.then_some(MAX_RESULT_ROWS));
+    let request = v1::GetResultsRequest { from, to, by: Some(by), scenario, item_id: item, limit };
+    let cluster = flags.cluster_client()?;
+    let message = cluster.call_idempotent(GrpcClient::get_results, request).await?;
+    if flags.is_json() {
+        output::print_json(&message);
+        return Ok(());
+    }
+
+    // The message serializes as the JSON type, which writes the same CSV as a node.
+    let report: ResultsReport = serde_json::from_value(serde_json::json!(message))
+        .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot read the results: {error}")))?;
+    if csv {
+        output::print_line(report.to_csv()?.trim_end_matches('\n'));
+    } else {
+        print_report(&report);
+    }
+    for warning in &report.warnings {
+        output::print_note(format!("warning: {}", warning.message));
+    }
+    Ok(())
+}
+
+fn print_report(report: &ResultsReport) {
+    output::print_line(format!("{} to {} (UTC)", report.first_day, report.last_day));
+    let header = ["row", "lists", "impressions", "clicks", "orders", "revenue", "shop orders", "shop revenue"];
+    output::print_table(&header, &header[1..], report.rows.iter().chain([&report.total]).map(table_row));
+    for line in report.attribution.iter().flat_map(|sentence| output::wrap_text(sentence)) {
+        output::print_line(line);
+    }
+}
+
+fn table_row(row: &ResultRow) -> Vec<String> {
+    let labels = [&row.day, &row.scenario, &row.list, &row.item_id];
+    let labels: Vec<&str> = labels.into_iter().flatten().map(String::as_str).collect();
+    vec![
+        if labels.is_empty() { "total".to_owned() } else { labels.join(" / ") },
+        row.lists.map(format_figure).unwrap_or_default(),
+        format_figure(row.impressions),
+        format_figure(row.clicks),
+        format_figure(row.orders),
+        format!("{:.2}", row.revenue),
+        format_figure(row.shop_orders),
+        format!("{:.2}", row.shop_revenue),
+    ]
+}
+
+fn format_figure(count: i64) -> String {
+    u64::try_from(count).map_or_else(|_| count.to_string(), format_count)
+}

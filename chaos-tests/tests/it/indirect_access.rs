@@ -180,6 +180,19 @@ fn the_pseudonymous_roles_name_users_only_by_pseudonym() {
         }
         assert_eq!(operator.delete(&format!("/v1/users/{user_id}/events?item_id=desk")).unwrap().0, status);
     }
+
+    // A merchandiser previews drafts, but cannot name a user even by a pseudonym.
+    let merchandiser = shop.client_with_role("catalog");
+    for (body, status) in [
+        (json!({ "draft": { "list": "popular" }, "request": {} }), 200),
+        (json!({ "draft": { "list": "popular" }, "request": { "user_id": pseudonym } }), 403),
+        (json!({ "request": { "list": "popular", "user_id": pseudonym } }), 403),
+        (json!({ "request": buy_again(&pseudonym) }), 403),
+        (json!({ "version": 1, "request": { "list": "popular" } }), 403),
+    ] {
+        let response = merchandiser.post("/v1/recommend:preview", &body).unwrap();
+        assert_eq!(response.0, status, "{body}: {}", response.1);
+    }
 }
 
 #[test]

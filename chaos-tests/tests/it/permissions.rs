@@ -105,7 +105,7 @@ const MATRIX: &str = "
     GET /v1/trending                               | query publishable token
     GET /v1/explain/{user}/{item}                  | personal-data
     POST /v1/explain                               | personal-data
-    POST /v1/recommend:preview                     | train operate
+    POST /v1/recommend:preview                     | catalog train operate
     Recommend                                      | query publishable token
     RecommendBatch                                 | query publishable token
     RecommendRows                                  | query publishable token
@@ -123,8 +123,8 @@ const MATRIX: &str = "
     CheckAudience                                  | personal-data
 
     GET /v1/scenarios                              | catalog operate personal-data
-    GET /v1/scenarios/{name}                       | catalog
-    GET /v1/scenarios/{name}/history               | catalog
+    GET /v1/scenarios/{name}                       | catalog operate
+    GET /v1/scenarios/{name}/history               | catalog operate
     PUT /v1/scenarios/{name}                       | catalog operate
     DELETE /v1/scenarios/{name}                    | catalog operate
     GET /v1/schema                                 | ingest query catalog train operate personal-data

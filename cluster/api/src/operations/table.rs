@@ -542,7 +542,7 @@ operations! {
         /// Computes a list with a chosen model version. The list is not stored, and takes no part in experiments.
         PreviewRecommendations {
             name: "preview_recommendations",
-            permission: read(&[Train, Operate]).audit_personal(),
+            permission: read(&[Catalog, Train, Operate]).audit_personal(),
             rpcs: [],
             PreviewRecommendations: post("/v1/recommend:preview", "preview_recommendations")
                 .summary("Preview a list, also from a version that is not live")
@@ -550,6 +550,12 @@ operations! {
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
                 .error(NotFound, "There is no such item, scenario or version")
                 .error(Conflict, VERSION_NOT_LOADED),
+        }
+        /// Lets a preview name a user or a model version.
+        PreviewUserOrVersion {
+            name: "preview_user_or_version",
+            permission: read(&[Train, Operate]).audit_personal(),
+            rpcs: [],
         }
         /// Adds reasons to a user's recommendations, for a request that sets `explain`. They name items from the user's
         /// history. A request that sets `features` needs it too.
@@ -656,7 +662,7 @@ operations! {
         /// Reads one scenario.
         GetScenario {
             name: "get_scenario",
-            permission: read(&[Catalog]),
+            permission: read(&[Catalog, Operate]),
             rpcs: [],
             GetScenario: get("/v1/scenarios/{name}", "get_scenario")
                 .summary("Read a scenario")

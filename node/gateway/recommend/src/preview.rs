@@ -17,12 +17,16 @@ impl<'a> RecommendHandlers<'a> {
     ///
     /// # Errors
     /// Those of [`RecommendHandlers::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not
-    /// loaded.
+    /// loaded; `PermissionDenied` for a user or a version without the role `train` or `operate`.
     pub fn preview(self, request: RecommendRequest, version: Option<u64>) -> BoxFuture<'a, Result<RecommendResponse>> {
         Box::pin(async move {
             self.authorize_reasons(&request)?;
             let mut ids = self.gateway.id_translator();
             let work = async {
+                // The role `catalog` knows the pseudonyms of items' owners, and must not see their lists.
+                if request.user_id().is_some() || version.is_some() {
+                    self.gateway.principal().authorize(Operation::PreviewUserOrVersion)?;
+                }
                 let request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
@@ -56,7 +60,7 @@ impl<'a> RecommendHandlers<'a> {
         Box::pin(async move {
             self.gateway.principal().authorize(Operation::Explain)?;
             if version.is_some() {
-                self.gateway.principal().authorize(Operation::PreviewRecommendations)?;
+                self.gateway.principal().authorize(Operation::PreviewUserOrVersion)?;
             }
             let mut ids = self.gateway.id_translator();
             let work = async {

@@ -121,12 +121,8 @@ impl ResultCounter<'_> {
         if contributions.is_empty() {
             return Ok(command);
         }
-        // No history may be too long to be erased. The counts of single items come last, and are dropped first.
-        let mut remaining = MAX_KEPT_COUNTS;
-        for contribution in &mut contributions {
-            contribution.counts.truncate(remaining);
-            remaining -= contribution.counts.len();
-        }
+        // No history may be too long to be erased.
+        limit_counts(&mut contributions, MAX_KEPT_COUNTS);
         Ok(UserCommand::KeepResults { slot: Slot(slots.first), contributions, command: Box::new(command) })
     }
 
@@ -316,6 +312,21 @@ impl ResultCounter<'_> {
     }
 }
 
+/// Keeps at most `limit` counts. The totals of all users come before any count of a single item.
+fn limit_counts(contributions: &mut [UserContribution], limit: usize) {
+    let all_counts = contributions.iter().flat_map(|contribution| &contribution.counts);
+    let mut remaining_totals = all_counts.filter(|(key, _)| key.item_id.is_none()).count().min(limit);
+    let mut remaining_items = limit - remaining_totals;
+    for contribution in contributions {
+        contribution.counts.retain(|(key, _)| {
+            let remaining = if key.item_id.is_none() { &mut remaining_totals } else { &mut remaining_items };
+            let is_kept = *remaining > 0;
+            *remaining = remaining.saturating_sub(1);
+            is_kept
+        });
+    }
+}
+
 /// Returns the fields by which a click is found again among the events from which it was copied.
 fn click_identity(event: &AttributableEvent) -> (i64, EventRole, Option<&str>, &ItemId) {
     (event.timestamp_ms, event.role, event.recommendation_id.as_deref(), &event.product_id)
@@ -329,4 +340,23 @@ fn total_key(timestamp_ms: i64, origin: OriginId) -> ResultKey {
 fn list_keys(timestamp_ms: i64, origin: OriginId, item_id: &ItemId) -> [ResultKey; 3] {
     let item_key = ResultKey { day: day_of(timestamp_ms), origin, item_id: Some(item_id.clone()) };
     [total_key(timestamp_ms, OriginId::ALL_LISTS), total_key(timestamp_ms, origin), item_key]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_items_of_one_user_do_not_displace_the_totals_of_the_next() {
+        let keys = list_keys(0, OriginId(16), &ItemId::new("lamp").unwrap());
+        for (limit, expected) in [(6, [3, 3]), (5, [3, 2]), (4, [2, 2]), (3, [2, 1])] {
+            let mut contributions = ["ann", "bob"].map(|name| UserContribution {
+                user_id: UserId::new(name).unwrap(),
+                event_id: EventId::new("click").unwrap(),
+                counts: keys.iter().map(|key| (key.clone(), ResultCounts::default())).collect(),
+            });
+            limit_counts(&mut contributions, limit);
+            assert_eq!(contributions.map(|contribution| contribution.counts.len()), expected, "{limit}");
+        }
+    }
 }

@@ -74,15 +74,21 @@ pub fn restore_status(view: &dyn StateView, keyspace: Keyspace) -> Result<Stored
     })
 }
 
-/// Returns true if the shard has no data. Purging it or scanning it for expired events adds none, and splitting it
-/// gives two empty ones.
+/// Returns true if the shard has no data. Purging it, counting served lists or scanning it for expired events adds
+/// none, and splitting it gives two empty ones.
 fn is_empty(view: &dyn StateView) -> Result<bool> {
     let mut is_empty = true;
     view.scan(b"", None, &mut |key, _| {
         let kind = key::parse(key).map(|parsed| parsed.kind);
         if matches!(
             kind,
-            Some(RecordKind::UserSplit | RecordKind::ItemSplit | RecordKind::Purge | RecordKind::EventExpiry)
+            Some(
+                RecordKind::UserSplit
+                    | RecordKind::ItemSplit
+                    | RecordKind::Purge
+                    | RecordKind::EventExpiry
+                    | RecordKind::Results
+            )
         ) {
             return Ok(ControlFlow::Continue(()));
         }
@@ -205,6 +211,9 @@ pub(crate) fn apply_chunk(
         remaining = rest;
     }
 
+    if keyspace == Keyspace::Users && lineage.last_key.is_empty() {
+        results::stored::clear_served_lists(tx)?;
+    }
     if let Some((last_key, _)) = records.last() {
         lineage.last_key = last_key.to_vec();
     }

@@ -90,6 +90,20 @@ pub(crate) fn count_served_lists(tx: &mut Transaction<'_>, batch: &ServedListBat
     Ok(())
 }
 
+/// Forgets the lists that an empty shard has counted. A restore would overwrite only some of their records, after which
+/// the scenarios would not add up to the total.
+pub(crate) fn clear_served_lists(tx: &mut Transaction<'_>) -> Result<()> {
+    let mut keys = Vec::new();
+    tx.scan_prefix(&key::prefix(Slot(0), RecordKind::Results), &mut |stored_key, _| {
+        keys.push(stored_key.to_vec());
+        Ok(ControlFlow::Continue(()))
+    })?;
+    for stored_key in keys {
+        tx.delete(stored_key);
+    }
+    Ok(())
+}
+
 impl UserShard {
     /// Applies a deletion, and stores the contributions of the events that it has really deleted.
     pub(crate) fn apply_and_keep_results(

@@ -3,9 +3,10 @@
 use crate::support::{ALL_SLOTS, apply_users, event, hasher, item_id, user_id, user_shard};
 use docent_placement::OriginTag;
 use docent_shard::InMemoryView;
+use docent_shard::restore::read_backup_page;
 use docent_shard::results::{ResultCounter, ResultTable, add_stored_results};
 use docent_types::ItemId;
-use docent_types::command::UserCommand;
+use docent_types::command::{RestoreChunk, UserCommand};
 use docent_types::event::Event;
 use docent_types::event_source::BrowserMark;
 use docent_types::results::{
@@ -143,4 +144,21 @@ fn a_repeated_or_delayed_batch_of_served_lists_counts_once() {
     apply_users(&mut state, 1, &commands, 2);
     assert_eq!(total(&state, origin("home").id()), [30, 0, 0, 0, 0, 0]);
     assert_eq!(read(&state).origins, [origin("home")]);
+}
+
+#[test]
+fn lists_that_were_served_before_a_restore_neither_prevent_nor_distort_it() {
+    let [source, mut target] = ["home", "cart"].map(|scenario| {
+        let counts = vec![ServedListCount { day: 0, origin: origin(scenario), lists: 10 }];
+        let command = UserCommand::CountServedLists(ServedListBatch { writer: 7, number: 1, counts });
+        let mut state = InMemoryView::default();
+        apply_users(&mut state, 1, &[command], 1);
+        state
+    });
+    let records = read_backup_page(&source, None, 1 << 20, &mut |_, _| Ok(())).unwrap().records;
+    let chunks = [(0, Vec::new()), (1, records), (2, Vec::new())].map(|(chunk_number, records)| {
+        UserCommand::Restore(RestoreChunk { backup: [1; 16], chunk_number, records, unfiltered: None })
+    });
+    apply_users(&mut target, 2, &chunks, 1);
+    assert_eq!(read(&target), read(&source));
 }

@@ -303,5 +303,11 @@ fn describe_attribution(schema: &Schema) -> Vec<String> {
         "Some of these purchases would have happened anyway. Only an experiment shows how much more was sold.".into(),
         "Visitors who send no events, such as those without consent, count only in the number of lists.".into(),
         "Lists are counted about a second late, and a node that crashes loses those that it has not stored.".into(),
+        "Past figures outlive expired events and erased users, unless a history is very long. They lose events that \
+         are deleted one by one, undone imports, a user's oldest events beyond the quota for browsers, and after a \
+         restore the users who were erased since the backup."
+            .into(),
+        "Changing event types, or deleting or regrouping variants, can change which past purchases are credited."
+            .into(),
     ]
 }

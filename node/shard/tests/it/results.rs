@@ -14,6 +14,7 @@ use docent_types::results::{
 };
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
 use docent_types::schema::Schema;
+use docent_types::user::Consent;
 
 fn origin(scenario: &str) -> ListOrigin {
     ListOrigin { scenario: Some(scenario.to_owned()), list: "similar".to_owned() }
@@ -161,4 +162,13 @@ fn lists_that_were_served_before_a_restore_neither_prevent_nor_distort_it() {
     });
     apply_users(&mut target, 2, &chunks, 1);
     assert_eq!(read(&target), read(&source));
+}
+
+#[test]
+fn withdrawing_consent_leaves_past_results_unchanged() {
+    let mut state = state_with(history());
+    let expected = read(&state);
+    let consent = Consent { collect: false, recommend: false, train: false };
+    apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(0), consent }], 1);
+    assert_eq!(read(&state), expected);
 }

@@ -3,6 +3,7 @@
 //! A visitor and an account usually live on different shards, so neither operation can be one log entry. Decision 0054
 //! describes the protocol. `docent-shard` applies the steps, and `docent-gateway` sends them in order.
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, ErrorKind};
 use crate::event::Event;
 use crate::experiment::Enrollment;
@@ -37,6 +38,10 @@ pub enum MergeStep {
         profile: Option<User>,
         /// The visitor's arms. The account inherits those of the experiments in which it has none.
         enrollments: Vec<Enrollment>,
+        /// Whether an account that keeps its arm takes the visitor's time of enrollment, if that is earlier. It is
+        /// false in log entries of 0.1.0, which every replica must replay as that release did.
+        #[serde(with = "FieldSince34::<3>")]
+        backdates_enrollments: bool,
     },
     /// On the account's shard: stores a page of the visitor's events, if it is the page that the account expects.
     CopyEvents {

@@ -156,6 +156,22 @@ impl UserShard {
         Ok(())
     }
 
+    /// Moves an account's enrollment back to the time of its visitor's, so that the purchases in between still count.
+    /// The arms need not match, because that would favour the arm with the largest share of users.
+    pub(crate) fn backdate_enrollment(
+        &self,
+        tx: &mut Transaction<'_>,
+        account: &UserId,
+        visitor: &Enrollment,
+    ) -> Result<()> {
+        let mut enrollments = self.enrollments(tx, account)?;
+        if let Some(own) = enrollments.iter_mut().find(|own| own.experiment == visitor.experiment) {
+            own.enrolled_ms = own.enrolled_ms.min(visitor.enrolled_ms);
+            tx.put(self.key(RecordKind::Enrollments, account), encode(&enrollments));
+        }
+        Ok(())
+    }
+
     /// Removes a user's enrollments in `experiments`.
     pub(crate) fn remove_enrollments(
         &self,

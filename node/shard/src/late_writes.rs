@@ -210,7 +210,7 @@ impl UserShard {
             return Ok((UserOutcome::Superseded, ApplyEffects::default()));
         };
         // The frozen visitor needs a decision. Without a profile, the step keeps an earlier one and otherwise rejects.
-        let step = MergeStep::AcceptVisitor { profile: None, enrollments: Vec::new() };
+        let step = MergeStep::AcceptVisitor { profile: None, enrollments: Vec::new(), backdates_enrollments: true };
         Ok(match self.apply_merge_step(tx, log_index, &link, step)? {
             (UserOutcome::Rejected(_), effects) => (UserOutcome::Rejected(late_write_error()), effects),
             accepted_earlier => accepted_earlier,

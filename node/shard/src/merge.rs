@@ -118,7 +118,9 @@ impl UserShard {
         let mut evicted_event_count = 0;
         let outcome = match step {
             MergeStep::Freeze => self.freeze_visitor(tx, link)?,
-            MergeStep::AcceptVisitor { profile, enrollments } => self.accept_visitor(tx, link, profile, enrollments)?,
+            MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments } => {
+                self.accept_visitor(tx, link, profile, enrollments, backdates_enrollments)?
+            }
             MergeStep::CopyEvents { after, events, next } => {
                 let outcome = self.copy_events(tx, log_index, link, after, &events, next)?;
                 evicted_event_count = self.enforce_browser_quota(tx, &link.account)?;
@@ -180,6 +182,7 @@ impl UserShard {
         link: &MergeLink,
         profile: Option<User>,
         enrollments: Vec<Enrollment>,
+        backdates_enrollments: bool,
     ) -> Result<UserOutcome> {
         // The shard remembers a decision only for a limited number of log entries, but an acceptance is also in the
         // account's own records. Without this check a merge that is resumed very late could be decided twice.
@@ -234,7 +237,11 @@ impl UserShard {
 
         tx.put(self.key(RecordKind::User, &link.account), encode(&account));
         self.put_blocks(tx, &link.account, blocks);
+        let erased_ms = self.last_erased_ms(tx, &link.account, &account)?;
         for enrollment in enrollments {
+            if backdates_enrollments && erased_ms.is_none_or(|erased_ms| erased_ms < enrollment.enrolled_ms) {
+                self.backdate_enrollment(tx, &link.account, &enrollment)?;
+            }
             self.enroll(tx, &link.account, enrollment)?;
         }
         self.record_merge_activity(tx, &link.account)?;

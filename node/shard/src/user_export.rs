@@ -186,7 +186,11 @@ mod tests {
         let other = UserId::new("other").unwrap();
         let as_visitor = MergeLink { visitor: person(), account: other.clone(), merge_id: 1 };
         let as_account = MergeLink { visitor: other, account: person(), merge_id: 1 };
-        let accept = MergeStep::AcceptVisitor { profile: before.records.user.clone(), enrollments: Vec::new() };
+        let accept = MergeStep::AcceptVisitor {
+            profile: before.records.user.clone(),
+            enrollments: Vec::new(),
+            backdates_enrollments: true,
+        };
         for (command, is_same) in [
             (UserCommand::Merge { link: as_visitor, step: MergeStep::Freeze }, false),
             (UserCommand::Merge { link: as_account, step: accept }, false),

@@ -46,7 +46,11 @@ impl TestShard {
         let link = MergeLink { visitor: user_id(visitor), account: user_id(account), merge_id: 1 };
         for step in [
             MergeStep::Freeze,
-            MergeStep::AcceptVisitor { profile: self.user(visitor), enrollments: Vec::new() },
+            MergeStep::AcceptVisitor {
+                profile: self.user(visitor),
+                enrollments: Vec::new(),
+                backdates_enrollments: true,
+            },
             MergeStep::Commit,
         ] {
             assert_eq!(self.apply(UserCommand::Merge { link: link.clone(), step }), UserOutcome::Done);

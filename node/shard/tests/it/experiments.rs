@@ -9,6 +9,7 @@ use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::experiment::results::ArmCounts;
 use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, ExperimentId, ExperimentMetric};
+use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::schema::Schema;
 use docent_types::statistics::{MeanComparison, Verdict};
 
@@ -156,5 +157,23 @@ fn a_sample_of_traffic_counts_what_an_experiment_does_until_the_events_are_old()
     for metric in ExperimentMetric::ALL {
         assert_eq!(sample_at(START_MS + DAY_MS).get(metric).total(), expected.get(metric).total());
         assert_eq!(sample_at(START_MS + 30 * DAY_MS).get(metric).total(), 0.0);
+    }
+}
+
+#[test]
+fn a_merged_account_keeps_its_arm_and_counts_from_the_earlier_enrollment() {
+    for (offset_ms, backdates_enrollments, expected) in [(-5, true, 47.0), (5, true, 7.0), (-5, false, 7.0)] {
+        let mut account = Shopper { id: user_id(0), events: Vec::new() };
+        account.add("purchase", 1, Some(500.0), START_MS - 9);
+        account.add("purchase", 2, Some(40.0), START_MS - 1);
+        account.add("purchase", 3, Some(7.0), START_MS + 1);
+        let mut commands = account.into_commands(ROW);
+        let link = MergeLink { visitor: user_id(1), account: user_id(0), merge_id: 1 };
+        commands.push(UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
+        let profile = user_shard().user(&apply(&commands), &link.visitor).unwrap();
+        let enrollments = vec![Enrollment { experiment: EXPERIMENT, arm: NO_ROW, enrolled_ms: START_MS + offset_ms }];
+        let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments };
+        commands.push(UserCommand::Merge { link, step });
+        assert_eq!(count(&apply(&commands))[ROW].total_revenue.total(), expected);
     }
 }

@@ -121,7 +121,11 @@ fn erased_users_and_aliases_are_not_listed() {
     apply_users(&mut state, 1, &[append(events), erase(2, 5)], 1);
     let link = MergeLink { visitor: user_id(0), account: user_id(1), merge_id: 7 };
     let profile = user_shard().user(&state, &user_id(0)).unwrap();
-    let steps = [MergeStep::Freeze, MergeStep::AcceptVisitor { profile, enrollments: Vec::new() }, MergeStep::Commit];
+    let steps = [
+        MergeStep::Freeze,
+        MergeStep::AcceptVisitor { profile, enrollments: Vec::new(), backdates_enrollments: true },
+        MergeStep::Commit,
+    ];
     let commands = steps.map(|step| UserCommand::Merge { link: link.clone(), step });
     apply_users(&mut state, 3, &commands, 1);
 

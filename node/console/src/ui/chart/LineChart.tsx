@@ -101,7 +101,8 @@ function Legend({ spec, index }: { spec: ChartSpec; index: number | undefined })
 }
 
 function ChartTable({ label, spec }: { label: string; spec: ChartSpec }) {
-  const columns: Column<number>[] = [{ header: spec.xLabel ?? "Time", cell: (index) => formatX(spec, spec.x[index]!) }];
+  const header = spec.xLabel ?? (spec.isDaily ? "Day" : "Time");
+  const columns: Column<number>[] = [{ header, cell: (index) => formatX(spec, spec.x[index]!) }];
   for (const series of spec.series) {
     columns.push({ header: series.label, kind: "number", cell: (index) => formatPoint(spec, series, index) });
   }

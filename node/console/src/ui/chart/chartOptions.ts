@@ -26,6 +26,8 @@ export interface ChartSpec {
   x: number[];
   /** What x counts, as in "Epoch". Without it, x is a time in milliseconds since 1970. */
   xLabel?: string;
+  /** Whether each x is the start of a day in UTC, which is shown without a time. Default: false. */
+  isDaily?: boolean;
   series: ChartSeries[];
   formatValue(value: number): string;
   /** Whether the vertical axis includes 0. Default: true. */
@@ -38,6 +40,8 @@ export interface ChartSpec {
 
 export const DEFAULT_CHART_HEIGHT = 200;
 const DEFAULT_COLORS: ChartColor[] = ["series-1", "series-2", "series-3", "series-4", "series-5"];
+/** The distances between the ticks of a daily chart. uPlot takes 30 days for a calendar month. */
+const DAILY_STEPS_MS = [1, 2, 3, 7, 15, 30, 60, 90, 180, 365].map((days) => days * 86_400_000);
 const AXIS_CHARACTER_WIDTH = 6.5;
 /** Suffixes that make a colour of the form `#rrggbb` translucent. */
 const AREA_ALPHA = "1c";
@@ -52,14 +56,23 @@ export function seriesColor(series: ChartSeries, index: number): ChartColor {
 }
 
 /** Formats an x for the legend and the table. */
-export function formatX({ xLabel }: ChartSpec, x: number): string {
+export function formatX({ xLabel, isDaily }: ChartSpec, x: number): string {
+  if (isDaily) {
+    return dayFormat.format(toLocalMidnight(x));
+  }
   return xLabel === undefined ? `${dayFormat.format(x)}, ${secondsFormat.format(x)}` : String(Number(x.toFixed(2)));
 }
 
 /** Returns uPlot's columns: x, then each series, then the upper and lower bound of each band. */
-export function toPlotData({ x, series }: ChartSpec): uPlot.AlignedData {
+export function toPlotData({ x, isDaily, series }: ChartSpec): uPlot.AlignedData {
   const bounds = series.flatMap(({ band }) => (band ? [band.high, band.low] : []));
-  return [x, ...series.map(({ values }) => values), ...bounds];
+  return [isDaily ? x.map(toLocalMidnight) : x, ...series.map(({ values }) => values), ...bounds];
+}
+
+/** Charts use the viewer's time zone, in which a UTC day may start on the date before. */
+function toLocalMidnight(startMs: number): number {
+  const start = new Date(startMs);
+  return new Date(start.getUTCFullYear(), start.getUTCMonth(), start.getUTCDate()).getTime();
 }
 
 /** Returns the options for the current theme. They depend on the kinds of series in `spec`, but not on the values. */
@@ -137,6 +150,9 @@ function axisStyle(): uPlot.Axis {
 
 function horizontalAxis(spec: ChartSpec): uPlot.Axis {
   const axis = { ...axisStyle(), grid: { show: false }, size: 26, space: 80 };
+  if (spec.isDaily) {
+    return { ...axis, incrs: DAILY_STEPS_MS, values: (_plot, times) => times.map((time) => dayFormat.format(time)) };
+  }
   if (spec.xLabel === undefined) {
     return { ...axis, values: (_plot, times, _axis, _space, stepMs) => times.map((time) => formatTick(time, stepMs)) };
   }

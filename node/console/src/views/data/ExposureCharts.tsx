@@ -28,7 +28,8 @@ export function ExposureCharts({ days }: { days: ExposureDay[] }) {
           <Card key={field} title={title} description={description}>
             <LineChart
               label={`${title} by day`}
-              x={days.map((day) => toLocalMidnight(day.start_ms))}
+              x={days.map((day) => day.start_ms)}
+              isDaily
               series={[{ label: title, isFilled: true, values: days.map((day) => day[field]) }]}
               formatValue={(share) => `${formatCompact(100 * share)}%`}
               height={CHART_HEIGHT}
@@ -38,10 +39,4 @@ export function ExposureCharts({ days }: { days: ExposureDay[] }) {
       </div>
     </>
   );
-}
-
-/** Charts use the viewer's time zone, in which a UTC day may start on the date before. */
-function toLocalMidnight(startMs: number): number {
-  const start = new Date(startMs);
-  return new Date(start.getUTCFullYear(), start.getUTCMonth(), start.getUTCDate()).getTime();
 }

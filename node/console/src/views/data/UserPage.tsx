@@ -4,9 +4,9 @@ import type { Event, User } from "@docent/client";
 import { History, SlidersHorizontal } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
-import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
+import { useItem } from "@/catalog/useItem";
 import { formatCount, NO_VALUE } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import {
@@ -155,9 +155,6 @@ async function fetchHistory(id: string, maxEvents: number, signal: AbortSignal) 
 
 /** Shows the item's id until its title is known, and for good if the viewer may not read the catalog. */
 function ItemWithTitle({ id }: { id: string }) {
-  const item = usePolled(["item", id], (signal) => client.items.get(id, { signal }), {
-    intervalMs: false,
-    isEnabled: useIsAllowed("get_item"),
-  });
-  return <ItemLink id={id} title={item.data?.title} />;
+  const item = useItem(id);
+  return <ItemLink id={id} title={item?.title} />;
 }

@@ -232,6 +232,16 @@ export class DocentClient {
     return this.#routes.json("get", "/v1/overview", {}, options);
   }
 
+  /** Returns what lists have earned, by scenario, item or day. `warnings` says what is missing. */
+  results(query: QueryOf<"get", "/v1/results"> = {}, options?: CallOptions): Promise<api.ResultsReport> {
+    return this.#routes.json("get", "/v1/results", { query }, options);
+  }
+
+  /** Returns the rows of `results` as CSV. Throws if a shard stays missing. */
+  resultsCsv(query: QueryOf<"get", "/v1/results.csv"> = {}, options?: CallOptions): Promise<string> {
+    return this.#routes.text("/v1/results.csv", { query }, options);
+  }
+
   /** Checks a sample of the stored data for what would make recommendations worse. */
   dataQuality(options?: CallOptions): Promise<api.DataQualityReport> {
     return this.#routes.json("get", "/v1/data-quality", {}, options);

@@ -111,8 +111,12 @@ export class RouteCaller {
   }
 
   /** Reads a route that responds with text. */
-  async text(template: PathFor<"get">, options?: CallOptions): Promise<string> {
-    return this.#transport.send(encodeRequest("get", template, {}), this.startCall(options));
+  async text<Path extends PathFor<"get">>(
+    template: Path,
+    parts: RequestParts<"get", Path>,
+    options?: CallOptions,
+  ): Promise<string> {
+    return this.#transport.send(encodeRequest("get", template, parts as UntypedParts), this.startCall(options));
   }
 }
 

@@ -81,6 +81,17 @@ describe("with a real node", () => {
     assert.equal(users.length, 3);
   });
 
+  it("a click is in the results, as JSON and as CSV", async () => {
+    const { items, recommendation_id } = await client.recommend({ user_id: "u5" });
+    const item_id = items[0].id;
+    await client.events.send([{ user_id: "u5", item_id, recommendation_id, type: "click" }]);
+    await eventually(async () => {
+      const [row] = (await client.results({ by: "item" })).rows;
+      assert.deepEqual([row.item_id, row.clicks], [item_id, 1]);
+    });
+    assert.match(await client.resultsCsv({ by: "item" }), new RegExp(`^,,,${item_id},,0,1,`, "m"));
+  });
+
   it("waiting for a job that was cancelled throws", async () => {
     const job = await client.jobs.start();
     await client.jobs.cancel(job.id);

@@ -27,6 +27,7 @@ from ._experiments import Experiment, ExperimentOptions
 from ._frames import to_pandas, to_polars
 from ._lists import ArmAssignment, ListOptions, OnboardingOptions, Recommendation, Recommendations
 from ._reports import ImportReport, RejectedRow, SendReport
+from ._results import ResultsOptions, ResultsReport
 from ._tokens import create_user_token
 from ._training import BaselineComparison, Evaluation, Job, Model
 from ._transport import ApiResponse
@@ -58,6 +59,8 @@ __all__ = [
     "Recommendation",
     "Recommendations",
     "RejectedRow",
+    "ResultsOptions",
+    "ResultsReport",
     "SendReport",
     "TlsError",
     "TrainingError",

@@ -196,6 +196,9 @@ class Client:
     roll_out_experiment = _blocking(Operations.roll_out_experiment)
     delete_experiment = _blocking(Operations.delete_experiment)
 
+    results = _blocking(Operations.results)
+    results_csv = _blocking(Operations.results_csv)
+
     create_collection = _blocking(Operations.create_collection)
     list_collections = _blocking(Operations.list_collections)
     get_collection = _blocking(Operations.get_collection)

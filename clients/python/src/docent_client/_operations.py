@@ -30,6 +30,7 @@ from ._lists import ListOptions, OnboardingOptions, Recommendations
 from ._model_uploads import ModelUploader
 from ._nodes import NodePool
 from ._reports import ImportReport, SendReport
+from ._results import ResultsOptions, ResultsReport, to_results_parameters
 from ._settings import resolve_settings
 from ._training import Evaluation, Job, Model
 from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
@@ -824,6 +825,22 @@ class Operations(ABC):
     async def delete_experiment(self, name: str) -> None:
         """Deletes an ended experiment with its results."""
         await self._call("DELETE", f"/v1/experiments/{quote_id(name)}")
+
+    # Results
+
+    async def results(self, **options: Unpack[ResultsOptions]) -> ResultsReport:
+        """Returns what lists have earned, by scenario, item or day. Its `warnings` say what is missing."""
+        report = ResultsReport(await self._call("GET", "/v1/results", params=to_results_parameters(options)))
+        for warning in report.warnings:
+            # A frame has no place for warnings, and these mean that its sums are too low.
+            if warning["kind"] in ("missing_shard", "outdated", "more_rows", "incomplete_items"):
+                logger.warning("results: %s", warning["message"])
+        return report
+
+    async def results_csv(self, **options: Unpack[ResultsOptions]) -> str:
+        """Returns the rows of `results` as CSV. Raises `UnavailableError` if a shard stays missing."""
+        response = await self.request("GET", "/v1/results.csv", params=to_results_parameters(options))
+        return response.content.decode()
 
     # Collections
 

@@ -18,7 +18,7 @@ export class ClusterResource extends Resource {
 
   /** Returns the metrics of one node, in the text format of Prometheus. */
   metrics(options?: CallOptions): Promise<string> {
-    return this.routes.text("/metrics", options);
+    return this.routes.text("/metrics", {}, options);
   }
 }
 

@@ -52,7 +52,8 @@ export class ConsolePage {
       }
     });
     this.page.on("request", (request) => {
-      if (!allowedPrefixes.some((prefix) => request.url().startsWith(prefix))) {
+      // A blob is a file that the page has made itself.
+      if (!["blob:", ...allowedPrefixes].some((prefix) => request.url().startsWith(prefix))) {
         this.#problems.push(`request to ${request.url()}`);
       }
     });

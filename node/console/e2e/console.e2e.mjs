@@ -789,4 +789,46 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
       await page.getByRole("heading", { level: 1, name: "Overview" }).waitFor();
     });
   });
+
+  step("shows a collection's results to a key with only the role catalog, and downloads them", async () => {
+    const shop = new DocentClient({ nodes: url, apiKey: cluster.adminKey, collection: "shop", timeoutMs: TIMEOUT_MS });
+    const results = region("Results");
+    await results.getByText("No lists were served in this period").waitFor();
+    await shop.items.put("other", { title: MARKUP_TITLE, attributes: { image: `${allowedOrigin}/a.svg` } });
+    await shop.scenarios.put("home", { n: 1 });
+    const request = { user_id: "ada", candidates: ["other"] };
+    await eventually(async () => assert.equal((await shop.recommend(request)).items.length, 1));
+    const { recommendation_id } = await shop.recommend({ ...request, scenario: "home" });
+    const event = { user_id: "ada", item_id: "other" };
+    await shop.events.send(["impression", "click"].map((type) => ({ ...event, type, recommendation_id })));
+    const purchase = { ...event, type: "purchase", value: 12.5 };
+    await shop.events.send([purchase, { ...purchase, user_id: "ben", value: 37.5 }]);
+    await eventually(async () => {
+      const { total } = await shop.results({ scenario: "home" });
+      assert.deepEqual([total.lists, total.revenue, total.shop_revenue], [1, 12.5, 50]);
+    });
+
+    // The key belongs to the whole cluster, so only the address selects the collection.
+    const { secret } = await client.keys.create({ name: "merchandiser", roles: ["catalog"] });
+    await page.goto(`${url}?collection=shop`);
+    await link(MARKUP_TITLE, results).waitFor();
+    await button("Sign out").click();
+    await signIn(secret);
+    await results.getByText("25.0% of the shop’s 50.00").waitFor();
+    await results.getByRole("row", { name: "home Recommendations 1 1 100.00% 1 1 12.50" }).waitFor();
+    await results.getByRole("row", { name: MARKUP_TITLE }).locator("img").waitFor();
+    await results.getByRole("img", { name: "Revenue by day" }).waitFor();
+    await results.getByRole("combobox", { name: "Period" }).selectOption("custom");
+    await tab.inspect("results");
+
+    await results.getByRole("combobox", { name: "Scenario" }).selectOption("home");
+    const [download] = await Promise.all([page.waitForEvent("download"), button("Download CSV by scenario").click()]);
+    const csv = await readFile(await download.path(), "utf8");
+    assert.deepEqual(csv.trim().split("\n").slice(1), [",home,recommendations,,1,1,1,1,1,12.5,2,50,"]);
+
+    await results.getByLabel("First day").fill("2020-01-01");
+    await results.getByLabel("Last day").fill("2020-01-31");
+    await button("Show", results).click();
+    await results.getByText("“home” served no lists in this period").waitFor();
+  });
 });

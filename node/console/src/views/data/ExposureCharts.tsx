@@ -1,4 +1,4 @@
-// What lists have shown on each day: how well it was clicked, and how widely it was spread over the catalog.
+// How widely the lists of each day were spread over the catalog.
 
 import type { ExposureDay } from "@docent/client";
 import { formatCompact } from "@/lib/format";
@@ -7,7 +7,6 @@ import { LineChart } from "@/ui/chart/LineChart";
 
 const CHART_HEIGHT = 170;
 const FIGURES = [
-  { field: "click_rate", title: "Click rate", description: "The share of showings that got a click." },
   { field: "catalog_coverage", title: "Catalog coverage", description: "The share of the catalog that was shown." },
   { field: "concentration", title: "Concentration", description: "The share of the ten most shown items." },
   { field: "new_item_share", title: "New items", description: "The share of items in their first week." },

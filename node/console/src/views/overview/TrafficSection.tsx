@@ -24,7 +24,7 @@ export function TrafficSection({ overview }: { overview: Overview }) {
   return (
     <>
       <div className="row spread section-heading">
-        <h2>Last {formatDuration(total.duration_ms / 1000)}</h2>
+        <h2>Traffic in the last {formatDuration(total.duration_ms / 1000)}</h2>
         {missingNodes.length > 0 && (
           <span className="muted small">
             Without the traffic of {missingNodes.length === 1 ? "node" : "nodes"} {formatList(missingNodes)}, which did

@@ -115,6 +115,11 @@ export class ItemsResource extends Resource {
     return this.routes.json("get", "/v1/items", { query }, options);
   }
 
+  /** Returns the categories and attributes that rules can name, with common values from a sample of the catalog. */
+  fields(options?: CallOptions): Promise<api.ItemFieldsResponse> {
+    return this.routes.json("get", "/v1/item-fields", {}, options);
+  }
+
   /** Yields every item, reading page after page. The options apply to each page. */
   async *iterate(options?: CallOptions): AsyncGenerator<api.Item> {
     let page = await this.list({ limit: MAX_PAGE_LIMIT }, options);

@@ -4,6 +4,16 @@ import type * as api from "../generated/openapi.js";
 import { awaitDeletion, Resource } from "../routes.js";
 import type { CallOptions } from "../transport/budget.js";
 
+/** The options of a call that changes a scenario. */
+export interface ScenarioEditOptions extends CallOptions {
+  /** The revision that the scenario must have, or 0 if it must not exist. Otherwise the call throws `conflict`. */
+  ifRevision?: number;
+}
+
+function revisionQuery(options: ScenarioEditOptions | undefined): { if_revision?: number } {
+  return options?.ifRevision === undefined ? {} : { if_revision: options.ifRevision };
+}
+
 /** Business rules and re-ranking options that are stored under a name. */
 export class ScenariosResource extends Resource {
   /** Returns all scenarios. */
@@ -22,12 +32,14 @@ export class ScenariosResource extends Resource {
   }
 
   /** Creates or replaces a scenario, and returns it as it is stored. */
-  put(name: string, scenario: api.Scenario, options?: CallOptions): Promise<api.Scenario> {
-    return this.routes.json("put", "/v1/scenarios/{name}", { path: { name }, body: scenario }, options);
+  put(name: string, scenario: api.Scenario, options?: ScenarioEditOptions): Promise<api.Scenario> {
+    const query = revisionQuery(options);
+    return this.routes.json("put", "/v1/scenarios/{name}", { path: { name }, query, body: scenario }, options);
   }
 
   /** Removes a scenario. */
-  delete(name: string, options?: CallOptions): Promise<api.Empty> {
-    return awaitDeletion(this.routes.json("delete", "/v1/scenarios/{name}", { path: { name } }, options), {});
+  delete(name: string, options?: ScenarioEditOptions): Promise<api.Empty> {
+    const query = revisionQuery(options);
+    return awaitDeletion(this.routes.json("delete", "/v1/scenarios/{name}", { path: { name }, query }, options), {});
   }
 }

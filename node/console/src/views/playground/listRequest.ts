@@ -52,7 +52,9 @@ export function withoutBlanks({ revision: _, ...rules }: Scenario): Scenario {
 
 /** Returns the request for a list, or undefined if the subject is incomplete or needs another call. */
 export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRequest | undefined {
-  const options = { ...withoutBlanks(rules), n: subject.itemCount };
+  // The playground chooses the kind of list itself, and a request cannot have a fallback.
+  const { list, fallback, ...requestRules } = withoutBlanks(rules);
+  const options = { ...requestRules, n: subject.itemCount };
   const { kind, userId } = subject;
   const itemIds = subject.items.map(({ id }) => id);
   switch (kind) {

@@ -3,11 +3,16 @@
 import { execFileSync } from "node:child_process";
 import { expect, test } from "vitest";
 import { locateMistake } from "./filterError";
-import { toCurlCommand } from "./listRequest";
+import { buildRequest, type ListSubject, toCurlCommand } from "./listRequest";
 
 test("a mistake is found by its line, and by its column in code points", () => {
   const mistake = locateMistake('a and\nb == "🙂" & c', "line 2, column 10: expected and");
   expect(mistake).toEqual({ before: 'b == "🙂" ', at: "&", after: " c" });
+});
+
+test("a scenario's kind of list and fallback stay out of the request", () => {
+  const subject: ListSubject = { kind: "user", userId: "ada", items: [], window: "", itemCount: 5 };
+  expect(buildRequest(subject, { list: "similar", fallback: "popular" })).toEqual({ user_id: "ada", n: 5 });
 });
 
 test("a shell passes the request of a curl command on unchanged", () => {

@@ -6,9 +6,10 @@ import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { useDebounced } from "@/lib/useDebounced";
 import { Card, ErrorState, Loaded } from "@/ui";
-import { MissingSubject, NoItems, ResponseNotices } from "./ListCard";
+import { MissingSubject, NoItems } from "./ListCard";
 import { buildRequest, LIST_KINDS, type ListSubject } from "./listRequest";
 import { RankedItems } from "./RankedItems";
+import { ResponseNotices } from "./ResponseNotices";
 
 /** The rows from top to bottom. Those for items are left out until an item is chosen. */
 const ROW_KINDS = ["buy_again", "bought_together", "similar", "user", "popular"] as const;

@@ -6,11 +6,11 @@ import { type ReactNode, useState } from "react";
 import { useIsAllowed } from "@/api/queries";
 import type { PickedItem } from "@/catalog/ItemPicker";
 import { formatMillis, pluralize } from "@/lib/format";
-import { hrefTo } from "@/lib/route";
-import { Age, Button, EmptyState, ErrorState, IconButton, LinkButton, LoadingState, Notice, ApiText } from "@/ui";
+import { Age, Button, EmptyState, ErrorState, IconButton, LoadingState } from "@/ui";
 import { CurlDialog } from "./CurlDialog";
 import type { ListSettings } from "./listRequest";
 import { RankedItems } from "./RankedItems";
+import { ResponseNotices } from "./ResponseNotices";
 import { isShownInForm, RulesForm } from "./RulesForm";
 import { SaveScenarioDialog } from "./SaveScenarioDialog";
 import type { PreviewedList } from "./usePreviewedList";
@@ -133,33 +133,4 @@ export function NoItems() {
 function describeResponse({ model, items, took_ms }: RecommendResponse): string {
   const source = model.version === 0 ? "No model" : `Version ${model.version}`;
   return `${source} · ${pluralize(items.length, "item")} · ${formatMillis(took_ms)}`;
-}
-
-export function ResponseNotices({ response: { model, coverage, warnings } }: { response: RecommendResponse }) {
-  const degradations = coverage.degraded.map(({ kind, shard }) => `${shard} (${kind.replace("_", " ")})`);
-  return (
-    <div className="list-notices stack tight">
-      {model.version === 0 && (
-        <Notice
-          action={
-            <LinkButton isSmall href={hrefTo(["models"], { train: 1 })}>
-              Train a model
-            </LinkButton>
-          }
-        >
-          No model is live, so lists are not personalized.
-        </Notice>
-      )}
-      {degradations.length > 0 && (
-        <Notice tone="warning" title="This list is incomplete">
-          Affected shards: {degradations.join(", ")}.
-        </Notice>
-      )}
-      {warnings.map((warning) => (
-        <Notice key={warning} tone="neutral">
-          <ApiText text={warning} />
-        </Notice>
-      ))}
-    </div>
-  );
 }

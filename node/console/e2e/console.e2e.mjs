@@ -15,7 +15,7 @@ import { findOrGenerateMovieLens } from "./movielens.mjs";
 import { generateOrders } from "./orders.mjs";
 import { startPictureHost, startProxy } from "./servers.mjs";
 
-const VIEWS = ["Overview", "Data", "Models", "Playground", "Experiments", "Cluster", "API keys"];
+const VIEWS = ["Overview", "Data", "Models", "Scenarios", "Playground", "Experiments", "Cluster", "API keys"];
 const MARKUP_TITLE = '<img src=x onerror="alert(1)"><b>Bold</b> & co';
 
 /** With the default deadline, a busy machine would cause incomplete lists. */

@@ -1,15 +1,19 @@
 // What the forms of the playground and of experiments offer. Each list is empty if the viewer may not read it.
 
-import type { Model, Scenario } from "@docent/client";
+import type { ListScenariosResponse, Model, Scenario } from "@docent/client";
 import { client } from "./client";
 import { useIsAllowed } from "./queries";
-import { usePolled } from "./usePolled";
+import { type Polled, usePolled } from "./usePolled";
+
+/** Reads the scenarios, for a view that also shows whether they have arrived. */
+export function useScenarioListing(): Polled<ListScenariosResponse> {
+  const isEnabled = useIsAllowed("list_scenarios");
+  return usePolled(["scenarios"], (signal) => client.scenarios.list({ signal }), { isEnabled });
+}
 
 /** Reads the scenarios, by name. */
 export function useScenarios(): Map<string, Scenario> {
-  const isEnabled = useIsAllowed("list_scenarios");
-  const { data } = usePolled(["scenarios"], (signal) => client.scenarios.list({ signal }), { isEnabled });
-  return new Map(Object.entries(data?.scenarios ?? {}));
+  return new Map(Object.entries(useScenarioListing().data?.scenarios ?? {}));
 }
 
 /** Reads the names of the training schedules. */

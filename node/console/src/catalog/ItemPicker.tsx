@@ -15,7 +15,7 @@ export interface PickedItem {
 }
 
 /** The field is emptied after each choice, so the caller shows what was chosen. */
-export function ItemPicker({ onPick }: { onPick(item: PickedItem): void }) {
+export function ItemPicker({ label = "Item", onPick }: { label?: string; onPick(item: PickedItem): void }) {
   const listId = useId();
   const canSearch = useIsAllowed("list_items");
   const [typedText, setTypedText] = useState("");
@@ -58,7 +58,7 @@ export function ItemPicker({ onPick }: { onPick(item: PickedItem): void }) {
   return (
     <div className="item-picker">
       <TextField
-        label="Item"
+        label={label}
         placeholder={canSearch ? "Title or id" : "Id (titles need the role catalog)"}
         role="combobox"
         aria-autocomplete="list"

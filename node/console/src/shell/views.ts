@@ -4,6 +4,7 @@ import {
   Boxes,
   Database,
   FlaskConical,
+  GalleryHorizontal,
   KeyRound,
   LayoutDashboard,
   type LucideIcon,
@@ -29,6 +30,12 @@ export const VIEWS: View[] = [
   },
   { segment: "data", label: "Data", icon: Database, component: lazy(() => import("@/views/data/DataView")) },
   { segment: "models", label: "Models", icon: Boxes, component: lazy(() => import("@/views/models/ModelsView")) },
+  {
+    segment: "scenarios",
+    label: "Scenarios",
+    icon: GalleryHorizontal,
+    component: lazy(() => import("@/views/scenarios/ScenariosView")),
+  },
   {
     segment: "playground",
     label: "Playground",

@@ -65,6 +65,6 @@ export function toCreateKeyRequest(form: KeyForm): CreateKeyRequest {
   };
 }
 
-function splitList(text: string): string[] {
+export function splitList(text: string): string[] {
   return text.split(/[\s,]+/).filter((entry) => entry !== "");
 }

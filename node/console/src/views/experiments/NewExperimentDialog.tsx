@@ -7,20 +7,16 @@ import { useScenarios, useScheduleNames, useServableModels } from "@/api/choices
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
 import { formatPercent, toSentence } from "@/lib/format";
+import { NAME_RULES } from "@/lib/names";
 import { navigate } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { ActionDialog, Button, type Choice, IconButton, Notice, SelectField, TextField } from "@/ui";
+import { BaselineButtons } from "./BaselineButtons";
 import { METRIC_CHOICES } from "./wording";
 
-/** The server's limits on the arms of an experiment, and on their names and its own. */
+/** The server's limits on the arms of an experiment. */
 const MIN_ARMS = 2;
 const MAX_ARMS = 6;
-const NAME_RULES = {
-  required: true,
-  maxLength: 64,
-  pattern: "[a-z0-9_\\-]+",
-  title: "Lower-case letters, digits, - and _",
-};
 
 const ATTRIBUTION_WINDOWS = [
   { value: "1h", label: "1 hour" },
@@ -122,6 +118,10 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
           onChange={setScenario}
         />
       </div>
+      <BaselineButtons
+        testedName={scenario}
+        onCreated={(control) => setArms((current) => current.with(0, { ...current[0]!, ...control }))}
+      />
       <ArmFields arms={arms} scenarioChoices={scenarioChoices} onChange={setArms} />
       <div className="experiment-fields">
         <SelectField<ExperimentMetric>

@@ -100,9 +100,9 @@ export class ConsolePage {
     }
   }
 
-  /** Types into the item picker, and chooses the first suggestion whose title or id matches `name`. */
-  async pickItem(text, name) {
-    await this.page.getByRole("combobox", { name: "Item", exact: true }).fill(text);
+  /** Types into an item picker, and chooses the first suggestion whose title or id matches `name`. */
+  async pickItem(text, name, label = "Item") {
+    await this.page.getByRole("combobox", { name: label, exact: true }).fill(text);
     await this.page.getByRole("listbox").getByRole("option", { name }).first().click();
   }
 

@@ -4,6 +4,8 @@ import { gzipSync } from "node:zlib";
 import type { Plugin } from "vite";
 
 const MAX_COMPRESSED_KIB = 300;
+/** No view loads this file before somebody drops a Parquet file. */
+const PARQUET_READER = "assets/parquet-";
 
 /** Returns a plugin that limits the compressed size of all views together, which no first load can exceed. */
 export function firstLoadBudget(): Plugin {
@@ -12,7 +14,7 @@ export function firstLoadBudget(): Plugin {
     writeBundle(_options, bundle) {
       let compressedBytes = 0;
       for (const file of Object.values(bundle)) {
-        if (/\.(html|js|css|svg)$/.test(file.fileName)) {
+        if (/\.(html|js|css|svg)$/.test(file.fileName) && !file.fileName.startsWith(PARQUET_READER)) {
           compressedBytes += gzipSync(file.type === "chunk" ? file.code : file.source).length;
         }
       }

@@ -79,6 +79,8 @@ fn the_bundle_was_built_from_the_current_sources() {
 fn the_first_load_is_at_most_300_kib_compressed() {
     let mut files = files();
     files.remove(ROW_SCRIPT);
+    // No view loads this reader before somebody drops a Parquet file.
+    files.retain(|path, _| !path.starts_with("assets/parquet-"));
     assert!(files.contains_key("index.html"));
     let mut compressed_bytes = 0;
     for (path, contents) in files {

@@ -283,7 +283,10 @@ describe("a merchandiser's row", () => {
   step("sees the click and the order in the results", async () => {
     await tab.openView("Overview");
     const row = region("Results").getByRole("row").filter({ hasText: NAME });
-    await row.getByRole("cell", { name: /^\D*59\b/ }).first().waitFor();
+    await row
+      .getByRole("cell", { name: /^\D*59\b/ })
+      .first()
+      .waitFor();
     const headers = await row.locator("xpath=ancestor::table").getByRole("columnheader").allTextContents();
     const cells = await row.getByRole("cell").allTextContents();
     for (const header of ["Clicks", "Orders"]) {

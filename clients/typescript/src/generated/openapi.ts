@@ -326,6 +326,46 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/experiments/{name}/roll-out": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Roll out an experiment's winner
+     * @description In one step, the arm's scenario is copied over the experiment's, its version goes live, and the experiment ends. Repeating the request changes nothing.
+     */
+    post: operations["roll_out_experiment"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/experiments:plan": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Plan an experiment
+     * @description It reads a sample of the users' events. It does not check that the experiment can start.
+     */
+    post: operations["plan_experiment"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/explain": {
     parameters: {
       query?: never;
@@ -531,6 +571,23 @@ export interface paths {
      * @description After a network error or the status 429, 503 or 504, send the same request again, to any node. Events that the failed request has stored then count as duplicates.
      */
     post: operations["upload_chunk"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/item-fields": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** List the categories and attributes that rules can name, with common values */
+    get: operations["get_item_fields"];
+    put?: never;
+    post?: never;
     delete?: never;
     options?: never;
     head?: never;
@@ -1234,6 +1291,43 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/results": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Read what lists have earned */
+    get: operations["get_results"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/results.csv": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /**
+     * Download the results as CSV
+     * @description Fails while a shard is missing.
+     */
+    get: operations["get_results_csv"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/s": {
     parameters: {
       query?: never;
@@ -1288,6 +1382,23 @@ export interface paths {
     post?: never;
     /** Remove a scenario */
     delete: operations["delete_scenario"];
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/scenarios/{name}/history": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** List the earlier revisions of a scenario */
+    get: operations["get_scenario_history"];
+    put?: never;
+    post?: never;
+    delete?: never;
     options?: never;
     head?: never;
     patch?: never;
@@ -1811,6 +1922,7 @@ export interface components {
       name: string;
       purchases: components["schemas"]["MetricDifference"];
       revenue: components["schemas"]["MetricDifference"];
+      total_revenue: components["schemas"]["MetricDifference"];
     };
     /** @description One metric of one arm. */
     ArmMetric: {
@@ -1979,6 +2091,7 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
+      when?: null | components["schemas"]["BatchRuleCondition"];
     };
     /** @description `Cap` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchCap: {
@@ -1989,6 +2102,7 @@ export interface components {
        * @description Maximum number of items for each value, 1 to 1,000.
        */
       max: number;
+      when?: null | components["schemas"]["BatchRuleCondition"];
       /**
        * Format: int64
        * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
@@ -2028,6 +2142,12 @@ export interface components {
        */
       value?: number | null;
     };
+    /** @description `FilterRule` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchFilterRule: {
+      /** @description Expression in the language of `filter`. */
+      filter: string;
+      when?: null | components["schemas"]["BatchRuleCondition"];
+    };
     /** @description An id in a batch. If it is empty or too long, its entry gets an error as its result. */
     BatchId: string | number;
     /** @description `Pin` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
@@ -2039,6 +2159,7 @@ export interface components {
        * @description Position from 1 to 1,000, counted across pages.
        */
       position: number;
+      when?: null | components["schemas"]["BatchRuleCondition"];
     };
     /**
      * @description `RecommendRequest` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds.
@@ -2115,8 +2236,11 @@ export interface components {
       features?: boolean;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
       filter?: string | null;
+      /** @description Further filters, each of which can have dates and a condition; at most 4. */
+      filters?: components["schemas"]["BatchFilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
+      item_id?: null | components["schemas"]["BatchId"];
       /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
       item_ids?: components["schemas"]["BatchId"][] | null;
       list?: null | components["schemas"]["ListKind"];
@@ -2175,6 +2299,14 @@ export interface components {
        * @description Fraction of all positions, 0.001 to 1, counted across pages.
        */
       share?: number | null;
+      when?: null | components["schemas"]["BatchRuleCondition"];
+    };
+    /** @description `RuleCondition` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchRuleCondition: {
+      /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
+      condition?: string | null;
+      from?: null | components["schemas"]["Timestamp"];
+      until?: null | components["schemas"]["Timestamp"];
     };
     /**
      * @description Items that are never recommended to a user.
@@ -2199,6 +2331,7 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
+      when?: null | components["schemas"]["RuleCondition"];
     };
     /** @description Where the browser SDK sends its messages. */
     BrowserSdkDestination: {
@@ -2254,6 +2387,7 @@ export interface components {
        * @description Maximum number of items for each value, 1 to 1,000.
        */
       max: number;
+      when?: null | components["schemas"]["RuleCondition"];
       /**
        * Format: int32
        * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
@@ -2714,7 +2848,7 @@ export interface components {
      *     }
      */
     CreateKeyRequest: {
-      /** @description Up to 64 item attributes that responses include. Default: none. */
+      /** @description Up to 64 item attributes that responses include. `docent.reason` allows `explain`. Default: none. */
       attributes?: string[];
       /** @description Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds. */
       event_types?: string[];
@@ -3143,6 +3277,8 @@ export interface components {
       purchase_types: string[];
       /** @description Event types that take a purchase back. */
       refund_types: string[];
+      /** @description Name of the arm that was given to all users. */
+      rolled_out_arm?: string | null;
       sample_ratio: components["schemas"]["SampleRatio"];
       /** @description The scenario to whose requests the experiment is limited. */
       scenario?: string | null;
@@ -3184,9 +3320,10 @@ export interface components {
        * @description Time of the counts on which the guardrail stopped the arm. Its figures are those of that time.
        */
       stopped_ms?: number | null;
+      total_revenue: components["schemas"]["ArmMetric"];
       /**
        * Format: int64
-       * @description Number of users who were shown a list.
+       * @description Number of users for whom a list was requested, even if it was empty.
        */
       users: number;
       /**
@@ -3208,6 +3345,19 @@ export interface components {
       /** @description Name of the winning arm, which may be the control. */
       winner?: string | null;
     };
+    /** @description The time after which four experiments in five have found a difference of a given size. */
+    ExperimentDuration: {
+      /**
+       * Format: int32
+       * @description Days from the start.
+       */
+      days: number;
+      /**
+       * Format: double
+       * @description The true difference as a fraction of the control's mean.
+       */
+      lift: number;
+    };
     /** @description The differences from the control at one time. */
     ExperimentHistoryPoint: {
       /** @description Every arm but the control. */
@@ -3224,10 +3374,10 @@ export interface components {
       users: number;
     };
     /**
-     * @description A quantity that is measured for each user. `clicks`: recommended items that received a positive event. `purchases`: purchases of clicked items. `revenue`: their value. Refunds are subtracted from both.
+     * @description A quantity that is measured for each user. `clicks`: recommended items that received a positive event. `purchases`: purchases of clicked items. `revenue`: their value. `total_revenue`: the value of all purchases since the user's first list, clicked or not. Refunds are subtracted from all three.
      * @enum {string}
      */
-    ExperimentMetric: "clicks" | "purchases" | "revenue";
+    ExperimentMetric: "clicks" | "purchases" | "revenue" | "total_revenue";
     /**
      * @description Kind of verdict. `invalid`: the arms do not have their planned shares of the users.
      * @enum {string}
@@ -3238,6 +3388,18 @@ export interface components {
      * @enum {string}
      */
     ExperimentPhase: "running" | "ended";
+    /** @description A forecast from the collection's last 28 days. `suggested_metric` is the best metric that has events. */
+    ExperimentPlan: {
+      /** @description Estimates for the request's metric and weights, if all users take part. Empty if there are too few events. */
+      durations: components["schemas"]["ExperimentDuration"][];
+      /** @description The estimates in words. */
+      message: string;
+      suggested_metric: components["schemas"]["ExperimentMetric"];
+      /** @description True if only browsers report anything that could decide the experiment. */
+      suggested_trust_browsers: boolean;
+      /** @description What to consider before the start. */
+      warnings: string[];
+    };
     /** @description The experiment in which a list takes part. */
     ExperimentRef: {
       /** @description Name of the user's arm. */
@@ -3256,6 +3418,7 @@ export interface components {
      *     }
      */
     ExplainPreviewRequest: {
+      draft?: null | components["schemas"]["Scenario"];
       /** @description Id of the item to explain. */
       item_id: components["schemas"]["Id"];
       request: components["schemas"]["RecommendRequest"];
@@ -3400,6 +3563,11 @@ export interface components {
        */
       start_ms: number;
     };
+    /**
+     * @description Why a fallback was served: the request lacks the item or user that the list needs, the catalog lacks the item, the model has no usable history of the user, or the list had only pins and backfill.
+     * @enum {string}
+     */
+    FallbackReason: "missing_item" | "missing_user" | "unknown_item" | "unknown_user" | "empty_list";
     /** @description One input of the ranker for a request and an item. */
     Feature: {
       /**
@@ -3421,6 +3589,12 @@ export interface components {
      * @enum {string}
      */
     FileContent: "events" | "orders" | "items" | "stock" | "users";
+    /** @description A filter that every item must pass while the rule applies. */
+    FilterRule: {
+      /** @description Expression in the language of `filter`. */
+      filter: string;
+      when?: null | components["schemas"]["RuleCondition"];
+    };
     /** @description The result of finalizing an upgrade. */
     FinalizeUpgradeResponse: {
       /**
@@ -3768,6 +3942,20 @@ export interface components {
       /** @description New title. */
       title?: string | null;
     };
+    /** @description The categories and attributes in a sample of the catalog. */
+    ItemFieldsResponse: {
+      /** @description Up to 200 attributes that are declared or in the sample, most common first. */
+      attributes: components["schemas"]["SuggestedAttribute"][];
+      /** @description Up to 100 categories, most common first. */
+      categories: string[];
+      /** @description Whether those are all items. If not, rare attributes and values may be missing. */
+      is_complete: boolean;
+      /**
+       * Format: int64
+       * @description Number of items that were read.
+       */
+      sampled_items: number;
+    };
     /**
      * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own purchases, a pin, or exploration.
      * @enum {string}
@@ -3937,10 +4125,10 @@ export interface components {
       keys: components["schemas"]["ApiKey"][];
     };
     /**
-     * @description Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs `user_id`, which is optional for those two, `popular` and `trending`.
+     * @description Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs `user_id`, which is optional for those two, `popular` and `trending`. Only a scenario can have `none`.
      * @enum {string}
      */
-    ListKind: "recommendations" | "bought_together" | "buy_again" | "similar" | "popular" | "trending";
+    ListKind: "recommendations" | "bought_together" | "buy_again" | "similar" | "popular" | "trending" | "none";
     /** @description The model versions that the cluster retains. */
     ListModelsResponse: {
       /** @description Models, ordered by version. */
@@ -4323,6 +4511,16 @@ export interface components {
       /** @description Ids of the nodes that did not respond within a second. Their requests are missing from `traffic`. */
       unreachable_nodes: number[];
     };
+    /** @description A revision of a scenario that has been replaced or removed. */
+    PastScenario: {
+      /**
+       * Format: int64
+       * @description Time at which it ceased to apply, in milliseconds since 1970.
+       */
+      replaced_ms: number;
+      /** @description The scenario as it was. Put it again to undo the later changes. */
+      scenario: components["schemas"]["Scenario"];
+    };
     /** @description A node that has not finished the latest purge. */
     PendingPurge: {
       /** @description Whether the node is up. */
@@ -4344,6 +4542,7 @@ export interface components {
        * @description Position from 1 to 1,000, counted across pages.
        */
       position: number;
+      when?: null | components["schemas"]["RuleCondition"];
     };
     /** @description One column of a file. */
     PreviewColumn: {
@@ -4389,6 +4588,7 @@ export interface components {
      *     }
      */
     PreviewRequest: {
+      draft?: null | components["schemas"]["Scenario"];
       request: components["schemas"]["RecommendRequest"];
       /**
        * Format: uint64
@@ -4712,8 +4912,11 @@ export interface components {
       features?: boolean;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
       filter?: string | null;
+      /** @description Further filters, each of which can have dates and a condition; at most 4. */
+      filters?: components["schemas"]["FilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
+      item_id?: null | components["schemas"]["Id"];
       /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
       item_ids?: components["schemas"]["Id"][] | null;
       list?: null | components["schemas"]["ListKind"];
@@ -4810,8 +5013,10 @@ export interface components {
       /** @description Token for the next page. Absent on the last page. */
       cursor?: string | null;
       experiment?: null | components["schemas"]["ExperimentRef"];
+      fallback?: null | components["schemas"]["UsedFallback"];
       /** @description Items, best first. */
       items: components["schemas"]["RecommendedItem"][];
+      list?: null | components["schemas"]["ListKind"];
       /** @description The model that ranked the items. */
       model: components["schemas"]["ModelRef"];
       /** @description Time spent in each stage. Present only if the request set `profile`. */
@@ -5000,11 +5205,100 @@ export interface components {
        * @description Fraction of all positions, 0.001 to 1, counted across pages.
        */
       share?: number | null;
+      when?: null | components["schemas"]["RuleCondition"];
+    };
+    /** @description The figures of one day, scenario or item, or of a combination of these. */
+    ResultRow: {
+      /**
+       * Format: int64
+       * @description The clicks, of which each item of a list has only one.
+       */
+      clicks: number;
+      /** @description The day in UTC, if the rows are by day. */
+      day?: string | null;
+      /**
+       * Format: int64
+       * @description The reported impressions of the lists' items.
+       */
+      impressions: number;
+      /** @description The item, if the rows are by item. */
+      item_id?: string | null;
+      /** @description The kind of list, if the rows are by scenario. It is `unknown` for lists that this collection has not counted. */
+      list?: string | null;
+      /**
+       * Format: int64
+       * @description The served lists that had any items. They are not counted by item.
+       */
+      lists?: number | null;
+      /**
+       * Format: int64
+       * @description The orders with a credited purchase. An order can count in several rows.
+       */
+      orders: number;
+      /**
+       * Format: int64
+       * @description The credited purchases, which are the lines of those orders, without the fully refunded ones.
+       */
+      purchases: number;
+      /**
+       * Format: double
+       * @description The value of the credited purchases, net of refunds.
+       */
+      revenue: number;
+      /** @description The scenario, if the rows are by scenario and the lists had one. */
+      scenario?: string | null;
+      /**
+       * Format: int64
+       * @description All orders of the shop on the row's day, or else in the period.
+       */
+      shop_orders: number;
+      /**
+       * Format: double
+       * @description The value of those orders, net of refunds.
+       */
+      shop_revenue: number;
+    };
+    /** @description What lists have earned in a period, beside the whole shop. */
+    ResultsReport: {
+      /** @description What the figures count and what they cannot tell, in sentences to show beside them. */
+      attribution: string[];
+      /**
+       * Format: int64
+       * @description The events that were acknowledged before this time are included. In milliseconds since 1970.
+       */
+      counted_at_ms: number;
+      /** @description The first day of the period in UTC, as `YYYY-MM-DD`. */
+      first_day: string;
+      /** @description The last day of the period, inclusive. */
+      last_day: string;
+      /** @description The rows, by day and then by descending revenue. */
+      rows: components["schemas"]["ResultRow"][];
+      /** @description The whole period, for all lists or for those of the requested scenario. */
+      total: components["schemas"]["ResultRow"];
+      /** @description What is missing from this report. */
+      warnings: components["schemas"]["ResultsWarning"][];
+    };
+    /** @description Something that a report lacks. */
+    ResultsWarning: {
+      /**
+       * @description One of `missing_shard`, `outdated`, `more_rows`, `incomplete_items`, `unknown_scenario`, `no_impressions`,
+       *     `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases` and `unproven_events`. More may be added.
+       */
+      kind: string;
+      /** @description What is missing, and what to do about it. */
+      message: string;
     };
     /** @description The result of a revocation. */
     RevokeKeyResponse: {
       /** @description Nodes that the coordinators cannot reach. If one is running, it accepts the key until it reconnects. */
       unreachable_nodes: number[];
+    };
+    /** @description Limits a rule to a period and to some requests. Every part that is set must hold. */
+    RuleCondition: {
+      /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
+      condition?: string | null;
+      from?: null | components["schemas"]["Timestamp"];
+      until?: null | components["schemas"]["Timestamp"];
     };
     /** @description Test of whether the arms have their planned shares of the users. */
     SampleRatio: {
@@ -5017,7 +5311,7 @@ export interface components {
       p_value: number;
     };
     /**
-     * @description The business rules for one placement in a product, such as the home page. A request's filter applies in addition
+     * @description One row of a page: its kind of list, its business rules and its fallback. A request's filter applies in addition
      *     to the scenario's, and its other rules override the scenario's.
      * @example {
      *       "boost": [
@@ -5057,10 +5351,14 @@ export interface components {
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
       exploration?: number | null;
+      fallback?: null | components["schemas"]["ListKind"];
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
       filter?: string | null;
+      /** @description Further filters, each of which can have dates and a condition; at most 4. */
+      filters?: components["schemas"]["FilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
+      list?: null | components["schemas"]["ListKind"];
       /**
        * Format: int32
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
@@ -5096,6 +5394,11 @@ export interface components {
       trials?: number | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
+    };
+    /** @description The earlier revisions of a scenario. */
+    ScenarioHistory: {
+      /** @description At most 10 revisions, newest first. There are fewer if the collection's scenarios are large. */
+      revisions: components["schemas"]["PastScenario"][];
     };
     /** @description The name and revision of a scenario. */
     ScenarioRef: {
@@ -5501,6 +5804,20 @@ export interface components {
        * @description Total number of trials.
        */
       trials: number;
+    };
+    /** @description An attribute of items. */
+    SuggestedAttribute: {
+      /** @description Its type, if the schema declares one. */
+      declared_type?: string | null;
+      /**
+       * Format: int64
+       * @description Number of sampled items that have it.
+       */
+      item_count: number;
+      /** @description Name of the attribute. */
+      name: string;
+      /** @description Up to 100 values, most common first. User ids and vectors are left out. */
+      values: string[];
     };
     /** @description A time: RFC 3339 text, or milliseconds since 1970. Requests may use either. */
     Timestamp: string | number;
@@ -5953,6 +6270,13 @@ export interface components {
        */
       size_bytes: number;
     };
+    /** @description The kind of list that was served as a fallback, and why. */
+    UsedFallback: {
+      /** @description Kind of list that the items come from. */
+      list: components["schemas"]["ListKind"];
+      /** @description Why the first kind of list was not served. */
+      reason: components["schemas"]["FallbackReason"];
+    };
     /**
      * @description A user. `GET` returns all fields. `PUT` replaces the attributes, and also the consent and blocks if they are given.
      *     It ignores `events`, `merged_into`, `merged` and `last_erased_ms`.
@@ -6076,10 +6400,12 @@ export type BatchBasketEvent = components['schemas']['BatchBasketEvent'];
 export type BatchBoost = components['schemas']['BatchBoost'];
 export type BatchCap = components['schemas']['BatchCap'];
 export type BatchEvent = components['schemas']['BatchEvent'];
+export type BatchFilterRule = components['schemas']['BatchFilterRule'];
 export type BatchId = components['schemas']['BatchId'];
 export type BatchPin = components['schemas']['BatchPin'];
 export type BatchRecommendRequest = components['schemas']['BatchRecommendRequest'];
 export type BatchReserve = components['schemas']['BatchReserve'];
+export type BatchRuleCondition = components['schemas']['BatchRuleCondition'];
 export type BlockList = components['schemas']['BlockList'];
 export type Boost = components['schemas']['Boost'];
 export type BrowserSdkDestination = components['schemas']['BrowserSdkDestination'];
@@ -6142,10 +6468,12 @@ export type ExamplePage = components['schemas']['ExamplePage'];
 export type Experiment = components['schemas']['Experiment'];
 export type ExperimentArm = components['schemas']['ExperimentArm'];
 export type ExperimentConclusion = components['schemas']['ExperimentConclusion'];
+export type ExperimentDuration = components['schemas']['ExperimentDuration'];
 export type ExperimentHistoryPoint = components['schemas']['ExperimentHistoryPoint'];
 export type ExperimentMetric = components['schemas']['ExperimentMetric'];
 export type ExperimentOutcome = components['schemas']['ExperimentOutcome'];
 export type ExperimentPhase = components['schemas']['ExperimentPhase'];
+export type ExperimentPlan = components['schemas']['ExperimentPlan'];
 export type ExperimentRef = components['schemas']['ExperimentRef'];
 export type ExplainPreviewRequest = components['schemas']['ExplainPreviewRequest'];
 export type ExplainVerdict = components['schemas']['ExplainVerdict'];
@@ -6155,8 +6483,10 @@ export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
 export type ExportedUserVector = components['schemas']['ExportedUserVector'];
 export type ExposureDay = components['schemas']['ExposureDay'];
+export type FallbackReason = components['schemas']['FallbackReason'];
 export type Feature = components['schemas']['Feature'];
 export type FileContent = components['schemas']['FileContent'];
+export type FilterRule = components['schemas']['FilterRule'];
 export type FinalizeUpgradeResponse = components['schemas']['FinalizeUpgradeResponse'];
 export type HealthProblem = components['schemas']['HealthProblem'];
 export type HealthProblemKind = components['schemas']['HealthProblemKind'];
@@ -6173,6 +6503,7 @@ export type IngestEventsResponse = components['schemas']['IngestEventsResponse']
 export type IngestOutcome = components['schemas']['IngestOutcome'];
 export type Item = components['schemas']['Item'];
 export type ItemChange = components['schemas']['ItemChange'];
+export type ItemFieldsResponse = components['schemas']['ItemFieldsResponse'];
 export type ItemSource = components['schemas']['ItemSource'];
 export type Job = components['schemas']['Job'];
 export type JobProgress = components['schemas']['JobProgress'];
@@ -6214,6 +6545,7 @@ export type NextChunk = components['schemas']['NextChunk'];
 export type NodeState = components['schemas']['NodeState'];
 export type OpenApi = components['schemas']['OpenApi'];
 export type Overview = components['schemas']['Overview'];
+export type PastScenario = components['schemas']['PastScenario'];
 export type PendingPurge = components['schemas']['PendingPurge'];
 export type Pin = components['schemas']['Pin'];
 export type PreviewColumn = components['schemas']['PreviewColumn'];
@@ -6245,9 +6577,14 @@ export type RejectedLine = components['schemas']['RejectedLine'];
 export type Replica = components['schemas']['Replica'];
 export type ReplicaMove = components['schemas']['ReplicaMove'];
 export type Reserve = components['schemas']['Reserve'];
+export type ResultRow = components['schemas']['ResultRow'];
+export type ResultsReport = components['schemas']['ResultsReport'];
+export type ResultsWarning = components['schemas']['ResultsWarning'];
 export type RevokeKeyResponse = components['schemas']['RevokeKeyResponse'];
+export type RuleCondition = components['schemas']['RuleCondition'];
 export type SampleRatio = components['schemas']['SampleRatio'];
 export type Scenario = components['schemas']['Scenario'];
+export type ScenarioHistory = components['schemas']['ScenarioHistory'];
 export type ScenarioRef = components['schemas']['ScenarioRef'];
 export type Schedule = components['schemas']['Schedule'];
 export type Schema = components['schemas']['Schema'];
@@ -6264,6 +6601,7 @@ export type StartModelUploadRequest = components['schemas']['StartModelUploadReq
 export type StartStudyRequest = components['schemas']['StartStudyRequest'];
 export type StoredRecommendation = components['schemas']['StoredRecommendation'];
 export type Study = components['schemas']['Study'];
+export type SuggestedAttribute = components['schemas']['SuggestedAttribute'];
 export type Timestamp = components['schemas']['Timestamp'];
 export type Traffic = components['schemas']['Traffic'];
 export type TrafficFigures = components['schemas']['TrafficFigures'];
@@ -6282,6 +6620,7 @@ export type UploadQuoteStyle = components['schemas']['UploadQuoteStyle'];
 export type UploadRequest = components['schemas']['UploadRequest'];
 export type UploadTimestampUnit = components['schemas']['UploadTimestampUnit'];
 export type UploadedFile = components['schemas']['UploadedFile'];
+export type UsedFallback = components['schemas']['UsedFallback'];
 export type User = components['schemas']['User'];
 export type UserChange = components['schemas']['UserChange'];
 export type UserExport = components['schemas']['UserExport'];
@@ -6994,6 +7333,73 @@ export interface operations {
       };
     };
   };
+  roll_out_experiment: {
+    parameters: {
+      query?: {
+        /** @description Name of the arm, whatever the verdict is. Default: the winner */
+        arm?: string;
+      };
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The arm is rolled out */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Experiment"];
+        };
+      };
+    };
+  };
+  plan_experiment: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "arms": [
+         *         {
+         *           "name": "control",
+         *           "weight": 9
+         *         },
+         *         {
+         *           "name": "challenger",
+         *           "version": 4
+         *         }
+         *       ],
+         *       "guardrail": "revenue",
+         *       "metric": "purchases",
+         *       "name": "new-model"
+         *     }
+         */
+        "application/json": components["schemas"]["StartExperimentRequest"];
+      };
+    };
+    responses: {
+      /** @description The forecast */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ExperimentPlan"];
+        };
+      };
+    };
+  };
   explain_preview: {
     parameters: {
       query?: never;
@@ -7480,6 +7886,26 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["UploadProgress"];
+        };
+      };
+    };
+  };
+  get_item_fields: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The fields in a sample of up to 1,000 items */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ItemFieldsResponse"];
         };
       };
     };
@@ -9228,6 +9654,72 @@ export interface operations {
       };
     };
   };
+  get_results: {
+    parameters: {
+      query?: {
+        /** @description First day in UTC, as `YYYY-MM-DD`. By default, the period has 30 days */
+        from?: string;
+        /** @description Last day in UTC, inclusive. A period has up to a year. Default: today */
+        to?: string;
+        /** @description Any of `scenario`, `item` and `day`, separated by commas. Default: `scenario` */
+        by?: string;
+        /** @description Counts only the lists of this scenario */
+        scenario?: string;
+        /** @description Returns only the rows of this item */
+        item_id?: string;
+        /** @description Maximum number of rows. Default: 1,000 in JSON, and the maximum in CSV */
+        limit?: number;
+      };
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The figures, what they attribute, and what is missing */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ResultsReport"];
+        };
+      };
+    };
+  };
+  get_results_csv: {
+    parameters: {
+      query?: {
+        /** @description First day in UTC, as `YYYY-MM-DD`. By default, the period has 30 days */
+        from?: string;
+        /** @description Last day in UTC, inclusive. A period has up to a year. Default: today */
+        to?: string;
+        /** @description Any of `scenario`, `item` and `day`, separated by commas. Default: `scenario` */
+        by?: string;
+        /** @description Counts only the lists of this scenario */
+        scenario?: string;
+        /** @description Returns only the rows of this item */
+        item_id?: string;
+        /** @description Maximum number of rows. Default: 1,000 in JSON, and the maximum in CSV */
+        limit?: number;
+      };
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The rows, with a header */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "text/csv": string;
+        };
+      };
+    };
+  };
   collect_s: {
     parameters: {
       query?: never;
@@ -9348,7 +9840,10 @@ export interface operations {
   };
   put_scenario: {
     parameters: {
-      query?: never;
+      query?: {
+        /** @description Revision that the scenario must have, or 0 if it must not exist. Default: any */
+        if_revision?: number;
+      };
       header?: never;
       path: {
         /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
@@ -9411,7 +9906,10 @@ export interface operations {
   };
   delete_scenario: {
     parameters: {
-      query?: never;
+      query?: {
+        /** @description Revision that the scenario must have, or 0 if it must not exist. Default: any */
+        if_revision?: number;
+      };
       header?: never;
       path: {
         /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
@@ -9428,6 +9926,29 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Empty"];
+        };
+      };
+    };
+  };
+  get_scenario_history: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The revisions, also of a scenario that was removed */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ScenarioHistory"];
         };
       };
     };

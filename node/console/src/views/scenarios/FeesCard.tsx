@@ -33,7 +33,10 @@ export function FeesCard() {
   const mark = useAction(saveMark);
   const columns: Column<FeeMark>[] = [
     { header: "Item", cell: ({ itemId }) => <ItemSummary id={itemId} /> },
-    { header: "Marked as", cell: ({ isFee }) => (isFee ? <Badge tone="warning">Fee</Badge> : <Badge>Not a fee</Badge>) },
+    {
+      header: "Marked as",
+      cell: ({ isFee }) => (isFee ? <Badge tone="warning">Fee</Badge> : <Badge>Not a fee</Badge>),
+    },
   ];
   if (canChange) {
     columns.push({

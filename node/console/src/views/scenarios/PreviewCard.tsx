@@ -70,7 +70,12 @@ export function PreviewCard({ subject, before, after, onChange }: PreviewCardPro
           value={subject.user_id ?? ""}
           onChange={(id) => onChange({ ...subject, user_id: id || undefined })}
         />
-        <TimeField label="On another date" path="at" value={subject.at} onChange={(at) => onChange({ ...subject, at })} />
+        <TimeField
+          label="On another date"
+          path="at"
+          value={subject.at}
+          onChange={(at) => onChange({ ...subject, at })}
+        />
       </div>
       <div className="preview-lists">
         <PreviewList name={after ? "Before" : "Saved row"} list={before} other={after?.data} mark={LEAVES} />

@@ -115,7 +115,12 @@ export function ScenarioEditor({ name, saved = DELETED_SCENARIO }: { name: strin
         </form>
         <div className="scenario-preview">
           <Permitted operation="preview_recommendations" roles="catalog, train or operate">
-            <PreviewCard subject={subject} before={before} after={hasChanges ? after : undefined} onChange={setSubject} />
+            <PreviewCard
+              subject={subject}
+              before={before}
+              after={hasChanges ? after : undefined}
+              onChange={setSubject}
+            />
           </Permitted>
         </div>
       </div>

@@ -15,7 +15,9 @@ function toCanonicalJson(value: unknown): string {
 /** Returns the options in which two versions differ. The revision is not one. */
 export function findChangedOptions(before: Scenario, after: Scenario): (keyof Scenario)[] {
   const options = Object.keys({ ...before, ...after }) as (keyof Scenario)[];
-  return options.filter((name) => name !== "revision" && toCanonicalJson(before[name]) !== toCanonicalJson(after[name]));
+  return options.filter(
+    (name) => name !== "revision" && toCanonicalJson(before[name]) !== toCanonicalJson(after[name]),
+  );
 }
 
 /** Applies the changes from `base` to `edited` to a newer version. An option that both have changed is `edited`'s. */

@@ -1,0 +1,1 @@
+var e=[`thumbnail`,`image`,`image_url`,`image_link`,`images`,`picture`,`poster`,`photo`],t=[`price`,`regular_price`,`price_currency`,`currency`,`link`,`url`].concat(e),n=`docent.reason`;export{n,t as r,e as t};

@@ -25,12 +25,20 @@ pub(crate) enum EventRole {
 pub(crate) struct AttributableEvent {
     pub(crate) timestamp_ms: i64,
     pub(crate) role: EventRole,
+    pub(crate) item_id: ItemId,
     /// The event's item or, if that is a variant, its product. People often click on one size and buy another.
     pub(crate) product_id: ItemId,
     /// The recommendation id, if it is that of one of the experiment's lists.
     pub(crate) recommendation_id: Option<String>,
     pub(crate) value: Option<f32>,
     pub(crate) order: OrderReference,
+}
+
+impl AttributableEvent {
+    /// Returns the amount of a refund, which shops write with either sign.
+    fn refunded_amount(&self) -> Option<f64> {
+        self.value.map(|value| f64::from(value.abs()))
+    }
 }
 
 /// A purchase, and how much of it was refunded.
@@ -49,10 +57,13 @@ impl PurchaseBalance<'_> {
         self.price - self.refunded
     }
 
-    fn refund(&mut self, value: Option<f32>) {
-        // Shops write the amount of a refund with either sign.
-        self.refunded += value.map_or(self.price, |value| f64::from(value.abs()));
+    /// Refunds `amount`, or else the whole price. Returns the part of the amount that exceeds the balance.
+    fn refund(&mut self, amount: Option<f64>) -> f64 {
+        let balance = self.net_revenue();
+        let amount = amount.unwrap_or(balance);
+        self.refunded += amount.min(balance);
         self.is_open = self.refunded < self.price * (1.0 - FULL_REFUND_TOLERANCE);
+        (amount - balance).max(0.0)
     }
 }
 
@@ -70,6 +81,7 @@ pub(crate) struct UserAttribution<'a> {
 /// - A purchase is credited if the latest click on its product is at most `window_ms` old.
 /// - A refund applies to the purchase of its product in the order that it names, or else to the latest earlier one
 ///   that is not known to be of another order, whether or not that was credited. Without a value, it refunds all of it.
+///   A purchase with a negative value is a refund.
 pub(crate) fn attribute(events: &mut [AttributableEvent], window_ms: i64) -> UserAttribution<'_> {
     events.sort_by_key(|event| (event.timestamp_ms, event.role));
 
@@ -80,7 +92,8 @@ pub(crate) fn attribute(events: &mut [AttributableEvent], window_ms: i64) -> Use
     let mut refunds: BTreeMap<&ItemId, Vec<&AttributableEvent>> = BTreeMap::new();
     for event in &*events {
         let product_id = &event.product_id;
-        if event.role == EventRole::Refund {
+        let is_negative_purchase = event.role == EventRole::Purchase && event.value.is_some_and(|value| value < 0.0);
+        if event.role == EventRole::Refund || is_negative_purchase {
             refunds.entry(product_id).or_default().push(event);
             continue;
         }
@@ -96,7 +109,7 @@ pub(crate) fn attribute(events: &mut [AttributableEvent], window_ms: i64) -> Use
         if event.role == EventRole::Purchase {
             let latest_click = latest_clicks.get(product_id).copied();
             let click = latest_click.filter(|click| event.timestamp_ms - click.timestamp_ms <= window_ms);
-            let price = f64::from(event.value.unwrap_or(0.0).max(0.0));
+            let price = f64::from(event.value.unwrap_or(0.0));
             let purchase = PurchaseBalance { event, price, refunded: 0.0, click, is_open: true };
             purchases.entry(product_id).or_default().push(purchase);
         }
@@ -126,14 +139,23 @@ fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&Attributable
     for &refund in refunds {
         let nearby = nearby_purchases(purchases, refund);
         let of_order = nearby.iter_mut().filter(|purchase| purchase.event.order.is_same_order(&refund.order));
-        // An order may have several variants of a product, which their prices tell apart.
+        // An order may have several variants of a product. If the refund names none of them, prices tell them apart.
         let best = of_order.max_by_key(|purchase| {
+            let has_same_item = purchase.event.item_id == refund.item_id;
             let has_same_price = purchase.event.value == refund.value.map(f32::abs);
-            (purchase.is_open, purchase.event.timestamp_ms <= refund.timestamp_ms, has_same_price)
+            (has_same_item, purchase.is_open, purchase.event.timestamp_ms <= refund.timestamp_ms, has_same_price)
         });
-        match best {
-            Some(purchase) => purchase.refund(refund.value),
-            None => unmatched.push(refund),
+        let Some(best) = best else {
+            unmatched.push(refund);
+            continue;
+        };
+        // One refund may cover several lines of the same item.
+        let mut excess = best.refund(refund.refunded_amount());
+        for purchase in nearby {
+            let line = purchase.event;
+            if excess > 0.0 && line.item_id == refund.item_id && line.order.is_same_order(&refund.order) {
+                excess = purchase.refund(Some(excess));
+            }
         }
     }
     for refund in unmatched {
@@ -142,7 +164,7 @@ fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&Attributable
             purchase.is_open && purchase.event.timestamp_ms <= refund.timestamp_ms && !is_other_order
         });
         if let Some(purchase) = latest {
-            purchase.refund(refund.value);
+            purchase.refund(refund.refunded_amount());
         }
     }
 }
@@ -176,6 +198,7 @@ mod tests {
             events.push(AttributableEvent {
                 timestamp_ms,
                 role,
+                item_id: product_id.clone(),
                 product_id,
                 recommendation_id,
                 value,
@@ -219,6 +242,7 @@ mod tests {
         let event = |timestamp_ms, role, session: &str, is_explicit, value| AttributableEvent {
             timestamp_ms,
             role,
+            item_id: ItemId::new("lamp").unwrap(),
             product_id: ItemId::new("lamp").unwrap(),
             recommendation_id: Some("r1".to_owned()),
             value,
@@ -241,7 +265,30 @@ mod tests {
         assert_eq!(totals(&[CLICK, PURCHASE, refund(None)]), [1.0, 0.0, 0.0]);
         assert_eq!(totals(&[CLICK, PURCHASE, refund(Some(-15.0))]), [1.0, 1.0, 25.0]);
         assert_eq!(totals(&[CLICK, PURCHASE, refund(Some(90.0)), refund(None)]), [1.0, 0.0, 0.0]);
+        assert_eq!(totals(&[CLICK, PURCHASE, (6, Purchase, "lamp", None, Some(-15.0))]), [1.0, 1.0, 25.0]);
         let uncredited = (50, Purchase, "lamp", None, Some(40.0));
         assert_eq!(totals(&[CLICK, PURCHASE, uncredited, refund(None)]), [1.0, 1.0, 40.0]);
+    }
+
+    #[test]
+    fn a_refund_takes_the_lines_of_its_own_variant() {
+        let event = |role, variant: &str, value| AttributableEvent {
+            timestamp_ms: 0,
+            role,
+            item_id: ItemId::new(variant).unwrap(),
+            product_id: ItemId::new("shirt").unwrap(),
+            recommendation_id: Some("r1".to_owned()),
+            value,
+            order: OrderReference { order_id: Some("1".to_owned()), session_id: None, is_explicit: true },
+        };
+        for (amount, revenue) in [(None, 60.0), (Some(15.0), 55.0), (Some(25.0), 50.0)] {
+            let events = vec![
+                event(Purchase, "small", Some(10.0)),
+                event(Purchase, "small", Some(10.0)),
+                event(Purchase, "large", Some(50.0)),
+                event(Refund, "small", amount),
+            ];
+            assert_eq!(user_totals(events, WINDOW_MS).revenue, revenue, "{amount:?}");
+        }
     }
 }

@@ -297,10 +297,12 @@ impl UserShard {
             };
             let is_trusted = request.attribution.trust_browsers || !event.is_from_browser();
             let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
+            let item_id = check_stored_id(ItemId::new(event.item_id))?;
             group.push(AttributableEvent {
                 timestamp_ms: event.timestamp_ms,
                 role,
-                product_id: product_id(check_stored_id(ItemId::new(event.item_id))?),
+                product_id: product_id(item_id.clone()),
+                item_id,
                 recommendation_id: recommendation_id.map(str::to_owned),
                 value: event.value,
                 order: OrderReference::from_event(&event),

@@ -43,7 +43,6 @@ pub struct ResultCounter<'a> {
 /// A click, a purchase or a refund. Unlike that of an impression, its effect depends on the user's other events.
 struct DependentEvent {
     event: AttributableEvent,
-    item_id: ItemId,
     origin: Option<OriginId>,
     /// Whether the event is among those whose contribution is wanted.
     is_selected: bool,
@@ -203,11 +202,12 @@ impl ResultCounter<'_> {
             timestamp_ms: event.timestamp_ms,
             role,
             product_id: (self.product_id)(item_id.clone()),
+            item_id,
             recommendation_id: origin.and(event.recommendation_id).map(str::to_owned),
             value: event.value,
             order: OrderReference::from_event(event),
         };
-        Ok(Some(DependentEvent { event, item_id, origin, is_selected }))
+        Ok(Some(DependentEvent { event, origin, is_selected }))
     }
 
     fn role(&self, event: &EventRecord<'_>) -> Option<EventRole> {
@@ -275,18 +275,19 @@ impl ResultCounter<'_> {
         self.shard.add_early_refunds(view, user_id, &mut attributable)?;
         let attribution = attribute(&mut attributable, ATTRIBUTION_WINDOW_MS);
 
-        // Attribution knows only products. The results name the variant that was clicked, which is the one shown.
-        let mut clicked_items = BTreeMap::new();
+        let mut origins = BTreeMap::new();
         for event in events {
-            if let Some(origin) = event.origin {
-                clicked_items.insert(click_identity(&event.event), (origin, &event.item_id));
-            }
+            origins.extend(event.event.recommendation_id.as_deref().zip(event.origin));
         }
+        // The results name the variant that was clicked, which is the one shown.
+        let keys_of_click = |click: &AttributableEvent, timestamp_ms| {
+            let origin = click.recommendation_id.as_deref().and_then(|id| origins.get(id));
+            origin.map(|origin| list_keys(timestamp_ms, *origin, &click.item_id)).into_iter().flatten()
+        };
 
         let mut table = ResultTable::default();
         for click in attribution.clicks {
-            let (origin, item_id) = clicked_items[&click_identity(click)];
-            for key in list_keys(click.timestamp_ms, origin, item_id) {
+            for key in keys_of_click(click, click.timestamp_ms) {
                 table.add(key, ResultCounts { clicks: 1, ..ResultCounts::default() });
             }
         }
@@ -298,8 +299,7 @@ impl ResultCounter<'_> {
                 keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
             }
             if let Some(click) = purchase.click {
-                let (origin, item_id) = clicked_items[&click_identity(click)];
-                keys.extend(list_keys(timestamp_ms, origin, item_id));
+                keys.extend(keys_of_click(click, timestamp_ms));
             }
             let revenue = (purchase.net_revenue().min(MAX_PURCHASE_VALUE) * REVENUE_SCALE).round() as i64;
             for key in keys {
@@ -325,11 +325,6 @@ fn limit_counts(contributions: &mut [UserContribution], limit: usize) {
             is_kept
         });
     }
-}
-
-/// Returns the fields by which a click is found again among the events from which it was copied.
-fn click_identity(event: &AttributableEvent) -> (i64, EventRole, Option<&str>, &ItemId) {
-    (event.timestamp_ms, event.role, event.recommendation_id.as_deref(), &event.product_id)
 }
 
 fn total_key(timestamp_ms: i64, origin: OriginId) -> ResultKey {

@@ -162,8 +162,10 @@ fn a_click_on_a_page_earns_the_order_that_the_backend_sends_without_a_list() {
     let visit = Visit { user: "visitor".to_owned(), response };
     assert_eq!(send_events(&page, json!([visit.event("click")])).0, 200);
     assert_eq!(send_events(&page, json!([with(visit.event("click"), "user_id", "stranger")])).0, 200);
-    let order = with(visit.event_without_list("purchase"), "value", 19.99);
-    send(&shop.admin, [with(order, "user_id", "publishable:visitor")]);
+    // The purchase names its order as an import does, and the refund as a backend does.
+    let order = with(with(visit.event_without_list("purchase"), "value", 24.99), "session_id", "11");
+    let refund = with(with(visit.event_without_list("refund"), "value", 5), "context", json!({ "order_id": "11" }));
+    send(&shop.admin, [order, refund].map(|event| with(event, "user_id", "publishable:visitor")));
 
     let is_counted = |report: &Value| {
         report["rows"][0]["revenue"] == 19.99 && report["warnings"].to_string().contains("unproven_events")

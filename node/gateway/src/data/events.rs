@@ -32,8 +32,10 @@ use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::event_source::{BrowserMark, LATER_IMPORTS_KEY};
+use docent_types::experiment::ORDER_ID_KEY;
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
+use docent_types::pseudonym::parse_exported;
 use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, UserId};
@@ -218,8 +220,20 @@ impl<'a> EventConverter<'a> {
         }
     }
 
+    /// Returns the session of an event that names only its order. Imports and the collector store an order as a
+    /// session, so a refund finds its purchase whichever way each has arrived. Exported events stay as they were.
+    fn order_as_session(&mut self, input: &EventInput) -> Option<Arc<str>> {
+        let order_id = input.context.get(ORDER_ID_KEY)?;
+        let is_exported = input.event_id.iter().chain([order_id]).any(|id| parse_exported(id).is_some());
+        if input.session_id.is_some() || is_exported {
+            return None;
+        }
+        self.ids.pseudonymize_session_id(order_id).ok()
+    }
+
     /// Fills in the defaults, replaces the ids, validates the event and records who reported it.
     fn convert(&mut self, input: EventInput) -> Result<Event> {
+        let order_session_id = self.order_as_session(&input);
         let event_id =
             self.ids.pseudonymize_event_id(&input.event_id.unwrap_or_else(|| self.id_generator.next_id()))?;
         let named_user = user_or_visitor(absent_if_empty(input.user_id), input.session_id.as_deref())?;
@@ -240,7 +254,7 @@ impl<'a> EventConverter<'a> {
             event_type: self.previous_type.clone(),
             value: input.value,
             timestamp_ms: input.timestamp_ms.unwrap_or(self.now_ms),
-            session_id,
+            session_id: session_id.or(order_session_id),
             recommendation_id: input.recommendation_id.filter(|id| !self.view.has_foreign_mark(id)).map(Into::into),
             position: input.position,
             context: input.context,

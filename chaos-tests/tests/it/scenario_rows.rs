@@ -41,7 +41,8 @@ fn a_browser_gets_the_row_that_its_scenario_or_arm_chooses() {
     assert_eq!(second_page["fallback"]["reason"], "unknown_item");
 
     must(shop.admin.put("/v1/scenarios/hidden", &json!({ "list": "none", "fallback": "popular" })));
-    let arms = json!([{ "name": "shown" }, { "name": "hidden", "scenario": "hidden" }]);
+    must(shop.admin.put("/v1/scenarios/short", &json!({ "n": 1 })));
+    let arms = json!([{ "name": "shown", "scenario": "short" }, { "name": "hidden", "scenario": "hidden" }]);
     must(shop.admin.post("/v1/experiments", &json!({ "name": "proof", "scenario": "row", "arms": arms })));
     let mut hidden_count = 0_u64;
     for visitor in 0..30 {
@@ -49,12 +50,15 @@ fn a_browser_gets_the_row_that_its_scenario_or_arm_chooses() {
         let response = must(shop.admin.post("/v1/recommend", &request));
         let is_hidden = response["experiment"]["arm"] == "hidden";
         assert_eq!(item_ids(&response).is_empty(), is_hidden, "{response}");
+        assert_eq!(response["list"], if is_hidden { "none" } else { "similar" });
         hidden_count += u64::from(is_hidden);
     }
     assert!(hidden_count > 0);
     eventually("the users without a row are counted", || {
         must(shop.admin.get("/v1/experiments/proof"))["arms"][1]["users"] == hidden_count
     });
+    must(shop.admin.post("/v1/experiments/proof/roll-out?arm=shown", &json!({})));
+    assert_eq!(must(shop.admin.get("/v1/scenarios/row"))["list"], "similar");
 }
 
 #[test]

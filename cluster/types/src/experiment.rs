@@ -376,8 +376,9 @@ impl CollectionState {
 
     /// Returns the kind of list that each arm's scenario chooses, or `None` where that is left to the request.
     pub fn arm_list_kinds(&self, definition: &ExperimentDefinition) -> Vec<Option<ListKind>> {
-        let names = definition.arms.iter().map(|arm| arm.scenario.as_ref().or(definition.scenario.as_ref()));
-        names.map(|name| self.scenarios.get(name?)?.rules.list).collect()
+        let kind_of = |name: Option<&String>| self.scenarios.get(name?)?.rules.list;
+        let kind_of_row = kind_of(definition.scenario.as_ref());
+        definition.arms.iter().map(|arm| kind_of(arm.scenario.as_ref()).or(kind_of_row)).collect()
     }
 
     /// Returns true if some arm shows no row. Its users cannot click, so only total revenue can judge it.

@@ -172,6 +172,15 @@ pub struct PastScenario {
 }
 
 impl BusinessRules {
+    /// Gives the rules of an arm the kind of list and the fallback of the `row` that it replaces, unless they have a
+    /// kind. An arm that only changes the ranking would otherwise also change what the row is.
+    pub fn inherit_list(&mut self, row: &BusinessRules) {
+        if self.list.is_none() {
+            self.list = row.list;
+            self.fallback = self.fallback.or(row.fallback);
+        }
+    }
+
     /// Checks sizes and ranges, but not the syntax of filters.
     ///
     /// # Errors

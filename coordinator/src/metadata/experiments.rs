@@ -120,7 +120,10 @@ impl CollectionEditor<'_> {
                 )));
             };
             self.check_scenario_exists(Some(source))?;
-            let rules = collection.scenarios[source].rules.clone();
+            let mut rules = collection.scenarios[source].rules.clone();
+            if let Some(row) = collection.scenarios.get(&target) {
+                rules.inherit_list(&row.rules);
+            }
             let edit = ScenarioEdit { changes: [(target, Some(rules))].into(), if_revision: None };
             self.edit_scenarios(edit, now_ms)?;
         }

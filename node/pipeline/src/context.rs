@@ -156,6 +156,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             return Err(error.with_field_prefix("store"));
         }
         let mut rules = compile_rules(request, &scenarios, &collection.schema, now_ms)?;
+        if assignment.is_some()
+            && let Some(name) = &request.scenario
+        {
+            rules.options.inherit_list(&backend.find_scenario(name)?.rules);
+        }
         // Only a preview may choose the date, or a page could see a promotion before it begins.
         rules.retain_rules_at(if is_preview { request.at_ms.unwrap_or(now_ms) } else { now_ms });
         if let Some(scores) = &request.candidate_scores {

@@ -304,6 +304,7 @@ fn check_a_row_is_judged_by_all_revenue(client: &NodeClient) {
     assert_eq!(experiment["verdict"]["outcome"], "undecided", "{experiment}");
     let roll_out = |query: &str| client.post(&format!("/v1/experiments/proof/roll-out{query}"), &json!({}));
     assert_eq!(roll_out("").unwrap().0, 409);
+    assert_eq!(client.post("/v1/experiments:plan", &with(request.clone(), "scenario", "frnt")).unwrap().0, 404);
     assert_eq!(must(client.post("/v1/experiments:plan", &request))["durations"][1]["lift"], 0.1);
 
     send(client, in_arm(&visits, "best").map(|visit| with(order(visit), "item_id", "i2")));

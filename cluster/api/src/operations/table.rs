@@ -1079,7 +1079,8 @@ operations! {
                 .summary("Plan an experiment")
                 .description("It reads a sample of the users' events. It does not check that the experiment can start.")
                 .body::<StartExperimentRequest>()
-                .returns::<ExperimentPlan>("The forecast"),
+                .returns::<ExperimentPlan>("The forecast")
+                .error(NotFound, NO_SUCH_SCENARIO),
         }
         /// Lists the experiments with their results.
         ListExperiments {

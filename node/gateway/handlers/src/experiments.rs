@@ -7,6 +7,7 @@ use docent_api::experiment_plans::ExperimentPlan;
 use docent_api::experiments::{Experiment, ExperimentPhase, StartExperimentRequest};
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
+use docent_gateway::gateway::metadata::find_scenario;
 use docent_gateway::routing::concurrent::{join_all, try_join_all};
 use docent_gateway::routing::router::RetryPolicy;
 use docent_gateway::routing::splits::retry_after_splits;
@@ -68,10 +69,14 @@ impl<'a> ExperimentHandlers<'a> {
     /// Estimates how long an experiment would need, from a sample of every user shard.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Unavailable` if a shard is missing.
+    /// `Invalid`, naming the field; `NotFound` for an unknown scenario; `Unavailable` if a shard is missing.
     pub fn plan_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<ExperimentPlan>> {
         let work = async move {
             let definition = request.into_definition(&self.gateway.collection())?;
+            // The scenarios choose the metric, so a misspelt one would give the plan of another experiment.
+            for name in definition.arms.iter().flat_map(|arm| &arm.scenario).chain(&definition.scenario) {
+                find_scenario(&self.gateway.collection(), name)?;
+            }
             let sample = self.sample_traffic(&CountRequest::for_sample(definition.attribution.clone())).await?;
             Ok(ExperimentPlan::new(&self.gateway.collection(), &definition, &sample))
         };

@@ -815,7 +815,7 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
     await button("Sign out").click();
     await signIn(secret);
     await results.getByText("25.0% of the shop’s 50.00").waitFor();
-    await results.getByRole("row", { name: "home Recommendations 1 1 100.00% 1 1 12.50" }).waitFor();
+    await results.getByRole("row", { name: "home Personal picks 1 1 100.00% 1 1 12.50" }).waitFor();
     await results.getByRole("row", { name: MARKUP_TITLE }).locator("img").waitFor();
     await results.getByRole("img", { name: "Revenue by day" }).waitFor();
     await results.getByRole("combobox", { name: "Period" }).selectOption("custom");

@@ -24,7 +24,7 @@ pub(super) async fn read(
     }
     let store_code = context.rules.selected_store();
     let (item, cause) = match viewed_item_id(context) {
-        None => (None, "without item_id, only similar items, bought together and baskets have a viewed item"),
+        None => (None, "this request does not have a viewed item; name the page's product (item_id)"),
         // For a browser, an item that is taken down or unreleased is not found, so a list cannot reveal its values.
         Some(item_id) => match context.backend.find_item(&item_id, store_code, context.partial_deadline(40)).await {
             Ok(state) => (Some(state.item), "the viewed item has no such value; if that is expected, test it with has"),

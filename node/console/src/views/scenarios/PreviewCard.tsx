@@ -8,11 +8,11 @@ import { ItemLink } from "@/catalog/ItemLink";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { useDebounced } from "@/lib/useDebounced";
+import { LIST_KINDS } from "@/lib/listKinds";
 import { Badge, Card, ErrorNotice, Loaded, Notice, type Tone } from "@/ui";
 import { ResponseNotices } from "@/views/playground/ResponseNotices";
 import { toFieldError } from "./formContext";
 import { ItemField, SuggestingField, TimeField } from "./inputs";
-import { LIST_KINDS } from "./wording";
 
 const FALLBACK_REASONS: Record<FallbackReason, string> = {
   missing_item: "no product is chosen",

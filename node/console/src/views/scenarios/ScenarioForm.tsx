@@ -4,13 +4,14 @@ import type { Boost, Cap, FilterRule, ListKind, Pin, Reserve, Scenario } from "@
 import { useContext } from "react";
 import { ItemPicker } from "@/catalog/ItemPicker";
 import { ItemSummary } from "@/catalog/ItemSummary";
+import { LIST_KINDS } from "@/lib/listKinds";
 import { Card, Notice, SelectField } from "@/ui";
 import { ExpressionField } from "./ExpressionField";
 import { FormContext, useFieldError } from "./formContext";
 import { NumberField, SuggestingField } from "./inputs";
 import { completeExpression } from "./ruleFields";
 import { RULE_KINDS, RuleList, type RuleProps } from "./RuleList";
-import { describeOtherOptions, KIND_CHOICES, LIST_KINDS } from "./wording";
+import { describeOtherOptions, KIND_CHOICES } from "./wording";
 
 /** A comparison that still lacks its value. */
 const NEW_FILTER = "category ==";

@@ -10,6 +10,7 @@ import { saveScenario } from "@/api/scenarios";
 import { NAME_RULES } from "@/lib/names";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
+import { LIST_KINDS } from "@/lib/listKinds";
 import {
   ActionDialog,
   Age,
@@ -29,7 +30,7 @@ import {
 import { useDrafts } from "./drafts";
 import { FeesCard } from "./FeesCard";
 import { ScenarioPage } from "./ScenarioPage";
-import { KIND_CHOICES, LIST_KINDS, summarizeRules } from "./wording";
+import { KIND_CHOICES, summarizeRules } from "./wording";
 
 export default function ScenariosView() {
   const [, name] = useRoute().segments;

@@ -2,18 +2,9 @@
 
 import type { ListKind, RuleCondition, Scenario } from "@docent/client";
 import { formatName, formatPercent, formatTime, pluralize } from "@/lib/format";
+import { LIST_KINDS } from "@/lib/listKinds";
 import { OPERATOR_LABELS, parseClauses } from "./clauses";
 import { labelField } from "./ruleFields";
-
-export const LIST_KINDS: Record<ListKind, { label: string; hint: string }> = {
-  recommendations: { label: "Personal picks", hint: "What this visitor is likely to want." },
-  similar: { label: "Similar items", hint: "Alternatives to the page’s product." },
-  bought_together: { label: "Bought together", hint: "What goes with the cart or the page’s product." },
-  buy_again: { label: "Buy again", hint: "What this customer has bought before." },
-  popular: { label: "Best sellers", hint: "What most people have bought, viewed or liked." },
-  trending: { label: "Trending", hint: "What is more popular than usual." },
-  none: { label: "No row", hint: "Shows nothing, whatever the rules say." },
-};
 
 export const KIND_CHOICES = Object.entries(LIST_KINDS).map(([kind, { label }]) => ({ value: kind as ListKind, label }));
 

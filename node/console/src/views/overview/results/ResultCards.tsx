@@ -1,6 +1,6 @@
 // The results by scenario, by day and by item.
 
-import type { ResultRow } from "@docent/client";
+import type { ListKind, ResultRow } from "@docent/client";
 import { MousePointerClick } from "lucide-react";
 import { useState } from "react";
 import { ItemLink } from "@/catalog/ItemLink";
@@ -9,6 +9,7 @@ import { findPictureUrl } from "@/catalog/pictures";
 import { useItem } from "@/catalog/useItem";
 import { formatName } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
+import { LIST_KINDS } from "@/lib/listKinds";
 import { Age, Card, type Column, EmptyState, Loaded, SegmentedControl, Table } from "@/ui";
 import { type ChartSeries, LineChart } from "@/ui/chart/LineChart";
 import { CsvButton } from "./CsvButton";
@@ -30,7 +31,7 @@ const SCENARIO_COLUMN: Column<ResultRow> = {
   cell: ({ scenario, list }) => (
     <div className="results-scenario">
       <div>{scenario ? <a href={hrefTo(["scenarios", scenario])}>{scenario}</a> : "No scenario"}</div>
-      <div className="muted small">{formatName(list ?? "")}</div>
+      <div className="muted small">{LIST_KINDS[list as ListKind]?.label ?? formatName(list ?? "")}</div>
     </div>
   ),
 };

@@ -350,7 +350,9 @@ impl ObjectMapper {
     fn parse_time(&self, value: Value) -> Result<Value, String> {
         match &value {
             Value::Number(number) => self.timestamp_parser.parse(&number.to_string()).map(|ms| json!(ms)),
-            Value::String(text) if !text.trim().is_empty() => self.timestamp_parser.parse(text).map(|ms| json!(ms)),
+            Value::String(text) if !text.trim().is_empty() => {
+                self.timestamp_parser.parse_if_set(text).map(|ms| json!(ms))
+            }
             Value::String(_) => Ok(Value::Null),
             _ => Ok(value),
         }

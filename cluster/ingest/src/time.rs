@@ -16,6 +16,9 @@ use jiff::tz::TimeZone;
 /// Further formats that are recognized automatically. The first is that of Twitter's API.
 const UNAMBIGUOUS_FORMATS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
 
+/// The first instant of the year 1, which programs in Go and .NET write for a time that was never set.
+const UNSET_TIME_MS: i64 = -62_135_596_800_000;
+
 /// The unit of numeric timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimestampUnit {
@@ -53,10 +56,16 @@ impl TimestampParser {
         }
     }
 
+    /// Like [`TimestampParser::parse`], but returns `None` for the time that stands for a missing one.
+    pub(crate) fn parse_if_set(&self, text: &str) -> Result<Option<i64>, String> {
+        let time_ms = self.parse(text)?;
+        Ok((time_ms != UNSET_TIME_MS).then_some(time_ms))
+    }
+
     /// Parses an optional cell, and blames `field` if it is not a time.
     pub(crate) fn parse_cell(&self, field: &str, cell: Option<&str>) -> Result<Option<i64>, RejectReason> {
         let Some(text) = cell else { return Ok(None) };
-        self.parse(text).map(Some).map_err(|message| RejectReason::for_field(field, message))
+        self.parse_if_set(text).map_err(|message| RejectReason::for_field(field, message))
     }
 }
 
@@ -137,6 +146,7 @@ pub fn parse_date(text: &str) -> Result<i64, String> {
     let time_ms = parse_with_offset(text)
         .or_else(|| parse_civil_time(without_zone))
         .or_else(|| parse_rfc2822(text))
+        .or_else(|| parse_go_time(text))
         .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|format| parse_with_format(format, without_zone)));
     time_ms.ok_or_else(|| {
         format!(
@@ -158,6 +168,12 @@ fn parse_with_offset(text: &str) -> Option<i64> {
     }
     let time: jiff::Timestamp = format!("{civil}{offset}").parse().ok()?;
     Some(time.as_millisecond())
+}
+
+/// Parses a time as Go prints it, with the zone's name after its offset: `2020-01-01 08:00:00 +0800 CST`.
+fn parse_go_time(text: &str) -> Option<i64> {
+    let (time, _zone_name) = text.rsplit_once(' ')?;
+    if time.split(' ').count() == 3 { parse_with_offset(time) } else { None }
 }
 
 /// Parses an ISO 8601 date with an optional time, as UTC.
@@ -233,6 +249,7 @@ mod tests {
             ("2000-07-30 18:45:03 UTC", TimestampUnit::Auto, 964_982_703_000),
             ("2000-07-30 20:45:03.000 +02:00", TimestampUnit::Auto, 964_982_703_000),
             ("2000-07-30 18:45:03.125+00:00", TimestampUnit::Auto, 964_982_703_125),
+            ("2000-07-30 20:45:03.000000001 +0200 CEST", TimestampUnit::Auto, 964_982_703_000),
             ("2000/07/30 18:45:03", TimestampUnit::Auto, 964_982_703_000),
             ("Sun Jul 30 20:45:03 +0200 2000", TimestampUnit::Auto, 964_982_703_000),
             ("Sun, 30 Jul 2000 18:45:03 GMT", TimestampUnit::Auto, 964_982_703_000),
@@ -243,6 +260,13 @@ mod tests {
         ];
         for (text, unit, ms) in cases {
             assert_eq!(parse(text, unit), Ok(ms), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_zero_time_of_go_is_a_missing_time() {
+        for text in ["0001-01-01T00:00:00Z", "0001-01-01 00:00:00 +0000 UTC"] {
+            assert_eq!(TimestampParser::default().parse_cell("timestamp", Some(text)), Ok(None), "{text}");
         }
     }
 

@@ -122,7 +122,7 @@ const DATASET_CASES: &[ImportCase] = &[
             ("behaviors.tsv", b"1\tU13740\t11/11/2019 9:05:58 AM\tN55189 N42782\tN55528-1 N19639-0\n"),
         ],
         commands: "",
-        expected_output: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 2"],
+        expected_output: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 4"],
         event: ExpectedEvent { user: "U13740", item: "N19639", kind: "impression", value: None, time_ms: 1_573_463_158_000 },
     },
     ImportCase {

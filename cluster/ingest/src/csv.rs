@@ -5,6 +5,7 @@ use crate::error::{IngestError, Result};
 use crate::escaping::unescape_csv_id;
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
+use crate::item_lists::{CSV_EVENT_FIELDS, ItemListReader};
 use crate::json;
 use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
@@ -90,6 +91,9 @@ pub struct CsvEventSource {
     item_length_column: Option<usize>,
     /// The events of the current record that have not been returned yet.
     pending: CellEvents,
+    item_lists: Box<ItemListReader>,
+    /// The events of the current record's impressions and history, which follow those in `pending`.
+    pending_list_events: std::vec::IntoIter<Event>,
     /// The line on which the current record starts.
     line: u64,
 }
@@ -101,8 +105,10 @@ impl CsvEventSource {
     /// # Errors
     /// The file cannot be read, or lacks a column for the user, the item, or a mapped or context field.
     pub fn open(input: InputFile, dialect: &CsvDialect, defaults: EventDefaults) -> Result<CsvEventSource> {
+        let item_lists = Box::new(ItemListReader::open(&input, dialect, &defaults)?);
         let mut records = dialect.open_records(&input)?;
-        let columns = dialect.read_columns(&input, &mut records, &columns::EVENT_FIELDS, &["user_id", "item_id"])?;
+        let columns =
+            dialect.read_columns(&input, &mut records, CSV_EVENT_FIELDS.as_slice(), &["user_id", "item_id"])?;
 
         let unmapped = columns.unmapped_columns();
         let mut context_columns = Vec::new();
@@ -128,8 +134,19 @@ impl CsvEventSource {
             multi_item: dialect.multi_item.clone(),
             has_ratings,
             pending: CellEvents::default(),
+            item_lists,
+            pending_list_events: Vec::new().into_iter(),
             line: 0,
         })
+    }
+
+    /// Makes the events of a record the pending ones.
+    fn queue_events(&mut self, fields: &[String]) -> Result<(), RejectReason> {
+        let row_event = self.parse_event(fields)?;
+        let list_events = self.item_lists.read_events(&row_event, &self.columns, fields, &self.file)?;
+        self.pending_list_events = list_events.into_iter();
+        self.pending = self.multi_item.split_event(row_event)?;
+        Ok(())
     }
 
     fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
@@ -259,6 +276,10 @@ impl ImportSource for CsvEventSource {
         self.file.warnings.clone()
     }
 
+    fn has_more_rows_in_line(&self) -> bool {
+        !self.pending_list_events.as_slice().is_empty()
+    }
+
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         loop {
             match self.pending.next(&self.multi_item) {
@@ -266,12 +287,14 @@ impl ImportSource for CsvEventSource {
                 Some(Err(reason)) => return Ok(Some(SourceRow { line: self.line, record: Err(reason) })),
                 None => {}
             }
+            if let Some(event) = self.pending_list_events.next() {
+                return Ok(Some(SourceRow { line: self.line, record: Ok(event) }));
+            }
             let record = self.records.next_record().map_err(|error| self.file.read_error(&error))?;
             let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
             self.line = line;
-            match fields.and_then(|fields| self.multi_item.split_event(self.parse_event(&fields)?)) {
-                Ok(events) => self.pending = events,
-                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            if let Err(reason) = fields.and_then(|fields| self.queue_events(&fields)) {
+                return Ok(Some(SourceRow { line, record: Err(reason) }));
             }
         }
     }

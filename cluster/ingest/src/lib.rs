@@ -41,6 +41,7 @@
 //! | [`time`] | parsing timestamps |
 //! | [`convert`] | inferring and normalizing the format of attribute columns |
 //! | [`multi_item`] | splitting cells that hold several items |
+//! | `item_lists` | making events of a row's impressions and history |
 //! | [`csv`] | CSV dialects, and events from delimited files |
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`orders`] | purchases, returns and titles from the lines of a shop's orders |
@@ -74,6 +75,7 @@ pub mod folders;
 pub mod ga4;
 mod item_fields;
 pub mod item_files;
+mod item_lists;
 pub mod json;
 pub mod lines;
 pub mod messages;

@@ -15,7 +15,7 @@ use serde_json::Value;
 /// The maximum number of events that one record becomes. They are all in memory at once.
 pub const MAX_LIST_ELEMENTS: usize = 5_000;
 /// The limit on the values of all events of one record. Without it, a long value outside the list would be multiplied.
-const MAX_EXPANDED_BYTES: usize = 2 << 20;
+pub(crate) const MAX_EXPANDED_BYTES: usize = 2 << 20;
 /// What each value counts towards [`MAX_EXPANDED_BYTES`], in addition to its text.
 const VALUE_OVERHEAD_BYTES: usize = 32;
 

@@ -10,8 +10,10 @@ use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::file::{InputFile, PartitionColumn};
 use crate::item_fields::CONTENT_FIELDS;
+use crate::item_lists::IMPRESSIONS_FIELD;
 use crate::multi_item::MultiItemFormat;
 use crate::orders::{OrderStatus, is_order_field};
+use docent_api::uploads::UploadFormat;
 use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +58,11 @@ impl ReadingPlan {
     /// Returns true if the file is to be read by [`crate::orders::OrderLineSource`].
     pub fn has_orders(&self) -> bool {
         self.order_columns.is_some()
+    }
+
+    /// Returns true if a column lists the items that were shown with each event.
+    pub(crate) fn has_impression_lists(&self) -> bool {
+        self.column_of(IMPRESSIONS_FIELD).is_some()
     }
 
     /// Adds the constant columns to an input.
@@ -111,8 +118,23 @@ impl TableSample {
         // An empty user id may be a visitor's, so a fuller column is no reason to take another.
         self.choose_if_unknown(&mut plan, &EVENT_FIELDS, "user_id", names::USER);
         self.choose_id(&mut plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
+        self.choose_impressions(&mut plan);
         self.choose_time(&mut plan, defaults);
         plan
+    }
+
+    /// Chooses the column that lists the items that were shown. One with such a name may also hold a count or a flag.
+    fn choose_impressions(&self, plan: &mut ReadingPlan) {
+        if self.format != UploadFormat::Csv {
+            return;
+        }
+        // With Amazon Personalize's exact names, the first lists may come after the sample.
+        let is_personalize =
+            ["USER_ID", "ITEM_ID", "TIMESTAMP", "IMPRESSION"].iter().all(|name| self.index_of(name).is_some());
+        let mut lists = self.named("impression impressions");
+        lists.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
+        lists.retain(|column| is_personalize || self.values(*column).any(|cell| cell.contains(['|', '['])));
+        self.choose(plan, IMPRESSIONS_FIELD, lists);
     }
 
     /// Plans the import of the file as items. It is not for a shop's feed, which has rules of its own.
@@ -121,6 +143,11 @@ impl TableSample {
         self.choose_id(&mut plan, &ITEM_FIELDS, "item_id", &[names::ITEM, names::SKU], true);
         self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "title", names::TITLE);
         self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", names::CATEGORY);
+        // Amazon Personalize has these names. Elsewhere, a product's description may be a remark in a stock file.
+        if self.has_named("categoryl1") {
+            self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", "categoryl1");
+            self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "description", "productdescription");
+        }
         self.choose_store(&mut plan);
         self.note_inactive_items(&mut plan);
         plan

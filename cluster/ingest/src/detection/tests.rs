@@ -35,6 +35,24 @@ fn read_items(text: &str, map: &[(&str, &str)]) -> Vec<Item> {
 }
 
 #[test]
+fn a_column_of_impressions_is_read_only_if_it_lists_items() {
+    for (text, event_count) in [
+        ("user,item,impressions\nu,a,a|b\n", 3),
+        ("user,item,impressions\nu,a,12\n", 1),
+        ("USER_ID,ITEM_ID,TIMESTAMP,IMPRESSION\nu,12,1700000000,12\n", 2),
+    ] {
+        assert_eq!(read_events(text, &[]).0.len(), event_count, "{text}");
+    }
+}
+
+#[test]
+fn the_items_of_amazon_personalize_have_categories_and_descriptions() {
+    let items = read_items("ITEM_ID,PRICE,CATEGORY_L1,PRODUCT_DESCRIPTION\n1,9.5,Home|Light,A lamp\n", &[]);
+    assert_eq!(items[0].categories, ["Home", "Light"]);
+    assert_eq!(items[0].description, "A lamp");
+}
+
+#[test]
 fn the_content_is_told_by_the_header_and_the_rows_or_else_left_to_the_user() {
     use FileContent::{Events, Items, Orders, Stock, Users};
     for (text, content) in [

@@ -8,6 +8,7 @@ use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::feeds::FeedOptions;
 use crate::file::{self, InputFile};
+use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::json::JsonObject;
 use crate::messages::shorten_quote;
 use crate::multi_item::MultiItemFormat;
@@ -238,6 +239,7 @@ pub(super) fn validate(file: &UploadedFile, options: &UploadOptions) -> Result<(
 fn fields_of_kind(kind: ImportKind, plan: &ReadingPlan) -> (&'static [FieldSynonyms], &'static [&'static str]) {
     match kind {
         ImportKind::Events if plan.has_orders() => (&ORDER_FIELDS, &[]),
+        ImportKind::Events if plan.has_impression_lists() => (CSV_EVENT_FIELDS.as_slice(), &["user_id", "item_id"]),
         ImportKind::Events => (&columns::EVENT_FIELDS, &["user_id", "item_id"]),
         ImportKind::Items => (&columns::ITEM_FIELDS, &["item_id"]),
         ImportKind::Users => (&columns::USER_FIELDS, &["user_id"]),

@@ -252,7 +252,8 @@ impl UploadReader {
             let max_rows = ORDER_BATCHES_PER_CHUNK * MAX_BATCH_SIZE;
             return RowLimits { max_rows, max_bytes: ORDER_BATCHES_PER_CHUNK * MAX_BATCH_BYTES };
         }
-        let may_have_lists = self.kind == ImportKind::Events && self.layout.format == UploadFormat::Jsonl;
+        let has_json_events = self.kind == ImportKind::Events && self.layout.format == UploadFormat::Jsonl;
+        let may_have_lists = has_json_events || self.layout.plan.has_impression_lists();
         let room_for_last_line = if may_have_lists { MAX_LIST_ELEMENTS } else { 0 };
         RowLimits { max_rows: MAX_BATCH_SIZE - room_for_last_line, max_bytes: MAX_BATCH_BYTES }
     }

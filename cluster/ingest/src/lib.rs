@@ -14,6 +14,7 @@
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
+//! | [`type_mapping`] | mapping another system's event types to those of the schema |
 //! | [`schema_hints`] | lines of the schema that the data suggests |
 //! | [`attributes`] | describing the types of the sampled attributes |
 //! | [`folders`] | finding the files of an import: folders, partitions and table formats |
@@ -98,6 +99,7 @@ mod table;
 #[cfg(test)]
 mod test_support;
 pub mod time;
+pub mod type_mapping;
 mod typed_header;
 pub mod upload;
 pub mod warnings;

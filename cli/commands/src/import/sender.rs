@@ -4,6 +4,7 @@ use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
 use docent_ingest::row::{EntityUpdate, RejectReason};
+use docent_ingest::type_mapping::TypeRule;
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
 use futures::future::BoxFuture;
@@ -35,6 +36,8 @@ pub struct ImportTarget<'a> {
     pub is_undo: bool,
     /// The import's registry entry, whose number is stored with its events and item changes.
     pub registry_entry: Option<&'a ActiveImport<'a>>,
+    /// The rules for event types that the configuration of the source's system gives.
+    pub type_rules: &'a [TypeRule],
 }
 
 /// The maximum number of users whose events are deleted concurrently.
@@ -51,6 +54,7 @@ impl<'a> ImportTarget<'a> {
             is_dry_run: false,
             is_undo: false,
             registry_entry: None,
+            type_rules: &[],
         }
     }
 

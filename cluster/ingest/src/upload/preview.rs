@@ -18,6 +18,7 @@ use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, SourceRow};
 use crate::schema_hints::{suggest_series, suggest_users_are_items};
+use crate::type_mapping::EventTypeMapper;
 use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{
@@ -342,7 +343,8 @@ impl PreviewBuilder<'_> {
     }
 
     fn sample_events(&mut self, mut source: impl ImportSource<Record = Event>) {
-        let rows = self.read_sample(&mut source, PREVIEW_EVENTS);
+        let mut rows = self.read_sample(&mut source, PREVIEW_EVENTS);
+        EventTypeMapper::new(self.schema).map_rows(&mut rows, &source.warnings());
         let events = self.summarize(&source, rows);
         self.describe_events(events);
     }

@@ -15,6 +15,7 @@ use crate::nested::MAX_LIST_ELEMENTS;
 use crate::orders::{CurrentOrder, OrderLineSource, OrderRow};
 use crate::properties::PropertyTableSource;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
+use crate::type_mapping::EventTypeMapper;
 use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{ImportKind, MAX_CHUNK_BYTES, UploadFormat};
@@ -212,8 +213,8 @@ impl UploadReader {
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data: &data, warnings };
         Ok(match source {
-            UploadSource::CsvEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
-            UploadSource::JsonlEvents(mut source) => UploadRows::Events(self.read_rows(&mut source, &text)?),
+            UploadSource::CsvEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
+            UploadSource::JsonlEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
             UploadSource::Orders(mut source) => {
                 source.order = std::mem::take(&mut self.order);
                 let rows = self.read_rows(&mut source, &text)?;
@@ -281,6 +282,17 @@ impl UploadReader {
         self.row_count += batch.rows.len();
         self.offset = batch.position_in_whole_file(text.data, self.layout.encoding()) as u64;
         Ok(batch.rows)
+    }
+
+    fn read_events(
+        &mut self,
+        mut source: impl ImportSource<Record = Event>,
+        text: &ChunkText<'_>,
+        schema: &Schema,
+    ) -> Result<Vec<SourceRow<Event>>> {
+        let mut rows = self.read_rows(&mut source, text)?;
+        EventTypeMapper::new(schema).map_rows(&mut rows, text.warnings);
+        Ok(rows)
     }
 
     fn read_entities<T: ImportEntity>(

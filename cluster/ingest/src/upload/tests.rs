@@ -90,6 +90,17 @@ proptest! {
 }
 
 #[test]
+fn an_export_of_amazon_personalize_keeps_its_clicks_and_impressions_across_batches() {
+    let lines = "ada,1,1700000000,Click,1|2|3|4|5|6\n".repeat(1_500);
+    let content = format!("USER_ID,ITEM_ID,TIMESTAMP,EVENT_TYPE,IMPRESSION\n{lines}");
+    let chunks = upload(content.as_bytes(), json!({}), content.len(), &ImportWarnings::default()).unwrap();
+    assert_eq!(chunks.len(), 3);
+    let types: Vec<String> = join_events(chunks).into_iter().map(|row| row.record.unwrap().r#type).collect();
+    assert_eq!(types.iter().filter(|name| *name == "click").count(), 1_500);
+    assert_eq!(types.iter().filter(|name| *name == "impression").count(), 9_000);
+}
+
+#[test]
 fn json_lines_give_the_same_rows_however_they_are_divided() {
     let content = "{\"user\":\"ä\",\"sku\":1}\n\n{\"user\":\n{\"user\":\"b\",\"sku\":2,\"stars\":4}".as_bytes();
     let (_dir, input) = temp_input(content);

@@ -1,5 +1,6 @@
 //! The subcommands of `docent import` that read files of events, users or items.
 
+use super::event_types::map_types;
 use super::file_flags::{DelimitedFileFlags, EventFlags, EventFormatFlag, TextFlags};
 use super::items::{self, ItemFlags};
 use super::orders;
@@ -286,7 +287,7 @@ where
 {
     // The preview may add a rating scale to the schema, which a dry run or an undo must not do.
     let is_read_only = target.is_dry_run || target.is_undo;
-    let source: Box<dyn row::ImportSource<Record = Event>> = Box::new(source);
+    let source = map_types(Box::new(source), target).await?;
     let source = preview_events(source, target.cluster, is_read_only).await?;
     pipeline::run("events", source, target, options, report).await
 }

@@ -8,10 +8,12 @@
 //! | `orders` | the import of a shop's orders |
 //! | `items` | the import of items: tables, shop feeds and whole catalogs |
 //! | `datasets` | known public datasets and the generated one |
+//! | `event_types` | keeping the meaning of another system's event types |
 //! | `full_export` | the directory that `docent export all` writes |
 
 mod datasets;
 pub(super) mod detected;
+mod event_types;
 mod file_flags;
 mod files;
 mod full_export;

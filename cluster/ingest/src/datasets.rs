@@ -2,6 +2,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::file_system::InputPath;
+use crate::gorse;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -76,7 +77,7 @@ impl DatasetDefinition {
             entries.iter().filter_map(|path| Some(path.as_path().file_name()?.to_str()?.to_owned())).collect();
         let mut found = Vec::new();
         let mut missing = Vec::new();
-        let mut matched = BTreeSet::new();
+        let mut matched: BTreeSet<&String> = BTreeSet::new();
         for DatasetFileSpec { name, read } in &self.files {
             let mut file_names = Vec::new();
             for file in &names {
@@ -98,10 +99,14 @@ impl DatasetDefinition {
                 ));
         }
 
+        // A file is not missing if it is there in another format.
+        missing.retain(|name| matched.iter().all(|file| file.split('.').next() != name.split('.').next()));
         let mut notes = Vec::new();
         if !missing.is_empty() {
             notes.push(format!("{dir} has no {}", missing.join(", ")));
         }
+        // A configuration holds no records that could be missed.
+        matched.extend(names.get(gorse::CONFIG_FILE));
         let unread: Vec<&str> = names.iter().filter(|name| !matched.contains(name)).map(String::as_str).collect();
         if !unread.is_empty() {
             let (listed, unlisted) = unread.split_at(unread.len().min(MAX_LISTED_UNREAD_FILES));

@@ -35,6 +35,7 @@
 //! | `change_records` | taking the row out of a database's change record |
 //! | `typed_header` | reading the lists of a table whose header has types |
 //! | [`ga4`] | reading the exports of Google Analytics 4 |
+//! | [`gorse`] | translating the feedback types of Gorse's configuration |
 //! | [`json`] | turning JSON objects into events, items and users |
 //! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
 //! | [`cells`] | parsing flags, lists and prices |
@@ -74,6 +75,7 @@ pub mod file;
 pub mod file_system;
 pub mod folders;
 pub mod ga4;
+pub mod gorse;
 mod item_fields;
 pub mod item_files;
 mod item_lists;

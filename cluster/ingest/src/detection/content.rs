@@ -79,6 +79,14 @@ impl TableSample {
         Ok(self.format == UploadFormat::Csv && feeds::detect(&self.input, &self.dialect)?.is_some())
     }
 
+    /// Returns true if the file has the columns of the feedback that Gorse exports, and nobody has mapped their type.
+    pub fn is_gorse_feedback(&self) -> bool {
+        let headers =
+            [["FeedbackType", "UserId", "ItemId", "Timestamp"], ["feedback_type", "user_id", "item_id", "time_stamp"]];
+        let has_header = headers.iter().any(|header| header.iter().all(|name| self.index_of(name).is_some()));
+        has_header && self.given.column_of("type").is_none()
+    }
+
     pub(super) fn is_ga4_export(&self) -> bool {
         let keys: JsonObject = self.names.iter().map(|name| (name.clone(), Value::Null)).collect();
         self.format == UploadFormat::Jsonl && ga4::is_export_row(&keys, &self.given.map)

@@ -115,6 +115,11 @@ impl TableSample {
                     .to_owned(),
             );
         }
+        if self.is_gorse_feedback() {
+            let note = "this is feedback of Gorse, where read means shown and not liked; `docent import dataset gorse \
+                        DIR` declares that in the schema";
+            plan.notes.push(note.to_owned());
+        }
         // An empty user id may be a visitor's, so a fuller column is no reason to take another.
         self.choose_if_unknown(&mut plan, &EVENT_FIELDS, "user_id", names::USER);
         self.choose_id(&mut plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);

@@ -1,5 +1,6 @@
 //! Imports known public datasets in their published layouts, and the generated dataset.
 
+use super::event_types::declare_gorse_types;
 use super::file_flags::event_defaults;
 use super::files::{self, FileCommand, import_events};
 use crate::error::{CliError, Result};
@@ -15,6 +16,7 @@ use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::datasets::{self, DatasetDefinition, DatasetFileGroup};
 use docent_ingest::entities;
 use docent_ingest::file::InputFile;
+use docent_ingest::gorse;
 use docent_storage::Location;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -98,6 +100,9 @@ pub(super) async fn import_known_dataset(
     // Parse all steps first, so that a mistake in the definition cannot leave a partial import.
     let steps: Vec<ImportStep> =
         file_groups.iter().map(|group| ImportStep::parse(dir, group)).collect::<Result<_>>()?;
+    let has_gorse_types = name == gorse::DATASET_NAME && !target.is_undo;
+    let type_rules = if has_gorse_types { declare_gorse_types(dir, target, report).await? } else { Vec::new() };
+    let target = &ImportTarget { type_rules: &type_rules, ..*target };
     let executed_steps = steps.iter().filter(|step| !target.is_undo || step.command.reads_events());
     report.plan_steps(executed_steps.map(|step| step.file_count).sum());
     for ImportStep { file_names, command, .. } in steps {

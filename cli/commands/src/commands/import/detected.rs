@@ -62,6 +62,12 @@ fn detect_content(input: &InputFile) -> Result<FileContent> {
         return Err(CliError::usage(format!("{} is a file of MovieLens", input.name()))
             .with_hint("import its folder with `docent import movielens DIR`"));
     }
+    if sample.is_gorse_feedback() {
+        let dir = input.path().parent().filter(|dir| !dir.as_os_str().is_empty());
+        let dir = dir.map_or_else(|| ".".to_owned(), |dir| dir.display().to_string());
+        return Err(CliError::usage(format!("{} is feedback of Gorse, where read is no like", input.name()))
+            .with_hint(format!("import its folder with `docent import dataset gorse {dir}`")));
+    }
     sample.detect_content().map_err(|error| {
         let reason = CliError::from(error).error.message;
         CliError::usage(format!("cannot tell what {} holds: {reason}", input.name())).with_hint(

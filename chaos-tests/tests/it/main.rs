@@ -74,6 +74,7 @@ mod narrow_lists;
 mod new_users;
 mod object_storage;
 mod operations;
+mod peer_imports;
 mod permissions;
 mod popular;
 mod proof;

@@ -122,7 +122,8 @@ pub enum UserCommand {
         events: Vec<Event>,
     },
     /// Like [`UserCommand::Append`], but replaces an existing event whose value differs, such as a corrected rating. It
-    /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back.
+    /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back. The state of
+    /// an [order line](crate::order_line) replaces or removes the whole event.
     ReplaceEvents {
         /// The events, in the order in which the client sent them.
         #[serde(with = "after_namespace")]

@@ -9,6 +9,7 @@
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`product`] | products, whose variants are items |
 //! | [`event_source`] | the mark of the events that browsers have sent |
+//! | [`order_line`] | the marks of the events that are states of an order line |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
@@ -89,6 +90,7 @@ pub mod listing;
 pub mod merge;
 pub mod metadata;
 pub mod model_import;
+pub mod order_line;
 pub mod placement;
 pub mod product;
 pub mod pseudonym;

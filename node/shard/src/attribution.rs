@@ -35,6 +35,13 @@ pub(crate) struct AttributableEvent {
 }
 
 impl AttributableEvent {
+    /// Returns true if this refund names the order of `purchase` and may be deducted from it.
+    fn may_refund(&self, purchase: &AttributableEvent) -> bool {
+        // A cancelled line has replaced its own purchase, so those that were ordered with it are other lines.
+        let is_other_line = self.order.ordered_ms.is_some_and(|ordered_ms| purchase.timestamp_ms >= ordered_ms);
+        purchase.order.is_same_order(&self.order) && !is_other_line
+    }
+
     /// Returns the amount of a refund, which shops write with either sign.
     fn refunded_amount(&self) -> Option<f64> {
         self.value.map(|value| f64::from(value.abs()))
@@ -138,7 +145,7 @@ fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&Attributable
     let mut unmatched = Vec::new();
     for &refund in refunds {
         let nearby = nearby_purchases(purchases, refund);
-        let of_order = nearby.iter_mut().filter(|purchase| purchase.event.order.is_same_order(&refund.order));
+        let of_order = nearby.iter_mut().filter(|purchase| refund.may_refund(purchase.event));
         // An order may have several variants of a product. If the refund names none of them, prices tell them apart.
         let best = of_order.max_by_key(|purchase| {
             let has_same_item = purchase.event.item_id == refund.item_id;
@@ -146,14 +153,16 @@ fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&Attributable
             (has_same_item, purchase.is_open, purchase.event.timestamp_ms <= refund.timestamp_ms, has_same_price)
         });
         let Some(best) = best else {
-            unmatched.push(refund);
+            if refund.order.ordered_ms.is_none() {
+                unmatched.push(refund);
+            }
             continue;
         };
         // One refund may cover several lines of the same item.
         let mut excess = best.refund(refund.refunded_amount());
         for purchase in nearby {
             let line = purchase.event;
-            if excess > 0.0 && line.item_id == refund.item_id && line.order.is_same_order(&refund.order) {
+            if excess > 0.0 && line.item_id == refund.item_id && refund.may_refund(line) {
                 excess = purchase.refund(Some(excess));
             }
         }
@@ -246,7 +255,7 @@ mod tests {
             product_id: ItemId::new("lamp").unwrap(),
             recommendation_id: Some("r1".to_owned()),
             value,
-            order: OrderReference { order_id: None, session_id: Some(session.to_owned()), is_explicit },
+            order: OrderReference { session_id: Some(session.to_owned()), is_explicit, ..OrderReference::default() },
         };
         let revenue_after = |refund| {
             let first = event(1, Purchase, "first", false, Some(1.0));
@@ -257,6 +266,10 @@ mod tests {
         assert_eq!(revenue_after(event(0, Refund, "first", true, None)), 2.0);
         assert_eq!(revenue_after(event(3, Refund, "another order", true, None)), 3.0);
         assert_eq!(revenue_after(event(3, Refund, "a visit", false, None)), 1.0);
+
+        let mut cancelled_line = event(3, Refund, "second", false, None);
+        cancelled_line.order.ordered_ms = Some(2);
+        assert_eq!(revenue_after(cancelled_line), 3.0, "a cancelled line should refund no other line");
     }
 
     #[test]
@@ -279,7 +292,7 @@ mod tests {
             product_id: ItemId::new("shirt").unwrap(),
             recommendation_id: Some("r1".to_owned()),
             value,
-            order: OrderReference { order_id: Some("1".to_owned()), session_id: None, is_explicit: true },
+            order: OrderReference { order_id: Some("1".to_owned()), is_explicit: true, ..OrderReference::default() },
         };
         for (amount, revenue) in [(None, 60.0), (Some(15.0), 55.0), (Some(25.0), 50.0)] {
             let events = vec![

@@ -6,6 +6,7 @@
 use crate::ApplyEffects;
 use crate::event_view::EventView;
 use crate::key::{self, RecordKind};
+use crate::order_lines::LineState;
 use crate::record::{EventRecord, UserRecord, decode, decode_event_id, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
@@ -67,6 +68,30 @@ impl UserShard {
         let has_own_time = received_ms.is_some_and(|received_ms| received_ms != event.timestamp_ms);
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
+    }
+
+    /// Returns true if the order line was removed at a later revision than that of this state.
+    pub(crate) fn predates_removal(&self, deleted: &[DeletedEvent], event_id: &str, line: LineState) -> bool {
+        let Some(revision_ms) = line.revision_ms.filter(|_| !deleted.is_empty()) else { return false };
+        let own = self.removal_mark(event_id, revision_ms);
+        let mut marks = deleted.iter().filter(|mark| mark.id_hash == own.id_hash);
+        marks.any(|mark| mark.content_hash == own.content_hash && revision_ms < mark.deleted_ms)
+    }
+
+    pub(crate) fn mark_removed_line(&self, deleted: &mut Vec<DeletedEvent>, event_id: &str, revision_ms: i64) {
+        if deleted.len() >= MAX_ERASED_EVENT_IDS {
+            deleted.remove(0);
+        }
+        deleted.push(self.removal_mark(event_id, revision_ms));
+    }
+
+    /// The mark of a removed order line has a content that no event has, and the removal's revision as its time.
+    fn removal_mark(&self, event_id: &str, revision_ms: i64) -> DeletedEvent {
+        DeletedEvent {
+            id_hash: self.erasure_hasher.event_hash(event_id),
+            content_hash: self.content_hash(event_id, "", "", None),
+            deleted_ms: revision_ms,
+        }
     }
 
     fn content_hash(&self, event_id: &str, item_id: &str, event_type: &str, value: Option<f32>) -> [u8; 4] {

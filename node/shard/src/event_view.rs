@@ -100,7 +100,8 @@ pub struct AppendView<'a> {
 }
 
 impl<'a> AppendView<'a> {
-    pub(crate) fn new(events: &'a [Event]) -> AppendView<'a> {
+    /// Borrows the events of a command that states no time of receipt.
+    pub fn new(events: &'a [Event]) -> AppendView<'a> {
         AppendView { events: events.iter().map(EventView::from).collect(), received_ms: None }
     }
 

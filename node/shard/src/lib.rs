@@ -49,6 +49,7 @@
 //! | [`fatigue`] | the items that a user keeps ignoring |
 //! | [`enrollments`] | the arms of users, and the counts of experiments |
 //! | [`results`] | what lists have earned, by day, scenario and item |
+//! | `order_lines` | the replacement and removal of the event of an order line |
 //! | `orders` | the order of a purchase or refund, and refunds that arrive before their order |
 //! | `attribution` | one user's clicks, purchases and revenue in an experiment |
 
@@ -82,6 +83,7 @@ pub mod key;
 pub mod late_writes;
 pub mod listing;
 pub mod merge;
+mod order_lines;
 mod orders;
 pub mod popularity_counts;
 pub mod possible_blocks;

@@ -3,11 +3,13 @@
 use crate::ApplyEffects;
 use crate::attribution::{AttributableEvent, EventRole};
 use crate::key::RecordKind;
+use crate::order_lines::find_time;
 use crate::record::{EventRecord, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
+use docent_types::order_line::ORDERED_MS_KEY;
 use docent_types::{Result, UserId};
 
 /// The number of a user's refunds that are kept for orders that have not arrived. All replicas must use the same value.
@@ -21,13 +23,16 @@ pub(crate) struct OrderReference {
     pub(crate) session_id: Option<String>,
     /// True if the event certainly names an order.
     pub(crate) is_explicit: bool,
+    /// For a cancelled line, the time of its order in milliseconds since 1970.
+    pub(crate) ordered_ms: Option<i64>,
 }
 
 impl OrderReference {
     pub(crate) fn from_event(event: &EventRecord<'_>) -> OrderReference {
         let order_id = event.context.iter().find(|(key, _)| *key == ORDER_ID_KEY).map(|(_, id)| (*id).to_owned());
         let is_explicit = order_id.is_some() || event.context.contains(&SESSION_IS_ORDER);
-        OrderReference { order_id, session_id: event.session_id.map(str::to_owned), is_explicit }
+        let ordered_ms = find_time(&event.context, ORDERED_MS_KEY);
+        OrderReference { order_id, session_id: event.session_id.map(str::to_owned), is_explicit, ordered_ms }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -5,6 +5,7 @@ use crate::erasure::UserErasures;
 use crate::event_deletion::DeletedEvent;
 use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
+use crate::order_lines::LineState;
 use crate::record::{UserRecord, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
@@ -155,7 +156,9 @@ impl UserShard {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.restrictions(view, &UserId::new(event.user_id)?)?),
             };
-            if user.erasures.covers(event.event_id, event.timestamp_ms)
+            // A plain append, which states its time of receipt, has no order lines.
+            let line = LineState::read(&event.context, event.timestamp_ms).filter(|_| append.received_ms.is_none());
+            if user.erasures.covers(event.event_id, line.map_or(event.timestamp_ms, |line| line.ordered_ms))
                 || self.repeats_deleted_event(&user.deleted_events, event, append.received_ms)
             {
                 rejected.insert(index, EventOutcome::Erased);
@@ -189,6 +192,7 @@ mod tests {
     use crate::InMemoryView;
     use docent_placement::SlotHasher;
     use docent_types::event::Event;
+    use docent_types::order_line::{ORDERED_MS_KEY, REVISION_KEY};
     use docent_types::user::Consent;
     use docent_types::{EventId, ItemId};
 
@@ -265,5 +269,9 @@ mod tests {
         let outcomes =
             [EventOutcome::Erased, EventOutcome::Duplicate, EventOutcome::NotCollected, EventOutcome::Accepted];
         assert_eq!(apply(&mut tx, append(events)), UserOutcome::Events(outcomes.into()));
+
+        let context = [(REVISION_KEY.to_owned(), String::new()), (ORDERED_MS_KEY.to_owned(), "5".to_owned())].into();
+        let cancelled_later = [Event { timestamp_ms: 20, context, ..event("ann", "2") }];
+        assert_eq!(shard().rejected_events(&tx, &AppendView::new(&cancelled_later)).unwrap().len(), 1);
     }
 }

@@ -4,6 +4,7 @@ use crate::browser_quota::BrowserUsage;
 use crate::erasure::{self, ErasureHasher, UserErasures};
 use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
+use crate::order_lines::LineState;
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
 use crate::{ApplyEffects, idempotency, purge, restore, results, split};
@@ -12,6 +13,7 @@ use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
+use docent_types::order_line::REVISION_KEY;
 use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
 use docent_types::{ItemId, Keyspace, Slot, UserId};
 use std::collections::btree_map::Entry;
@@ -40,7 +42,7 @@ struct UserAppendState {
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
     is_changed: bool,
-    /// Whether `user` must be saved, because its forwarded event ids or its usage of the quota have changed.
+    /// Whether `user` must be saved, because its marks of events or its usage of the quota have changed.
     is_record_changed: bool,
 }
 
@@ -49,7 +51,7 @@ struct UserAppendState {
 enum AppendPolicy {
     /// Ignores duplicates, and drops the events of users who opted out of collection.
     KeepExisting,
-    /// Like `KeepExisting`, but a duplicate with a different value replaces the stored event.
+    /// Like `KeepExisting`, but a duplicate with a different value, or a line's next state, replaces the stored event.
     ReplaceChanged,
     /// Stores events despite an opt-out, because the user consented when they were first collected.
     FromExport,
@@ -256,6 +258,7 @@ impl UserShard {
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut user_states: BTreeMap<&str, Box<UserAppendState>> = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(events.len());
+        let mut may_have_corrections = false;
         for (offset, event) in (0u32..).zip(events) {
             let state = match user_states.entry(event.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
@@ -264,7 +267,18 @@ impl UserShard {
                     entry.insert(Box::new(state))
                 }
             };
-            if state.erasures.covers(event.event_id, event.timestamp_ms)
+            let mut line: Option<LineState> = None;
+            if policy == AppendPolicy::ReplaceChanged {
+                line = LineState::read(&event.context, event.timestamp_ms);
+                may_have_corrections |= line.is_none();
+            }
+            // The line has usually moved to this alias's account, where a forwarded removal would delete it.
+            if line.is_some_and(|line| line.is_moved) && state.user.merged_into().is_some() {
+                outcomes.push(EventOutcome::Duplicate);
+                continue;
+            }
+            if state.erasures.covers(event.event_id, line.map_or(event.timestamp_ms, |line| line.ordered_ms))
+                || line.is_some_and(|line| self.predates_removal(&state.user.deleted_events, event.event_id, line))
                 || self.repeats_deleted_event(&state.user.deleted_events, &event, received_ms)
             {
                 outcomes.push(EventOutcome::Erased);
@@ -290,7 +304,24 @@ impl UserShard {
             };
             let event_id = event.event_id;
             let event_key = key::event_from_text(&state.event_prefix, event_id);
-            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
+            let mut record = EventRecord::from_event(event, EventSequence { log_index, offset });
+            if let Some(line) = line {
+                record.context.retain(|entry| *entry != (REVISION_KEY, ""));
+                if let Some(outcome) = line.apply(tx, &event_key, &record, may_collect)? {
+                    if outcome == EventOutcome::Accepted {
+                        may_have_corrections = true;
+                        state.is_changed = true;
+                        if line.is_removed
+                            && let Some(revision_ms) = line.revision_ms
+                        {
+                            self.mark_removed_line(&mut state.user.deleted_events, event_id, revision_ms);
+                            state.is_record_changed = true;
+                        }
+                    }
+                    outcomes.push(outcome);
+                    continue;
+                }
+            }
             if !may_collect {
                 // An event that was stored before the opt-out is still there, so a retry of it is a duplicate.
                 let outcome = if tx.contains(&event_key)? {
@@ -331,7 +362,7 @@ impl UserShard {
         }
         let changed_states = user_states.into_values().filter(|state| state.is_changed);
         let users_changed = changed_states.map(|state| state.user_id).collect();
-        let has_only_added_events = policy != AppendPolicy::ReplaceChanged && evicted_event_count == 0;
+        let has_only_added_events = !may_have_corrections && evicted_event_count == 0;
         let effects =
             ApplyEffects { users_changed, has_only_added_events, evicted_event_count, ..ApplyEffects::default() };
         Ok((UserOutcome::Events(outcomes), effects))
@@ -589,7 +620,7 @@ fn handle_duplicate(
 }
 
 /// Returns the later imports of a stored event after a `duplicate` of it, or `None` if they stay the same.
-fn extend_later_imports(stored: &EventRecord<'_>, duplicate: &EventRecord<'_>) -> Option<String> {
+pub(crate) fn extend_later_imports(stored: &EventRecord<'_>, duplicate: &EventRecord<'_>) -> Option<String> {
     /// A file that is imported every night must not make its events grow, so only the newest imports are recorded.
     const MAX_LATER_IMPORTS: usize = 8;
 

@@ -9,7 +9,7 @@ use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_shard::event_view::AppendView;
 use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::event::EventOutcome;
+use docent_types::event::{Event, EventOutcome};
 use docent_types::{Result, codec};
 use std::collections::BTreeMap;
 
@@ -42,17 +42,28 @@ impl RejectedEvents {
         Ok(RejectedEvents(read.await?.0))
     }
 
+    /// Like [`RejectedEvents::find`] if the command replaces events, as every write of order lines does.
+    pub(crate) async fn find_in_replacement(
+        replica: &LocalReplica,
+        users: &UserReplicaState,
+        command: &UserCommand,
+        deadline: Deadline,
+    ) -> Result<RejectedEvents> {
+        let UserCommand::ReplaceEvents { events } = command.innermost() else { return Ok(RejectedEvents::default()) };
+        let append = AppendView::new(events);
+        RejectedEvents::find(replica, users, &append, deadline).await
+    }
+
     /// Returns the encoded append without the rejected events.
     pub(crate) fn remove_from(&self, command: Bytes) -> Result<Bytes> {
         if self.0.is_empty() {
             return Ok(command);
         }
-        let UserCommand::Append { events, received_ms } = codec::decode("an append", &command)? else {
-            return Err(internal_error("events were rejected in a command that is not an append"));
-        };
-        let kept = events.into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
-        let events = kept.map(|(_, event)| event).collect();
-        Ok(codec::encode(&UserCommand::Append { events, received_ms }))
+        let mut command: UserCommand = codec::decode("an append", &command)?;
+        let events = events_of(&mut command)?;
+        let kept = std::mem::take(events).into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
+        *events = kept.map(|(_, event)| event).collect();
+        Ok(codec::encode(&command))
     }
 
     /// Turns the outcome of the shortened append into that of the original one.
@@ -68,5 +79,13 @@ impl RejectedEvents {
         }
         outcomes.extend(applied);
         UserOutcome::Events(outcomes)
+    }
+}
+
+fn events_of(command: &mut UserCommand) -> Result<&mut Vec<Event>> {
+    match command {
+        UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events } => Ok(events),
+        UserCommand::Idempotent { command, .. } | UserCommand::Forwarded { command, .. } => events_of(command),
+        _ => Err(internal_error("events were rejected in a command that is not an append")),
     }
 }

@@ -477,7 +477,9 @@ impl ShardService {
         }
         let rejected = match &command {
             UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
-            UserCommandView::Owned(_) => RejectedEvents::default(),
+            UserCommandView::Owned(owned) => {
+                RejectedEvents::find_in_replacement(&replica, &users, owned, deadline).await?
+            }
         };
         let payload = match &command {
             UserCommandView::Owned(erasure) if matches!(erasure.innermost(), UserCommand::DeleteUser { .. }) => {

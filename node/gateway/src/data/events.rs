@@ -326,8 +326,12 @@ fn to_indexed_result(batch_index: usize, outcome: EventOutcome, position: LogPos
 
 /// If an import's event was stored already, returns the copy that makes its shard record this import too. Only
 /// duplicates pay for that, and the commands of older releases keep their effect.
-fn repeat_to_record_import(event: &Event, outcome: &EventOutcome) -> Option<Event> {
+fn repeat_to_record_import(event: &Event, outcome: &EventOutcome, mode: IngestMode) -> Option<Event> {
     let import = event.import?;
+    // The shard has recorded the import of an order line at once. A copy could overtake the line's next state.
+    if mode == IngestMode::Replace && event.is_line_state() {
+        return None;
+    }
     let is_stored = matches!(outcome, EventOutcome::Duplicate | EventOutcome::ValueDiffers);
     if !is_stored || event.context.contains_key(LATER_IMPORTS_KEY) {
         return None;
@@ -444,7 +448,12 @@ impl<'a> EventIngester<'a> {
         if let Some(import) = import {
             self.gateway.known_items().clear_for_new_import(import);
         }
-        let unknown_items = self.find_new_items(&valid_events);
+        let mut unknown_items = self.find_new_items(&valid_events);
+        if mode == IngestMode::Replace {
+            for (batch_index, _) in valid_events.iter().filter(|(_, event)| event.is_line_removal()) {
+                unknown_items.remove(batch_index);
+            }
+        }
         if mode == IngestMode::FromExport && !unknown_items.is_empty() {
             // An item that has events but is missing from the export was deleted in the source cluster. Its tombstone
             // must be written first, or counting these events would recreate it as a stub.
@@ -687,7 +696,7 @@ impl<'a> EventIngester<'a> {
             };
             for ((&batch_index, event), outcome) in batch_indexes.iter().zip(proposed_events(&request)).zip(outcomes) {
                 self.store_referenced_list(shard, event, &outcome);
-                if let Some(event) = repeat_to_record_import(event, &outcome) {
+                if let Some(event) = repeat_to_record_import(event, &outcome, params.mode) {
                     result.pending.push(PendingEvent { batch_index, event, route: EventRoute::Direct });
                     continue;
                 }
@@ -736,7 +745,7 @@ impl<'a> EventIngester<'a> {
                         events.into_iter().zip(outcomes)
                     {
                         self.store_referenced_list(shard, &moved, &outcome);
-                        match repeat_to_record_import(&original, &outcome) {
+                        match repeat_to_record_import(&original, &outcome, params.mode) {
                             Some(event) => result.pending.push(PendingEvent {
                                 batch_index,
                                 event,
@@ -785,7 +794,7 @@ impl<'a> EventIngester<'a> {
     /// Builds the command that stores `events`. `links` is empty unless the events are forwarded from aliases.
     ///
     /// A batch that may replace events is first sent as a plain append, because few of its events need the more
-    /// expensive command.
+    /// expensive command. That would reorder the states of an order line, so they get that command at once.
     fn append_command(
         self,
         params: IngestParams,
@@ -793,7 +802,8 @@ impl<'a> EventIngester<'a> {
         events: Vec<Event>,
         links: Vec<MergeLink>,
     ) -> UserCommand {
-        let is_correction = params.mode == IngestMode::Replace && !is_first_round;
+        let is_correction =
+            params.mode == IngestMode::Replace && (!is_first_round || events.iter().any(Event::is_line_state));
         // An event without a time has got that of its receipt, which after a pause may be later than an erasure that
         // the client asked for afterwards. Only such appends pay for the shard's check.
         let may_be_postdated = self.gateway.request_timing().is_late()

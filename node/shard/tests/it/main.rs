@@ -9,6 +9,7 @@ mod items;
 mod listing;
 mod merges;
 mod model;
+mod order_lines;
 mod recommendation_store;
 mod restore;
 mod results;

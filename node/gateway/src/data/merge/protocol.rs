@@ -294,6 +294,10 @@ pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<Eve
     if event_id.as_str().starts_with(MOVED_EVENT_PREFIX) {
         return Ok(event_id.clone());
     }
+    // An order line stays one event when the shop moves a guest's order to the account too.
+    if event_id.as_str().starts_with(docent_types::order_line::LINE_ID_PREFIX) {
+        return Ok(event_id.clone());
+    }
     EventId::new(format!("{MOVED_EVENT_PREFIX}{:016x}", fingerprint(&format!("{visitor}\0{event_id}"))))
 }
 

@@ -222,6 +222,35 @@ fn an_undo_respects_roles_and_dry_runs_names_overlaps_and_reaches_unlisted_impor
 }
 
 #[test]
+fn an_order_line_stays_one_event_through_edits_a_merge_and_an_erasure() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let import = |states: &[&str]| {
+        let mut text = "id,order_id,date,price,customer_id,sku,quantity,status\n".to_owned();
+        for state in states {
+            text += &format!("7,1,2026-05-11,9.5,{state}\n");
+        }
+        upload(&client, "orders.csv", &text);
+    };
+    let stored = || must(client.get("/v1/users/kim/events"))["events"].clone();
+
+    import(&[",mug,2,paid"]);
+    must(client.post("/v1/users/kim/merge", &json!({ "from": "session:1" })));
+    import(&["kim,cap,2,cancelled"]);
+    assert_eq!(texts(&stored(), "type"), ["return"]);
+    // The first state is a duplicate, and must not be sent again after the second.
+    import(&["kim,cap,2,cancelled", "kim,cap,3,paid"]);
+    assert_eq!(texts(&stored(), "item_id"), ["cap"]);
+    assert_eq!(stored()[0]["value"], 28.5);
+    import(&[",cap,0,paid"]);
+    assert_eq!(stored(), json!([]));
+
+    must(client.delete("/v1/users/kim"));
+    import(&["kim,cap,4,paid"]);
+    assert_eq!(client.get("/v1/users/kim").unwrap().0, 404);
+}
+
+#[test]
 fn a_chunk_of_orders_is_stored_in_several_batches() {
     let lines: String = (0..10_001).map(|order| format!("{order},c{},cap,1,2026-05-11\n", order % 500)).collect();
     let cluster = start_single_node();

@@ -88,6 +88,27 @@ pub(crate) fn read_row(record: &JsonObject, mapper: &ObjectMapper) -> Result<Cha
     Ok(ChangedRow { row, is_deleted, mapper })
 }
 
+fn envelope(record: &JsonObject) -> &JsonObject {
+    record.get("payload").and_then(Value::as_object).filter(|_| !is_change(record)).unwrap_or(record)
+}
+
+/// Returns the time of a change record in milliseconds since 1970. Debezium's own time is preferred, because the
+/// database's may be that of a statement which then waited for a lock.
+pub(crate) fn read_time(record: &JsonObject) -> Option<i64> {
+    let keys = ["ts_ms", "__ts_ms", "source.ts_ms", "__source_ts_ms"];
+    keys.into_iter().find_map(|key| nested::get(envelope(record), key)?.as_i64())
+}
+
+/// Returns the row before an update, completed by the `current` one, if the record has it.
+pub(crate) fn read_former_row(record: &JsonObject, current: &JsonObject) -> Option<JsonObject> {
+    let mut before = copy_row(envelope(record), "before").ok()?;
+    let schema = schema_fields(record.get("schema")).iter().find(|field| field["field"] == "before");
+    decode_columns(&mut before, schema).ok()?;
+    let mut row = current.clone();
+    row.extend(before);
+    Some(row)
+}
+
 fn is_deletion(envelope: &JsonObject) -> Result<bool, RejectReason> {
     match envelope.get("op").and_then(Value::as_str).unwrap_or_default() {
         "c" | "r" | "u" => Ok(false),

@@ -7,11 +7,13 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `source` | making an event of each row |
+//! | `stream` | recognizing order lines among the messages of a stream |
 //! | `values` | parsing amounts and statuses |
 //! | `matcher` | finding the catalog's items by id, SKU or title |
 
 mod matcher;
 mod source;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -19,14 +21,16 @@ mod values;
 pub use matcher::{CatalogMatcher, OrderEventSource, TitleSource};
 pub(crate) use source::CurrentOrder;
 pub use source::OrderLineSource;
+pub(crate) use stream::OrderMessageReader;
 pub(crate) use values::OrderStatus;
 
-use crate::columns::FieldSynonyms;
+use crate::columns::{EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS};
 use crate::row::{ImportRecord, SourceRow};
 use docent_proto::v1::Event;
+use docent_types::order_line::{REMOVED_KEY, REVISION_KEY};
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
-pub(crate) const ORDER_FIELDS: [FieldSynonyms; 13] = [
+pub(crate) const ORDER_FIELDS: [FieldSynonyms; 16] = [
     ("order_id", &[]),
     ("user_id", &[]),
     ("item_id", &[]),
@@ -40,6 +44,9 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 13] = [
     ("status", &[]),
     ("cancelled", &[]),
     ("returned_quantity", &[]),
+    ("line_id", &[]),
+    ("event_id", &[]),
+    ("updated_at", &[]),
 ];
 
 /// What is reported if the caller may not read the catalog.
@@ -51,10 +58,29 @@ pub(crate) fn is_order_field(field: &str) -> bool {
     ORDER_FIELDS.iter().any(|(name, _)| *name == field)
 }
 
-/// A row of a file of orders. Its record is `None` if it is left out with a warning, as a failed order is.
+/// Returns true if a map has a field of orders that neither events nor items have.
+pub(crate) fn maps_orders(map: &[(String, String)]) -> bool {
+    map.iter().any(|(field, _)| {
+        is_order_field(field) && !EVENT_FIELDS.iter().chain(&ITEM_FIELDS).any(|(name, _)| name == field)
+    })
+}
+
+/// Turns an event into the one that deletes it, if it is sent with `replace`.
+pub fn into_removal(mut event: Event) -> Event {
+    event.context.entry(REVISION_KEY.to_owned()).or_default();
+    event.context.entry(REMOVED_KEY.to_owned()).or_default();
+    event
+}
+
+/// Returns true if the event deletes an order line and is not stored itself.
+pub fn is_removal(event: &Event) -> bool {
+    event.context.contains_key(REMOVED_KEY)
+}
+
+/// A row of a file of orders. Its record is `None` if it is left out with a warning, as an incomplete draft is.
 pub type OrderRow = SourceRow<Option<OrderLine>>;
 
-/// A purchase or a return whose product has not been looked up yet.
+/// A purchase, a return or a removal whose product has not been looked up yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderLine {
     /// A valid event, whose item is [`ProductReference::own_id`].

@@ -37,9 +37,9 @@ impl<S: ImportSource> PreviewedSource<S> {
         Ok(PreviewedSource { source, preview_rows, plan_notes: Vec::new(), transform: None })
     }
 
-    /// Returns the buffered records that were not rejected.
+    /// Returns the buffered records that were not rejected and are to be stored.
     pub fn preview_records(&self) -> impl Iterator<Item = &S::Record> {
-        self.preview_rows.iter().filter_map(|row| row.record.as_ref().ok())
+        self.preview_rows.iter().filter_map(|row| row.record.as_ref().ok()).filter(|record| !record.is_removal())
     }
 
     /// Adds a note to the plan that is shown before the import starts.

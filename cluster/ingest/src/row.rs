@@ -71,6 +71,11 @@ pub trait ImportRecord: Send + 'static {
     fn ordering_key(&self) -> Option<&str> {
         None
     }
+
+    /// Returns true if the record only deletes another, so that it says nothing about what will be stored.
+    fn is_removal(&self) -> bool {
+        false
+    }
 }
 
 fn list_bytes(texts: &[String]) -> usize {
@@ -86,6 +91,14 @@ impl ImportRecord for v1::Event {
         let ids = self.event_id.len() + self.user_id.len() + self.item_id.len();
         let texts = self.r#type.len() + self.session_id.len() + self.recommendation_id.len();
         size_of::<Self>() + ids + texts + map_bytes(&self.context)
+    }
+
+    fn ordering_key(&self) -> Option<&str> {
+        self.context.contains_key(docent_types::order_line::REVISION_KEY).then_some(self.event_id.as_str())
+    }
+
+    fn is_removal(&self) -> bool {
+        crate::orders::is_removal(self)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::events::{EventDefaults, hash_field};
 use crate::json::{self, JsonObject};
 use crate::lines::MAX_LINE_BYTES;
 use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
+use crate::orders::{ORDER_FIELDS, OrderMessageReader, maps_orders};
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
@@ -67,14 +68,20 @@ pub trait StreamReader: Send + Sync + 'static {
 pub struct EventStreamReader {
     format: StreamFormat,
     mapper: ObjectMapper,
+    orders: OrderMessageReader,
 }
 
 impl EventStreamReader {
     /// # Errors
-    /// The format's `map` names a field that events do not have.
+    /// The format's `map` names a field that events, or else order lines, do not have.
     pub fn new(format: StreamFormat) -> Result<EventStreamReader> {
-        columns::check_map(&format.map, &columns::EVENT_FIELDS)?;
-        Ok(EventStreamReader { mapper: format.mapper(), format })
+        if format.event_format == EventFormat::Auto && maps_orders(&format.map) {
+            columns::check_map(&format.map, &ORDER_FIELDS)?;
+        } else {
+            columns::check_map(&format.map, &columns::EVENT_FIELDS)?;
+        }
+        let mapper = format.mapper();
+        Ok(EventStreamReader { orders: OrderMessageReader::new(mapper.clone()), mapper, format })
     }
 
     /// Fills in what an event of a message lacks, and validates it.
@@ -104,10 +111,19 @@ impl StreamReader for EventStreamReader {
 
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Event, RejectReason>> {
         self.format.defaults.now_ms = now_ms;
-        let events = match self.format.parse(message.value) {
-            Ok(object) => self.mapper.read_events(object),
+        let object = match self.format.parse(message.value) {
+            Ok(object) => object,
             Err(reason) => return vec![Err(reason)],
         };
+        if self.format.event_format == EventFormat::Auto {
+            // The clock is a safe fallback here, because an erasure covers every order line without a time.
+            match self.orders.read(&object, message.timestamp_ms.unwrap_or(now_ms), &self.format.defaults) {
+                Ok(Some(events)) => return events,
+                Ok(None) => {}
+                Err(error) => return vec![Err(RejectReason::for_line(error.to_string()))],
+            }
+        }
+        let events = self.mapper.read_events(object);
         events.into_iter().map(|mapped| self.complete_event(mapped?, message)).collect()
     }
 

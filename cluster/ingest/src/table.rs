@@ -1,13 +1,15 @@
 //! Reads a delimited file, JSON Lines or Parquet as rows of text cells.
 
+use crate::change_records::{self, is_change_record};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
-use crate::file::InputFile;
+use crate::file::{InputFile, PartitionColumn};
 use crate::json::{self, JsonObject};
+use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::parquet::unreadable_reason;
 use crate::records::{self, DelimitedReader};
-use crate::row::SourceRow;
+use crate::row::{RejectReason, SourceRow};
 use docent_api::uploads::UploadFormat;
 use serde_json::Value;
 
@@ -21,6 +23,22 @@ pub(crate) struct TableReader {
     rows: RowFormat,
     /// The names of the columns so far. Without a header, these are their numbers.
     pub(crate) names: Vec<String>,
+    partition: Vec<PartitionColumn>,
+    /// If set, the columns of a change record are those of its row, and the keys of its envelope that this maps.
+    pub(crate) change_mapper: Option<ObjectMapper>,
+    /// The rest of the latest change record that was read in that way.
+    pub(crate) change: Option<RowChange>,
+    /// Whether any row so far was a change record.
+    pub(crate) has_change_records: bool,
+}
+
+/// What a change record says besides its row.
+pub(crate) struct RowChange {
+    pub(crate) is_deleted: bool,
+    /// In milliseconds since 1970.
+    pub(crate) changed_ms: Option<i64>,
+    /// The row before an update.
+    pub(crate) former_cells: Option<Vec<String>>,
 }
 
 enum RowFormat {
@@ -42,7 +60,15 @@ impl TableReader {
                 RowFormat::Delimited(records)
             }
         };
-        Ok(TableReader { file_name: input.name().to_owned(), rows, names })
+        Ok(TableReader {
+            file_name: input.name().to_owned(),
+            rows,
+            names,
+            partition: input.partition().to_vec(),
+            change_mapper: None,
+            change: None,
+            has_change_records: false,
+        })
     }
 
     pub(crate) fn next_row(&mut self) -> Result<Option<SourceRow<Vec<String>>>> {
@@ -60,9 +86,25 @@ impl TableReader {
             }
             RowFormat::Objects(objects) => {
                 let Some(SourceRow { line, record }) = objects.next_object()? else { return Ok(None) };
-                Ok(Some(SourceRow { line, record: record.map(|object| self.object_cells(object)) }))
+                Ok(Some(SourceRow { line, record: record.and_then(|object| self.record_cells(object)) }))
             }
         }
+    }
+
+    fn record_cells(&mut self, object: JsonObject) -> Result<Vec<String>, RejectReason> {
+        let is_change = is_change_record(&object);
+        self.has_change_records |= is_change;
+        let Some(mapper) = self.change_mapper.as_ref().filter(|_| is_change) else {
+            return Ok(self.object_cells(object));
+        };
+        let change_records::ChangedRow { mut row, is_deleted, .. } = change_records::read_row(&object, mapper)?;
+        for column in &self.partition {
+            row.entry(&column.name).or_insert_with(|| column.value.clone().into());
+        }
+        let former_row = if is_deleted { None } else { change_records::read_former_row(&object, &row) };
+        let former_cells = former_row.map(|row| self.object_cells(row));
+        self.change = Some(RowChange { is_deleted, changed_ms: change_records::read_time(&object), former_cells });
+        Ok(self.object_cells(row))
     }
 
     /// Returns a cell for each known column, and adds a column for each new key.

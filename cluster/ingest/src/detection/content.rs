@@ -6,7 +6,7 @@ use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, PROPERTY_FIELDS};
 use crate::error::{IngestError, Result};
 use crate::json::JsonObject;
 use crate::messages::shorten_quote;
-use crate::orders::{OrderStatus, is_order_field};
+use crate::orders::{OrderStatus, is_order_field, maps_orders};
 use crate::{feeds, ga4};
 use docent_api::uploads::{FileContent, UploadFormat};
 use docent_types::schema::Schema;
@@ -118,9 +118,7 @@ impl TableSample {
 
     /// Returns true if the user has mapped a field that neither events nor items have.
     pub(super) fn is_mapped_as_orders(&self) -> bool {
-        self.given.map.iter().any(|(field, _)| {
-            is_order_field(field) && !EVENT_FIELDS.iter().chain(&ITEM_FIELDS).any(|(name, _)| name == field)
-        })
+        maps_orders(&self.given.map)
     }
 
     /// Returns true if each row is a product of an order.
@@ -136,7 +134,10 @@ impl TableSample {
             plan.column_of("order_id").is_some() || (has_sales && !self.has_field(&EVENT_FIELDS, "session_id"));
         // Reviews and tracked events often name an order too.
         let has_reviews = !has_quantity && self.has_field(&EVENT_FIELDS, "value");
-        let has_event_ids = self.has_field(&EVENT_FIELDS, "event_id");
+        let is_surely_order = has_quantity
+            && plan.column_of("order_id").is_some()
+            && !["value", "session_id", "recommendation_id"].iter().any(|field| self.has_field(&EVENT_FIELDS, field));
+        let has_event_ids = self.has_field(&EVENT_FIELDS, "event_id") && !is_surely_order;
         let is_flat =
             plan.map.iter().all(|(_, column)| self.index_of(column).is_some_and(|index| !self.is_nested(index)));
         let mut id_columns = [names::USER, names::ITEM, names::SKU].into_iter().flat_map(|names| self.named(names));

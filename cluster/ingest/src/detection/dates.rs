@@ -74,6 +74,7 @@ impl TableSample {
     /// Returns the format of the first date that can be read in only one way.
     fn find_unambiguous_date(&self, column: usize) -> Option<String> {
         let mut reader = TableReader::open(&self.input, &self.dialect, self.format).ok()?;
+        reader.change_mapper.clone_from(&self.change_mapper);
         let mut previous = String::new();
         for _ in 0..MAX_SEARCHED_ROWS {
             let cells = reader.next_row().ok()??.record.unwrap_or_default();

@@ -36,6 +36,9 @@ pub(super) const ORDER: &str = "orderid ordernumber orderno ordernr ordernum ord
     incrementid orderincrementid amazonorderid salesordernumber salesorderid invoiceno invoicenumber invoiceid \
     invoice# invoice billno receiptid receiptno receiptnumber basketid transactionid transactionno transactionnumber \
     transaction bestellnummer bestellnr rechnungsnummer auftragsnummer";
+pub(super) const LINE: &str =
+    "lineid orderlineid lineitemid orderitemid orderdetailid idorderdetail salesorderdetailid invoicelineid";
+pub(super) const UPDATED: &str = "updatedat modifiedat lastmodified lastupdated datemodified modifieddate dateupd";
 pub(super) const QUANTITY: &str = "lineitemquantity quantity qty qtyordered quantityordered orderquantity orderqty \
     itemquantity itemqty itemqtyordered orderitemquantity productquantity productqty quantitypurchased quantityrefund \
     netquantity units menge anzahl quantité cantidad";

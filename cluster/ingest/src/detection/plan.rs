@@ -16,6 +16,7 @@ use crate::orders::{OrderStatus, is_order_field};
 use docent_api::uploads::UploadFormat;
 use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 
 /// An id column gives way to a flawless one if it serves fewer than this percentage of the sampled rows. A few bad
 /// rows must not change which ids a nightly import uses.
@@ -65,6 +66,13 @@ impl ReadingPlan {
         self.column_of(IMPRESSIONS_FIELD).is_some()
     }
 
+    /// Ignores when order lines were last changed, for a source whose rows are always the current ones.
+    #[must_use]
+    pub fn without_revisions(mut self) -> ReadingPlan {
+        self.map.retain(|(field, _)| field != "updated_at");
+        self
+    }
+
     /// Adds the constant columns to an input.
     pub fn input(&self, input: InputFile) -> InputFile {
         let mut columns = input.partition().to_vec();
@@ -107,6 +115,7 @@ impl TableSample {
                 plan = self.choose_order_columns(plan);
                 plan.order_columns = Some(self.names.clone());
                 self.choose_time(&mut plan, defaults);
+                self.choose(&mut plan, "updated_at", self.named(names::UPDATED));
                 return plan;
             }
             plan.notes.push(
@@ -268,7 +277,40 @@ impl TableSample {
             self.choose(&mut plan, "total", self.named(names::LINE_TOTAL));
         }
         self.choose(&mut plan, "status", (0..self.names.len()).filter(|column| self.has_statuses(*column)).collect());
+        self.choose_line_id(&mut plan);
+        // The first rows of a database's table may have no cancellation yet. The state of an address cancels nothing.
+        if plan.column_of("line_id").is_some() || plan.column_of("event_id").is_some() {
+            self.choose(&mut plan, "status", self.named("state"));
+        }
         plan
+    }
+
+    fn choose_line_id(&self, plan: &mut ReadingPlan) {
+        if plan.column_of("line_id").is_none() {
+            self.choose(plan, "event_id", self.synonyms_of(&EVENT_FIELDS, "event_id"));
+        }
+        if plan.column_of("event_id").is_some() {
+            return;
+        }
+        self.choose(plan, "line_id", self.named(names::LINE));
+        // A column `id` may also be that of the product, or of the order, as it is at Shopify.
+        let product_column = ["item_id", "sku"].iter().find_map(|field| self.index_of(plan.column_of(field)?));
+        if let Some(product_column) = product_column
+            && !self.has_named("lineitemname lineitemquantity")
+        {
+            let mut ids = self.named("id");
+            ids.retain(|column| self.change_mapper.is_some() || self.determines(*column, product_column));
+            self.choose(plan, "line_id", ids);
+        }
+    }
+
+    /// Returns true if all rows that agree in `key_column` also agree in `other_column`.
+    fn determines(&self, key_column: usize, other_column: usize) -> bool {
+        let mut first_by_key = HashMap::new();
+        self.rows.iter().all(|row| {
+            let other = row.get(other_column);
+            *first_by_key.entry(row.get(key_column)).or_insert(other) == other
+        })
     }
 
     /// Returns true if a column has a few different values, of which one takes a purchase back.

@@ -6,6 +6,7 @@ use crate::columns::{self, FieldSynonyms};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
+use crate::object_mapper::ObjectMapper;
 use crate::table::{TableReader, is_missing, simplify};
 use docent_api::uploads::UploadFormat;
 use std::collections::HashSet;
@@ -25,6 +26,8 @@ pub struct TableSample {
     pub(super) simple_names: Vec<String>,
     spelled_names: Vec<String>,
     pub(super) rows: Vec<Vec<String>>,
+    /// Set if the rows were taken out of change records, which is done only for order lines.
+    pub(super) change_mapper: Option<ObjectMapper>,
 }
 
 impl TableSample {
@@ -34,6 +37,26 @@ impl TableSample {
     /// The file or its header cannot be read, or the dialect's map has a constant that does not fit the file.
     pub fn read(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
         let mut reader = TableReader::open(input, dialect, format)?;
+        let sample = TableSample::from_reader(&mut reader, input, dialect, format)?;
+        if !reader.has_change_records {
+            return Ok(sample);
+        }
+        let mut dialect = dialect.clone();
+        for (_, path) in &mut dialect.map {
+            *path = path.trim_start_matches("payload.").trim_start_matches("after.").to_owned();
+        }
+        let mut reader = TableReader::open(input, &dialect, format)?;
+        reader.change_mapper = Some(ObjectMapper { map: dialect.map.clone(), ..ObjectMapper::default() });
+        let changed_rows = TableSample::from_reader(&mut reader, input, &dialect, format);
+        Ok(changed_rows.ok().filter(TableSample::has_order_lines).unwrap_or(sample))
+    }
+
+    fn from_reader(
+        reader: &mut TableReader,
+        input: &InputFile,
+        dialect: &CsvDialect,
+        format: UploadFormat,
+    ) -> Result<TableSample> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         for _ in 0..MAX_SAMPLE_ROWS {
@@ -46,7 +69,7 @@ impl TableSample {
             }
         }
 
-        let mut names = reader.names;
+        let mut names = std::mem::take(&mut reader.names);
         let given = ReadingPlan::from_map(&dialect.map);
         for (name, _) in &given.constants {
             if format == UploadFormat::Csv && !dialect.has_header {
@@ -71,6 +94,7 @@ impl TableSample {
             simple_names,
             spelled_names,
             rows,
+            change_mapper: reader.change_mapper.take(),
         })
     }
 

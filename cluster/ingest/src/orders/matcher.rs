@@ -4,7 +4,7 @@
 //! Nothing that an import of orders stores changes a match. The chunks of an upload, which see what earlier chunks have
 //! stored, therefore get the same items as the command.
 
-use super::{OrderLine, OrderLineSource, OrderRow, ProductReference};
+use super::{OrderLine, OrderLineSource, OrderRow, ProductReference, is_removal};
 use crate::error::{IngestError, Result};
 use crate::item_fields::parse_categories;
 use crate::messages::{format_count, pluralize, shorten_quote};
@@ -12,6 +12,7 @@ use crate::row::{EntityUpdate, ImportSource, SourceRow, check_item};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::item::Item;
+use docent_types::order_line::PRODUCT_KEY;
 use std::collections::{HashMap, HashSet};
 
 /// The attribute of an item whose title came from an order, and its value.
@@ -117,8 +118,8 @@ impl CatalogMatcher {
     /// # Errors
     /// The rows have too many different products.
     pub fn add_row(&mut self, row: &OrderRow) -> Result<()> {
-        let Ok(Some(OrderLine { product, categories, .. })) = &row.record else { return Ok(()) };
-        if self.products.contains_key(product) {
+        let Ok(Some(OrderLine { event, product, categories })) = &row.record else { return Ok(()) };
+        if is_removal(event) || self.products.contains_key(product) {
             return Ok(());
         }
         for key in lookup_keys(product) {
@@ -265,6 +266,9 @@ impl CatalogMatcher {
 
     fn resolve_line(&self, line: OrderLine, warnings: &ImportWarnings) -> v1::Event {
         let OrderLine { mut event, product, .. } = line;
+        if is_removal(&event) {
+            return event;
+        }
         let problem = match self.find(&product) {
             ProductMatch::Found { item_id, key } => {
                 match key {
@@ -275,7 +279,10 @@ impl CatalogMatcher {
                     }
                     ProductLookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
                 }
-                item_id.clone_into(&mut event.item_id);
+                if event.item_id != item_id {
+                    let own_id = std::mem::replace(&mut event.item_id, item_id.to_owned());
+                    event.context.insert(PRODUCT_KEY.to_owned(), own_id);
+                }
                 return event;
             }
             ProductMatch::Missing if !self.has_catalog => return event,

@@ -1,28 +1,31 @@
-//! Makes a purchase or a return of each row of a file of orders.
+//! Makes a purchase, a return or a removal of each row of a file of orders (decision 0153).
 
-use super::values::{OrderStatus, is_guest, parse_number};
-use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference};
+use super::values::{OrderStatus, is_guest, names_credit, parse_number};
+use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference, into_removal};
+use crate::cells;
 use crate::columns::{self, ColumnMapping};
 use crate::csv::CsvDialect;
 use crate::detection::ReadingPlan;
 use crate::error::{IngestError, Result};
-use crate::events::{EventDefaults, EventFileContext};
+use crate::events::{EventDefaults, EventFileContext, hash_field};
 use crate::file::InputFile;
 use crate::messages::shorten_quote;
+use crate::object_mapper::ObjectMapper;
 use crate::row::{ImportSource, RejectReason, SourceRow};
-use crate::table::{TableReader, is_missing};
+use crate::table::{RowChange, TableReader, is_missing, simplify};
 use crate::warnings::ImportWarnings;
-use crate::{cells, nested};
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
+use docent_types::event::validate_timestamp;
 use docent_types::experiment::SESSION_IS_ORDER;
 use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
+use docent_types::order_line::{LINE_ID_PREFIX, MOVED_TO_OTHER_USER, ORDERED_MS_KEY, REMOVED_KEY, REVISION_KEY};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const PURCHASE: &str = "purchase";
 const RETURN: &str = "return";
-/// The number of different lines of one order whose repeats are told apart. Repeats of further ones are duplicates.
+/// The number of different lines of one order whose repeats are told apart. Repeats of further ones replace them.
 const MAX_TRACKED_LINES: usize = 5_000;
 
 /// What the adjacent rows of one order share. Many exports fill the order's cells only in its first row.
@@ -35,8 +38,8 @@ pub(crate) struct CurrentOrder {
     cancelled: String,
     /// Whether a row after the first had a status, which shows that each line has its own.
     has_line_statuses: bool,
-    /// How often each event id has been derived in this order, so that identical lines can be given different ids.
-    uses_by_event_id: BTreeMap<String, usize>,
+    /// How often each hash of a line has occurred in this order, so that lines of one product get different ids.
+    uses_by_hash: BTreeMap<String, u64>,
 }
 
 /// Reads the lines of a file of orders.
@@ -49,8 +52,12 @@ pub struct OrderLineSource {
     column_count: usize,
     /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
+    /// Whether the column of the time is one that every edit changes.
+    is_time_of_change: bool,
     /// An upload carries this from one chunk to the next.
     pub(crate) order: CurrentOrder,
+    /// The new state of a changed row, while the removal of its former one is returned.
+    pending_row: Option<OrderRow>,
 }
 
 impl OrderLineSource {
@@ -83,20 +90,31 @@ impl OrderLineSource {
         }
         let mut table = TableReader::open(&input, dialect, format)?;
         table.names = names.to_vec();
+        let time_column = simplify(columns.column_name("timestamp").unwrap_or_default());
+        let is_time_of_change = ["updat", "modif", "tsms"].iter().any(|part| time_column.contains(part));
+        let file = EventFileContext::new(input, defaults);
+        let warnings = file.warnings.clone();
+        table.change_mapper = Some(ObjectMapper { map: plan.map.clone(), warnings, ..ObjectMapper::default() });
         Ok(OrderLineSource {
-            file: EventFileContext::new(input, defaults),
+            file,
             table,
             format,
             columns,
             column_count: names.len(),
             context_columns,
+            is_time_of_change,
             order: CurrentOrder::default(),
+            pending_row: None,
         })
     }
 
     /// Returns a field's cell, which is empty if the value is missing.
     fn cell<'a>(&self, cells: &'a [String], field: &str) -> &'a str {
         self.columns.cell(cells, field).filter(|cell| !is_missing(cell)).unwrap_or_default()
+    }
+
+    fn has_line_ids(&self) -> bool {
+        self.columns.has_field("line_id") || self.columns.has_field("event_id")
     }
 
     /// Continues the current order with a row, or starts another.
@@ -127,7 +145,7 @@ impl OrderLineSource {
         }
         // Only a row whose status is left empty shares the cancellation of the row before. Otherwise it is the line's.
         let status = self.cell(cells, "status");
-        self.order.has_line_statuses |= is_continued && !status.is_empty();
+        self.order.has_line_statuses |= self.has_line_ids() || (is_continued && !status.is_empty());
         let inherits_status = status.is_empty() && !self.order.has_line_statuses && self.columns.has_field("status");
         if !inherits_status {
             self.order.status = OrderStatus::parse(status);
@@ -187,24 +205,104 @@ impl OrderLineSource {
 
     fn read_line(&mut self, cells: &[String], line: u64) -> Result<Option<OrderLine>, RejectReason> {
         self.track_order(cells)?;
-        let warnings = &self.file.warnings;
-        if self.order.status == OrderStatus::NeverPlaced {
-            warnings.record("left out, because the order is a draft or has failed");
-            return Ok(None);
+        let reason = if self.order.status == OrderStatus::NeverPlaced {
+            "left out or removed, because the order is a draft or has failed"
+        } else if self.read_quantity(cells, "quantity")? == Some(0.0) && !self.is_return(cells)? {
+            "left out or removed, because the quantity is 0"
+        } else {
+            return self.read_state(cells, line).map(Some);
+        };
+        self.file.warnings.record(reason);
+        Ok(self.read_removal(cells, line).ok())
+    }
+
+    /// Returns true if a row with the quantity 0 is a return all the same.
+    fn is_return(&mut self, cells: &[String]) -> Result<bool, RejectReason> {
+        self.without_warnings(|source| {
+            let mut event = Event::default();
+            source.apply_cancellation(&mut event, cells, 0.0)?;
+            Ok(event.r#type == RETURN || source.read_amount(cells, 0.0).is_some_and(|amount| amount < 0.0))
+        })
+    }
+
+    /// Returns the removal of whatever an earlier state of the row has stored.
+    fn read_removal(&mut self, cells: &[String], line: u64) -> Result<OrderLine, RejectReason> {
+        let state = self.without_warnings(|source| source.read_state(cells, line))?;
+        Ok(OrderLine { event: into_removal(state.event), ..state })
+    }
+
+    /// Reads something that will not be stored, and that the summary must therefore not count.
+    fn without_warnings<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let warnings = std::mem::take(&mut self.file.warnings);
+        let result = read(self);
+        self.file.warnings = warnings;
+        result
+    }
+
+    /// Reads a change record, which shares nothing with its neighbours. If it gives a line another customer or another
+    /// id, this returns the removal of the former event, and leaves the new one in `pending_row`.
+    fn read_change(
+        &mut self,
+        cells: &[String],
+        change: RowChange,
+        line: u64,
+    ) -> Result<Option<OrderLine>, RejectReason> {
+        self.order = CurrentOrder::default();
+        let mut current = if change.is_deleted {
+            let removal = self.read_former_row(cells, line)?;
+            self.file.warnings.record("removed, because its row was deleted");
+            Some(removal)
+        } else {
+            self.read_line(cells, line)?
+        };
+        let mut former = change.former_cells.and_then(|cells| self.read_former_row(&cells, line).ok());
+        let revision = change.changed_ms.map(|ms| ms.to_string()).unwrap_or_default();
+        for state in current.iter_mut().chain(former.iter_mut()) {
+            state.event.context.insert(REVISION_KEY.to_owned(), revision.clone());
         }
+
+        let Some(mut former) = former else { return Ok(current) };
+        let Some(current) = current else { return Ok(Some(former)) };
+        if former.event.event_id == current.event.event_id {
+            if former.event.user_id == current.event.user_id {
+                return Ok(Some(current));
+            }
+            former.event.context.insert(REMOVED_KEY.to_owned(), MOVED_TO_OTHER_USER.to_owned());
+        }
+        self.pending_row = Some(SourceRow { line, record: Ok(Some(current)) });
+        Ok(Some(former))
+    }
+
+    /// Returns the removal of a row as it was before a change.
+    fn read_former_row(&mut self, cells: &[String], line: u64) -> Result<OrderLine, RejectReason> {
+        // If only the key is logged, Debezium writes null or 0 for the other columns.
+        let lacks = |field: &str| matches!(self.cell(cells, field), "" | "0");
+        let lacks_time = self.columns.has_field("timestamp") && lacks("timestamp");
+        let lacks_product = lacks("item_id") && lacks("sku") && lacks("title");
+        if lacks_product || (lacks("user_id") && (lacks("order_id") || lacks_time)) {
+            return Err(RejectReason::for_line(
+                "the deleted order line is incomplete; have the database log whole rows, as with REPLICA IDENTITY FULL",
+            ));
+        }
+        self.order = CurrentOrder::default();
+        self.without_warnings(|source| source.track_order(cells))?;
+        self.read_removal(cells, line)
+    }
+
+    /// Returns the purchase or the return of a row of the current order.
+    fn read_state(&mut self, cells: &[String], line: u64) -> Result<OrderLine, RejectReason> {
+        let warnings = &self.file.warnings;
         let quantity = self.read_quantity(cells, "quantity")?.unwrap_or(1.0);
         let amount = self.read_amount(cells, quantity);
         let mut event = self.start_event(cells)?;
         event.value = amount.map(f32::abs);
-        if quantity < 0.0 || amount.is_some_and(|amount| amount < 0.0) {
+        let ordered_ms = event.timestamp_ms;
+        let is_negative = quantity < 0.0 || amount.is_some_and(|amount| amount < 0.0);
+        if is_negative {
             warnings.record("a return, because the quantity or the amount is negative");
             RETURN.clone_into(&mut event.r#type);
         } else {
             self.apply_cancellation(&mut event, cells, quantity)?;
-        }
-        if quantity == 0.0 && event.r#type != RETURN {
-            warnings.record("left out, because the quantity is 0");
-            return Ok(None);
         }
 
         // A line without a customer and without money corrects the stock. Its text is a remark such as "damaged".
@@ -216,9 +314,27 @@ impl OrderLineSource {
         }
         // The event's id is derived before the product is looked up, so that a changed catalog adds nothing twice.
         product.own_id().clone_into(&mut event.item_id);
-        let mut event = self.file.complete_event(event, false, line).record?;
-        self.number_repeated_line(&mut event);
-        Ok(Some(OrderLine { event, product, categories: self.cell(cells, "categories").to_owned() }))
+        event.event_id = self.identify_line(cells, &event, ordered_ms, is_negative);
+        event.context.insert(REVISION_KEY.to_owned(), self.read_revision(cells));
+        let event = self.file.complete_event(event, false, line).record?;
+        Ok(OrderLine { event, product, categories: self.cell(cells, "categories").to_owned() })
+    }
+
+    /// Returns the value of [`REVISION_KEY`].
+    fn read_revision(&self, cells: &[String]) -> String {
+        let cell = self.cell(cells, "updated_at");
+        if cell.is_empty() {
+            return String::new();
+        }
+        // A revision in the far future would keep every later change out.
+        let defaults = &self.file.defaults;
+        match defaults.timestamp_parser.parse(cell) {
+            Ok(time_ms) if validate_timestamp(time_ms, defaults.now_ms).is_ok() => time_ms.to_string(),
+            _ => {
+                self.file.warnings.record("updated_at is not a past time, so the line replaces any stored state");
+                String::new()
+            }
+        }
     }
 
     /// Returns a purchase with the customer, the order, the time and the context.
@@ -266,7 +382,10 @@ impl OrderLineSource {
         }
         warnings.record("a return, because the order or the line is cancelled, refunded or returned");
         RETURN.clone_into(&mut event.r#type);
-        // An earlier export may have had the line as a purchase. The return must be later, and apply to no other order.
+        if !names_credit(self.cell(cells, "status")) {
+            event.context.insert(ORDERED_MS_KEY.to_owned(), event.timestamp_ms.unwrap_or(0).to_string());
+        }
+        // The purchase may be a row of its own. The return must be later, and apply to no other order.
         event.timestamp_ms = cancelled_ms.max(event.timestamp_ms.map(|ordered_ms| ordered_ms.saturating_add(1)));
         if !event.session_id.is_empty() {
             let (key, value) = SESSION_IS_ORDER;
@@ -295,15 +414,44 @@ impl OrderLineSource {
         ProductReference { id: id.to_owned(), sku: sku.to_owned(), title: title.to_owned() }
     }
 
-    /// Gives equal lines of one order different ids, because each of them was paid for.
-    fn number_repeated_line(&mut self, event: &mut Event) {
-        let uses_by_id = &mut self.order.uses_by_event_id;
-        if let Some(uses) = uses_by_id.get_mut(&event.event_id) {
-            event.event_id = nested::element_event_id(&event.event_id, *uses);
-            *uses += 1;
-        } else if uses_by_id.len() < MAX_TRACKED_LINES {
-            uses_by_id.insert(event.event_id.clone(), 1);
+    /// Returns the event id that all states of a line share. Changing what is hashed would store every line again.
+    fn identify_line(&mut self, cells: &[String], event: &Event, ordered_ms: Option<i64>, is_negative: bool) -> String {
+        let own_id = self.cell(cells, "event_id");
+        if !own_id.is_empty() {
+            return own_id.to_owned();
         }
+        let line_id = self.cell(cells, "line_id");
+        let mut hasher = blake3::Hasher::new();
+        hash_field(&mut hasher, event.session_id.as_bytes());
+        hash_field(&mut hasher, line_id.as_bytes());
+        // A partial refund may repeat the id of the line that it refunds.
+        hasher.update(&[u8::from(is_negative)]);
+        if event.session_id.is_empty() {
+            hash_field(&mut hasher, event.user_id.as_bytes());
+        }
+        // Tills start their numbers anew, and exports those of their rows.
+        let lacks_order = event.session_id.is_empty();
+        let needs_time =
+            if self.is_time_of_change { lacks_order && line_id.is_empty() } else { lacks_order || line_id.is_empty() };
+        if needs_time {
+            hasher.update(&ordered_ms.unwrap_or(-1).to_le_bytes());
+        }
+        if line_id.is_empty() {
+            hash_field(&mut hasher, event.item_id.as_bytes());
+            let earlier_count = self.count_line(&hasher.finalize().to_hex()[..16]);
+            hasher.update(&earlier_count.to_le_bytes());
+        }
+        format!("{LINE_ID_PREFIX}{}", &hasher.finalize().to_hex()[..16])
+    }
+
+    /// Returns how many earlier lines of the order had this hash. Each of them was paid for.
+    fn count_line(&mut self, hash: &str) -> u64 {
+        let uses_by_hash = &mut self.order.uses_by_hash;
+        let earlier_count = uses_by_hash.get(hash).copied().unwrap_or(0);
+        if earlier_count > 0 || uses_by_hash.len() < MAX_TRACKED_LINES {
+            uses_by_hash.insert(hash.to_owned(), earlier_count + 1);
+        }
+        earlier_count
     }
 }
 
@@ -348,8 +496,19 @@ impl ImportSource for OrderLineSource {
         self.file.warnings.clone()
     }
 
+    fn has_more_rows_in_line(&self) -> bool {
+        self.pending_row.is_some()
+    }
+
     fn next_row(&mut self) -> Result<Option<OrderRow>> {
+        if let Some(row) = self.pending_row.take() {
+            return Ok(Some(row));
+        }
         let Some(SourceRow { line, record }) = self.table.next_row()? else { return Ok(None) };
-        Ok(Some(SourceRow { line, record: record.and_then(|cells| self.read_line(&cells, line)) }))
+        let record = record.and_then(|cells| match self.table.change.take() {
+            Some(change) => self.read_change(&cells, change, line),
+            None => self.read_line(&cells, line),
+        });
+        Ok(Some(SourceRow { line, record }))
     }
 }

@@ -4,8 +4,10 @@ use super::*;
 use crate::csv::CsvDialect;
 use crate::detection::TableSample;
 use crate::events::EventDefaults;
-use crate::row::ImportSource;
-use crate::test_support::{event_defaults, read_rows, temp_input};
+use crate::object_mapper::EventFormat;
+use crate::row::{ImportSource, RejectReason};
+use crate::stream::{EventStreamReader, StreamFormat, StreamMessage, StreamReader};
+use crate::test_support::{event_defaults, owned_pairs, read_rows, temp_input};
 use crate::time::parse_date;
 use crate::upload::{UploadRows, inspect_upload};
 use crate::warnings::ImportWarnings;
@@ -13,6 +15,7 @@ use docent_api::uploads::{UploadFormat, UploadOptions, UploadedFile};
 use docent_proto::v1;
 use docent_types::item::{Item, ItemState};
 use docent_types::schema::Schema;
+use serde_json::json;
 
 const INVOICES: &str = "InvoiceNo,StockCode,Description,Quantity,InvoiceDate,UnitPrice,CustomerID
 1,A,damaged,-3,2011-01-01 08:00:00,0,
@@ -65,8 +68,17 @@ impl FakeCluster {
         for update in matcher.title_updates(&self.warnings) {
             self.add_item(update.record.unwrap().record);
         }
-        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &self.warnings));
-        self.events.extend(events.map(|row| row.record.unwrap()));
+        let resolved: Vec<_> = rows.into_iter().filter_map(|row| matcher.resolve(row, &self.warnings)).collect();
+        for row in resolved {
+            self.store_event(row.record.unwrap());
+        }
+    }
+
+    fn store_event(&mut self, event: Event) {
+        self.events.retain(|stored| stored.user_id != event.user_id || stored.event_id != event.event_id);
+        if !is_removal(&event) {
+            self.events.push(event);
+        }
     }
 
     fn import(mut self, text: &str) -> FakeCluster {
@@ -192,4 +204,76 @@ fn abbreviated_names_an_unnamed_status_and_ids_without_their_zeros_need_no_mappi
         assert!(cluster.events.iter().all(|event| event.user_id == "kim" && event.item_id == "007"), "{header}");
         assert_eq!(cluster.events.last().unwrap().r#type, "return", "{header}");
     }
+}
+
+#[test]
+fn a_later_export_replaces_cancels_restores_and_removes_a_line() {
+    for header in ["id,date", "event_id,date", "remark,date", "remark,updated_at"] {
+        let mut cluster = FakeCluster::default();
+        for (day, (state, expected)) in (10..).zip([
+            ("2,paid", "kim purchase mug 19"),
+            ("3,paid", "kim purchase mug 28.5"),
+            ("0,cancelled", "kim return mug 0"),
+            ("3,paid", "kim purchase mug 28.5"),
+            ("0,paid", ""),
+            ("1,pending", "kim purchase mug 9.5"),
+            ("1,failed", ""),
+        ]) {
+            let day = if header.ends_with("updated_at") { day } else { 10 };
+            let row = format!("7,2026-05-{day},1,kim,mug,9.5,{state}");
+            cluster = cluster.import(&format!("{header},order_id,customer_id,sku,price,quantity,status\n{row}\n"));
+            assert_eq!(cluster.event_summary(), expected, "{header}: {row}");
+        }
+    }
+}
+
+#[test]
+fn an_id_that_several_products_share_is_not_that_of_a_line() {
+    let cluster = FakeCluster::default().import("id,order_number,sku,quantity\n7,1,mug,1\n7,1,cap,1\n");
+    assert_eq!(cluster.events.len(), 2);
+}
+
+fn read_message(text: &str, map: &[(&str, &str)]) -> Vec<Result<Event, RejectReason>> {
+    let format = StreamFormat {
+        map: owned_pairs(map),
+        event_format: EventFormat::Auto,
+        encoding: None,
+        defaults: event_defaults(),
+    };
+    let message = StreamMessage { topic: "lines", partition: 0, offset: 0, timestamp_ms: None, value: text.as_bytes() };
+    EventStreamReader::new(format).unwrap().read(&message, event_defaults().now_ms)
+}
+
+#[test]
+fn change_records_continue_an_export_alike_in_a_file_and_in_a_stream() {
+    let export = "id,order_id,customer_id,sku,quantity,price,state,date\n7,1,kim,mug,2,5,paid,2026-05-11\n";
+    let row = |customer: &str, sku: &str, state: &str| {
+        json!({"id": 7, "order_id": 1, "customer_id": customer, "sku": sku, "quantity": 3, "price": "5",
+            "state": state, "date": "2026-05-11"})
+    };
+    for (op, after, expected) in [
+        ("u", row("kim", "cap", "paid"), "kim purchase cap 15"),
+        ("u", row("kim", "mug", "Cancelled"), "kim return mug 15"),
+        ("u", row("ann", "mug", "paid"), "ann purchase mug 15"),
+        ("d", json!(null), ""),
+    ] {
+        let record = json!({"op": op, "before": row("kim", "mug", "paid"), "after": after, "ts_ms": 9}).to_string();
+        let imported = FakeCluster::default().import(export).import(&record);
+        assert_eq!(imported.event_summary(), expected);
+        for map in [&[("order_id", "after.order_id")][..], &[]] {
+            let mut streamed = FakeCluster::default().import(export);
+            for event in read_message(&record, map) {
+                let event = event.unwrap();
+                assert_eq!(event.context[REVISION_KEY], "9");
+                streamed.store_event(event);
+            }
+            assert_eq!(streamed.events, imported.events, "{record}");
+        }
+    }
+}
+
+#[test]
+fn the_deletion_of_a_line_of_which_only_the_key_was_logged_is_rejected() {
+    let record = r#"{"op":"d","before":{"id":7,"order_id":0,"customer_id":null,"product_id":0,"quantity":0}}"#;
+    assert!(read_message(record, &[]).remove(0).unwrap_err().message.contains("REPLICA IDENTITY FULL"));
 }

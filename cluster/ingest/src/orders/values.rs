@@ -56,6 +56,11 @@ impl OrderStatus {
     }
 }
 
+/// Returns true for a status that says what a row of a ledger is, and not what has become of a line.
+pub(super) fn names_credit(status: &str) -> bool {
+    matches!(simplify(status).as_str(), "refund" | "return" | "creditnote" | "cancellation" | "storno" | "retoure")
+}
+
 /// Parses a quantity or an amount of money, such as `2`, `9,90`, `-$5.00`, or `(5.00)` for a negative one.
 pub(super) fn parse_number(cell: &str) -> Option<f32> {
     if let Ok(number) = cell.parse::<f32>() {

@@ -12,7 +12,7 @@ use crate::error::IngestError;
 use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::pluralize;
-use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow};
+use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow, is_removal};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
@@ -55,8 +55,8 @@ impl InspectedUpload {
     pub fn show_matches(&mut self, matcher: &CatalogMatcher) {
         let warnings = ImportWarnings::default();
         let rows = std::mem::take(&mut self.order_rows);
-        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)?.record.ok()).collect();
-        show_events(&mut self.preview, events);
+        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)?.record.ok());
+        show_events(&mut self.preview, events.filter(|event| !is_removal(event)).collect());
         self.preview.notes.extend(matcher.plan_notes().iter().map(|note| format!("in the sample, {note}")));
         self.preview.warnings.extend(ImportWarning::from_counts(warnings.counts()));
     }
@@ -352,7 +352,8 @@ impl PreviewBuilder<'_> {
     fn sample_orders(&mut self, mut source: OrderLineSource) {
         self.order_rows = self.read_sample(&mut source, PREVIEW_EVENTS);
         let lines = self.summarize(&source, self.order_rows.clone());
-        self.describe_events(lines.into_iter().flatten().map(|line| line.event).collect());
+        let events = lines.into_iter().flatten().map(|line| line.event);
+        self.describe_events(events.filter(|event| !is_removal(event)).collect());
     }
 
     fn describe_events(&mut self, events: Vec<Event>) {

@@ -137,7 +137,7 @@ fn check_invalid_requests(client: &NodeClient) {
         case("consent that is not a flag", client.put("/v1/users/u/consent", &json!({ "train": "no" })), 400, "train"),
         case(
             "a category too long",
-            client.put("/v1/items/i", &json!({ "categories": ["c".repeat(65)] })),
+            client.put("/v1/items/i", &json!({ "categories": ["c".repeat(257)] })),
             400,
             "categories",
         ),

@@ -170,7 +170,7 @@ def test_the_columns_of_items_become_fields_and_attributes(docent, user, make_fr
 def test_a_mistake_in_a_whole_column_stops_the_call(docent, user, monkeypatch):
     monkeypatch.setattr("docent_client._entities._BATCH_SIZE", 3)
     with pytest.raises(ApiError, match="first 3 rows are all invalid"):
-        docent.put_items(pandas.DataFrame({"item_id": [user] * 10, "categories": "x" * 100}))
+        docent.put_items(pandas.DataFrame({"item_id": [user] * 10, "categories": "x" * 300}))
     with pytest.raises(NotFoundError):
         docent.get_item(user)
 

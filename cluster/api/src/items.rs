@@ -28,7 +28,7 @@ pub struct Item {
     /// Title, at most 2,048 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
-    /// Categories, at most 64 of 1 to 64 bytes.
+    /// Categories, at most 64 of 1 to 256 bytes.
     #[serde(default, deserialize_with = "list::bounded")]
     pub categories: Vec<String>,
     /// Description, at most 16,384 bytes.

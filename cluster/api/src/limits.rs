@@ -17,8 +17,8 @@ use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
-    MAX_CATEGORIES, MAX_COLLECTION_NAME_BYTES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS,
-    MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS,
+    MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES,
+    MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS,
     MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
@@ -111,7 +111,7 @@ pub(crate) enum Limit {
     Keywords(fn() -> Value),
 }
 
-/// The name of an event type, a category or an attribute, which may have any characters.
+/// The name of an event type or an attribute, which may have any characters.
 const LABEL: Limit = Text(1, MAX_NAME_BYTES);
 /// The name of a scenario, a schedule, a study, an experiment, an arm or a key.
 const NAME: Limit = All(&[LABEL, Pattern(patterns::NAME)]);
@@ -128,7 +128,8 @@ const ITEM_ATTRIBUTE_VALUES: Limit = Each(&Keywords(|| text_or_list(patterns::NU
 const USER_ATTRIBUTES: Limit =
     All(&[ATTRIBUTE_NAMES, Each(&Keywords(|| text_or_list(patterns::TAG_LIST, MAX_USER_LIST_BYTES)))]);
 const EVENT_CONTEXT: Limit = All(&[ATTRIBUTE_NAMES, Each(&Text(0, MAX_TEXT_BYTES))]);
-const CATEGORIES: Limit = All(&[Entries(0, MAX_CATEGORIES), Each(&LABEL)]);
+const CATEGORY: Limit = Text(1, MAX_CATEGORY_BYTES);
+const CATEGORIES: Limit = All(&[Entries(0, MAX_CATEGORIES), Each(&CATEGORY)]);
 const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|| has("item_id")))]);
 const USER_VECTOR: Limit = All(&[Entries(1, MAX_IMPORTED_DIM as usize), Each(&Keywords(imported_value_range))]);
 const EVENT_TYPES: Limit = All(&[Entries(0, MAX_TYPES), Each(&LABEL)]);
@@ -196,7 +197,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "caps", Entries(0, MAX_CAPS)),
     ("RecommendRequest", "filters", Entries(0, MAX_FILTER_RULES)),
     ("RecommendRequest", "session_id", SESSION_ID),
-    ("RecommendRequest", "category", LABEL),
+    ("RecommendRequest", "category", CATEGORY),
     ("RecommendRequest", "at", REQUEST_TIME),
     ("RecommendRequest", "scenario", NAME),
     ("RecommendRequest", "cursor", Pattern(patterns::CURSOR)),
@@ -347,7 +348,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         // The length of the query string limits their number long before `MAX_EXCLUDED_ITEMS` does.
         (_, "exclude_ids") => Each(&Text(1, MAX_ID_BYTES)),
         (_, "name" | "scenario") => NAME,
-        (_, "category") => LABEL,
+        (_, "category") => CATEGORY,
         (_, "event_types") => BuiltPattern(patterns::event_type_list),
         (_, "context.place") => All(&[Text(0, MAX_TEXT_BYTES), BuiltPattern(patterns::place)]),
         (_, "at") => REQUEST_TIME,

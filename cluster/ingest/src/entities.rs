@@ -463,13 +463,14 @@ mod tests {
 
     #[test]
     fn a_long_category_path_is_stored_as_its_start_and_its_end() {
-        let start = "Home and garden>Kitchen and dining>Kitchen tools and utensils";
+        let middle = "x".repeat(235);
+        let start = format!("Home and garden>{middle}");
         let (_dir, table) = temp_input(format!("id,category\n1,{start}>Whisks\n"));
         let (_dir, objects) = temp_input(format!(r#"{{"id":1,"category":"{start}>Whisks"}}"#));
         let options = EntityReadOptions::default();
         for source in [open_items_csv(table, &options).unwrap(), open_items_jsonl(objects, &options).unwrap()] {
             let item = read_entities(source).remove(0).record.unwrap();
-            assert_eq!(item.categories, [start, "Kitchen and dining>Kitchen tools and utensils>Whisks"]);
+            assert_eq!(item.categories, [start.clone(), format!("{middle}>Whisks")]);
         }
     }
 

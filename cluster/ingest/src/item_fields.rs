@@ -3,7 +3,7 @@
 use crate::row::RejectReason;
 use crate::warnings::ImportWarnings;
 use crate::{cells, messages};
-use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::limits::MAX_CATEGORY_BYTES;
 use std::collections::HashSet;
 
 /// A cell is split into at most this many categories, which is far more than an item may have.
@@ -52,19 +52,19 @@ pub(crate) fn fit_category_paths(categories: &mut Vec<String>, warnings: &Import
 }
 
 fn is_long_path(category: &str) -> bool {
-    category.len() > MAX_NAME_BYTES && category.contains(['>', '/'])
+    category.len() > MAX_CATEGORY_BYTES && category.contains(['>', '/'])
 }
 
 /// Returns the first and the last levels of a path that fit into a category each; either may be empty. Filters can then
 /// still ask for a department with `under`, and models still see the most specific level.
 pub(crate) fn split_long_path(path: &str, warnings: &ImportWarnings) -> Vec<String> {
-    warnings.record(format!("a category of more than {MAX_NAME_BYTES} bytes is stored as its start and its end"));
+    warnings.record(format!("a category of more than {MAX_CATEGORY_BYTES} bytes is stored as its start and its end"));
     let separator = if path.contains('>') { '>' } else { '/' };
     let mut starts = path.rmatch_indices(separator).map(|(index, _)| path[..index].trim_end());
-    let start = starts.find(|start| start.len() <= MAX_NAME_BYTES);
-    let start = start.unwrap_or(&path[..path.floor_char_boundary(MAX_NAME_BYTES)]);
+    let start = starts.find(|start| start.len() <= MAX_CATEGORY_BYTES);
+    let start = start.unwrap_or(&path[..path.floor_char_boundary(MAX_CATEGORY_BYTES)]);
     let mut ends = path.match_indices(separator).map(|(index, _)| path[index + 1..].trim_start());
-    let end = ends.find(|end| end.len() <= MAX_NAME_BYTES).unwrap_or_default();
+    let end = ends.find(|end| end.len() <= MAX_CATEGORY_BYTES).unwrap_or_default();
     vec![start.to_owned(), end.to_owned()]
 }
 

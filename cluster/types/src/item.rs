@@ -2,7 +2,7 @@
 
 use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
-use crate::event::{validate_attributes_with_limit, validate_name, validate_total_size};
+use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::ItemId;
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub struct Item {
     pub item_id: ItemId,
     /// The display title, at most 2,048 bytes.
     pub title: Option<String>,
-    /// Categories, at most 64, each 1 to 64 bytes.
+    /// Categories, at most 64, each 1 to 256 bytes.
     pub categories: Vec<String>,
     /// A description, at most 16,384 bytes.
     pub description: Option<String>,
@@ -89,10 +89,18 @@ impl Item {
         {
             return Err(Error::invalid("expires_at", "expires_at must be after available_from"));
         }
-        self.categories.iter().try_for_each(|category| validate_name("categories", category))?;
+        self.categories.iter().try_for_each(|category| validate_category("categories", category))?;
         validate_attributes_with_limit("attributes", &self.attributes, max_value_bytes)?;
         validate_total_size(&self.attributes)
     }
+}
+
+/// Checks that a category has 1 to [`limits::MAX_CATEGORY_BYTES`] bytes. The error names `field`.
+pub fn validate_category(field: &str, category: &str) -> Result<()> {
+    if !(1..=limits::MAX_CATEGORY_BYTES).contains(&category.len()) {
+        return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_CATEGORY_BYTES)));
+    }
+    Ok(())
 }
 
 /// Returns the length limit of an attribute value, which is higher for a list of numbers. The value's characters

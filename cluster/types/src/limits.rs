@@ -4,8 +4,10 @@
 pub const MAX_ID_BYTES: usize = 256;
 /// The maximum length of an event id.
 pub const MAX_EVENT_ID_BYTES: usize = 64;
-/// The maximum length of an event type, a category, or a context or attribute key.
+/// The maximum length of an event type, or of a context or attribute key.
 pub const MAX_NAME_BYTES: usize = 64;
+/// The maximum length of a category. It fits a path of several levels in a script with three bytes to a letter.
+pub const MAX_CATEGORY_BYTES: usize = 256;
 /// The maximum length of a title, an attribute value or a context value.
 pub const MAX_TEXT_BYTES: usize = 2_048;
 /// The maximum length of an item attribute that is a list of numbers. It fits the longest vector at full `f64`

@@ -6,7 +6,7 @@ use crate::formula::{BinaryOperator, BoostFormula, FormulaStep, MAX_FORMULA_STEP
 use crate::value_kinds::AttributeComparison;
 use crate::words::query_words;
 use docent_types::history_items::HistorySelector;
-use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::limits::MAX_CATEGORY_BYTES;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
 use docent_types::schema::attribute::{parse_number, parse_time_ms};
@@ -256,8 +256,9 @@ impl<'a> ParserState<'a> {
 
     /// Builds `FIELD under PATHS`. A path that no category is long enough for would match nothing, unnoticed.
     fn build_path_clause(&self, (name, offset): FieldName<'_>, paths: Vec<String>) -> ItemFilter {
-        if self.operand(name).field == ItemField::Category && paths.iter().any(|path| path.len() > MAX_NAME_BYTES) {
-            let message = format!("a category has at most {MAX_NAME_BYTES} bytes; leave out the path's last levels");
+        if self.operand(name).field == ItemField::Category && paths.iter().any(|path| path.len() > MAX_CATEGORY_BYTES) {
+            let message =
+                format!("a category has at most {MAX_CATEGORY_BYTES} bytes; leave out the path's last levels");
             self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
         }
         self.build_clause((name, offset), (Text, Predicate::Under(paths.into_iter().collect())))

@@ -20,7 +20,7 @@ pub const DEFAULT_PAGE_SIZE: u32 = 10;
 
 /// Checks the category to which a list of popular items is limited.
 pub fn validate_category(category: String) -> Result<String> {
-    docent_types::event::validate_name("category", &category)?;
+    docent_types::item::validate_category("category", &category)?;
     Ok(category)
 }
 

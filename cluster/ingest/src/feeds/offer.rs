@@ -10,7 +10,7 @@ use crate::item_fields::split_long_path;
 use crate::messages::shorten_quote;
 use crate::row::{EntityUpdate, RejectReason};
 use docent_proto::v1::Item;
-use docent_types::limits::{MAX_ATTRIBUTES, MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_NAME_BYTES, MAX_TEXT_BYTES};
+use docent_types::limits::{MAX_ATTRIBUTES, MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_DESCRIPTION_BYTES, MAX_TEXT_BYTES};
 use docent_types::schema::attribute::TAG_SEPARATOR;
 use std::collections::BTreeMap;
 
@@ -212,8 +212,11 @@ impl RowReader<'_> {
     fn fit_categories(self, paths: Vec<String>) -> Vec<String> {
         let mut categories = Vec::new();
         for path in paths.into_iter().filter(|path| !PLACEHOLDER_CATEGORIES.contains(&path.as_str())) {
-            let fitting =
-                if path.len() <= MAX_NAME_BYTES { vec![path] } else { split_long_path(&path, &self.context.warnings) };
+            let fitting = if path.len() <= MAX_CATEGORY_BYTES {
+                vec![path]
+            } else {
+                split_long_path(&path, &self.context.warnings)
+            };
             for category in fitting {
                 if category.is_empty() || categories.contains(&category) {
                     continue;

@@ -184,13 +184,14 @@ fn stray_rows_and_unknown_statuses_are_rejected_instead_of_guessed() {
 #[test]
 fn content_beyond_the_limits_of_an_item_is_shortened_with_a_warning() {
     let body = "<tr><td>Größe</td></tr>\n".repeat(3_000);
-    let path = "Sporting Goods > Outdoor Recreation > Cycling > Bicycle Parts > Bicycle Wheels > Wheel Sets";
+    let middle = "x".repeat(235);
+    let path = format!("Sporting Goods > {middle} > Wheel Sets");
     let tags: Vec<String> = (0..400).map(|number| format!("tag{number}")).collect();
     let feed = read(format!("Handle,Body (HTML),Product Category,Tags\na,\"{body}\",{path},\"{}\"\n", tags.join(", ")));
     let item = feed.item("a");
     assert!(item.description.starts_with("Größe\nGröße"));
-    assert_eq!(item.categories[0], "Sporting Goods > Outdoor Recreation > Cycling > Bicycle Parts");
-    assert_eq!(item.categories[1], "Cycling > Bicycle Parts > Bicycle Wheels > Wheel Sets");
+    assert_eq!(item.categories[0], format!("Sporting Goods > {middle}"));
+    assert_eq!(item.categories[1], format!("{middle} > Wheel Sets"));
     for warning in ["description is cut", "its start and its end", "first 64 categories", "loses its last values"] {
         assert!(feed.warnings.contains(warning), "{}", feed.warnings);
     }

@@ -79,8 +79,8 @@ fn under_matches_a_category_with_its_subcategories_and_equality_stays_exact() {
         let verdicts = [allows, refuses].map(|text| combine_conjuncts(&read(text).unwrap()).allows(&shirt, 3.0));
         assert_eq!(verdicts, [true, false], "{allows}; {refuses}");
     }
-    let error = read(&format!("category under '{}'", "x".repeat(65))).unwrap_err();
-    assert!(error.message.contains("at most 64 bytes"), "{error}");
+    let error = read(&format!("category under '{}'", "x".repeat(257))).unwrap_err();
+    assert!(error.message.contains("at most 256 bytes"), "{error}");
 }
 
 #[test]

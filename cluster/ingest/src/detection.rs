@@ -14,7 +14,7 @@
 
 mod content;
 mod dates;
-mod names;
+pub(crate) mod names;
 mod plan;
 mod sample;
 #[cfg(test)]

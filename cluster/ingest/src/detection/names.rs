@@ -18,11 +18,11 @@ pub(super) const ITEM: &str = "productid idproduct lineitemproductid stockcode p
     itemnumber articlecode bookid asin isbn isbn13";
 pub(super) const SKU: &str = "sku lineitemsku productsku itemsku variantsku skuid skucode sellersku productreference \
     barcode ean gtin upc plu partnumber";
-pub(super) const TITLE: &str = "lineitemname lineitemtitle productname producttitle itemname itemtitle orderitemname \
+pub(crate) const TITLE: &str = "lineitemname lineitemtitle productname producttitle itemname itemtitle orderitemname \
     articlename displayname artikelname artikelbezeichnung bezeichnung produktname titel titre nom titulo título";
 /// These name the product only in an order.
 pub(super) const LINE_TITLE: &str = "product item title itemdescription productdescription description";
-pub(super) const CATEGORY: &str = "productcategory productcategories productcategoryname itemcategory categoryname \
+pub(crate) const CATEGORY: &str = "productcategory productcategories productcategoryname itemcategory categoryname \
     category categories maincategory productline productgroup kategorie warengruppe catégorie categoria categoría";
 
 pub(super) const TIME: &str = "orderdate orderdatetime invoicedate orderpurchasetimestamp purchasedate purchasedat \

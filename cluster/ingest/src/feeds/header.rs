@@ -6,6 +6,7 @@ use super::formats::{
     STORE_STOCK, WOOCOMMERCE, WOOCOMMERCE_ADDITIONS, WOOCOMMERCE_ORDER, prestashop_names,
 };
 use crate::columns::{self, ColumnMapping};
+use crate::detection::names::{CATEGORY, TITLE};
 use crate::error::{IngestError, Result};
 use crate::messages::shorten_quote;
 use docent_types::limits::MAX_NAME_BYTES;
@@ -16,6 +17,13 @@ use std::ops::Range;
 const MAX_OPTIONS: usize = 20;
 /// The most unused columns that a note names.
 const MAX_LISTED_COLUMNS: usize = 100;
+
+/// The names under which plugins and other exporters write an item's content, in lists that spaces separate.
+const COMMON_CONTENT_NAMES: [(FeedField, &[&str]); 3] = [
+    (FeedField::Title, &[TITLE, "title name posttitle"]),
+    (FeedField::Categories, &[CATEGORY, "productcat taxproductcat categorynames categorypath"]),
+    (FeedField::Description, &["productdescription description longdescription postcontent content postexcerpt"]),
+];
 
 /// Returns the form in which names are compared: `g:image_link` and `Image Link` are both `imagelink`.
 fn normalize(name: &str) -> String {
@@ -169,6 +177,8 @@ pub(super) struct FeedColumns {
     pub(super) has_variant_ids: bool,
     /// The columns that are named after a store, and hold its quantity.
     pub(super) store_quantities: Range<usize>,
+    /// Whether the column of the categories is the format's own, and thus has its syntax.
+    pub(super) has_own_categories: bool,
 }
 
 impl FeedColumns {
@@ -180,6 +190,7 @@ impl FeedColumns {
         let format = context.format;
         let indexes = ColumnIndexes::new(&header, format);
         let mut fields = indexes.find_fields(format);
+        let has_own_categories = fields.contains_key(&FeedField::Categories);
         let mut has_variant_ids = false;
         for (name, column) in &context.options.entity.dialect.map {
             let field = mappable_field(name, column)?;
@@ -199,8 +210,15 @@ impl FeedColumns {
             Some(index) if has_store_columns => index + 1..header.len(),
             _ => 0..0,
         };
-        let mut columns =
-            FeedColumns { header, fields, attributes: Vec::new(), options, has_variant_ids, store_quantities };
+        let mut columns = FeedColumns {
+            header,
+            fields,
+            attributes: Vec::new(),
+            options,
+            has_variant_ids,
+            store_quantities,
+            has_own_categories,
+        };
         columns.check_has_id(context)?;
         if format.name == STORE_STOCK.name && !columns.has(FeedField::Store) && !columns.has(FeedField::Market) {
             return Err(IngestError::invalid_options(format!("no column of {} names a store", context.name))
@@ -210,6 +228,9 @@ impl FeedColumns {
             let index = names.iter().find_map(|name| indexes.get(name));
             columns.attributes.extend(index.map(|index| ((*attribute).to_owned(), index)));
         }
+        if !format.is_stock_file {
+            columns.find_missing_content(&indexes);
+        }
         let mut copied = if format.keeps_other_columns { columns.unused_indexes() } else { Vec::new() };
         for column in &context.options.kept_columns {
             copied.push(find_named_column(context, &columns.header, &indexes, column)?);
@@ -218,6 +239,20 @@ impl FeedColumns {
             columns.attributes.push((attribute_name(&columns.header[index]), index));
         }
         Ok(columns)
+    }
+
+    /// Takes the content for which the format has no column from unused columns with common names.
+    fn find_missing_content(&mut self, indexes: &ColumnIndexes) {
+        for (field, lists) in COMMON_CONTENT_NAMES {
+            if self.has(field) {
+                continue;
+            }
+            let unused = self.unused_indexes();
+            let mut candidates = lists.iter().flat_map(|list| list.split(' ')).filter_map(|name| indexes.get(name));
+            if let Some(index) = candidates.find(|index| unused.contains(index)) {
+                self.fields.insert(field, vec![index]);
+            }
+        }
     }
 
     fn check_has_id(&self, context: &FeedContext) -> Result<()> {

@@ -135,8 +135,10 @@ impl RowReader<'_> {
         if let Some(tags) = &tags {
             self.set_attribute(&mut offer, "tags", &join_tags(tags));
         }
-        let syntax = self.context.format.category_syntax;
-        let mut categories = self.columns.cell(cells, FeedField::Categories).map(|text| split_list(text, syntax));
+        let category_cell = self.columns.cell(cells, FeedField::Categories);
+        let has_bars = !self.columns.has_own_categories && category_cell.is_some_and(|text| text.contains('|'));
+        let syntax = if has_bars { ListSyntax::Paths } else { self.context.format.category_syntax };
+        let mut categories = category_cell.map(|text| split_list(text, syntax));
         if categories.is_none() {
             categories = self.columns.cell(cells, FeedField::MainCategory).map(|name| vec![name.to_owned()]);
         }

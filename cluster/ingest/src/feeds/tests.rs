@@ -455,3 +455,16 @@ fn magentos_default_source_is_the_catalog_and_a_row_without_a_store_is_rejected(
     assert_eq!(feed.update("jug").store_code, None);
     assert_eq!(feed.rows[1].record.as_ref().unwrap_err().field.as_deref(), Some("store_code"));
 }
+
+#[test]
+fn content_is_found_under_the_names_of_other_exporters() {
+    for names in ["Product Name,Product categories", "post_title,tax:product_cat", "Title,Category"] {
+        let feed = read(format!(
+            "ID,{names},Type,Published,Sku,Regular Price,In stock?\n\
+             11,Mug,Kitchen,simple,1,MUG,9,1\n12,Pan,Kitchen|Gifts,simple,1,PAN,30,1\n"
+        ));
+        assert_eq!(feed.item("11").title, "Mug");
+        assert_eq!(feed.item("11").categories, ["Kitchen"]);
+        assert_eq!(feed.item("12").categories, ["Kitchen", "Gifts"]);
+    }
+}

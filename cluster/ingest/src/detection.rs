@@ -11,7 +11,9 @@
 //! | `content` | telling events, orders, items, stock and users apart |
 //! | `plan` | choosing the column of each field |
 //! | `dates` | finding the format of dates |
+//! | `category_lists` | finding the separator of categories |
 
+mod category_lists;
 mod content;
 mod dates;
 pub(crate) mod names;
@@ -20,6 +22,7 @@ mod sample;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use category_lists::CategorySplitter;
 pub use docent_api::uploads::FileContent;
 pub use plan::ReadingPlan;
 pub use sample::TableSample;

@@ -4,7 +4,7 @@ use crate::change_records::LEFT_CATALOG_EXPIRY_MS;
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::convert;
 use crate::csv::CsvDialect;
-use crate::detection::{ReadingPlan, TableSample};
+use crate::detection::{CategorySplitter, ReadingPlan, TableSample};
 use crate::error::{IngestError, Result};
 use crate::feeds::derive_stock;
 use crate::file::InputFile;
@@ -104,6 +104,7 @@ pub struct EntitySource<T> {
     hasher: RandomState,
     rejected_id: Option<String>,
     detection_notes: Vec<String>,
+    category_splitter: Option<CategorySplitter>,
 }
 
 /// Validates an item, and returns a warning if its dates keep it from being recommended now.
@@ -130,14 +131,14 @@ pub(crate) fn validate_user(user: &User) -> Result<Option<&'static str>, RejectR
 pub fn open_items(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
     let plan = TableSample::read(&input, &options.dialect, format)?.plan_items();
     let open = if format == UploadFormat::Csv { open_items_csv } else { open_items_jsonl };
-    Ok(open(plan.input(input), &plan.entity_options(options))?.with_notes(plan))
+    Ok(open(plan.input(input), &plan.entity_options(options))?.with_plan(plan))
 }
 
 /// Opens a file of users, and chooses its columns by a sample of its rows.
 pub fn open_users(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<User>> {
     let plan = TableSample::read(&input, &options.dialect, format)?.plan_users();
     let open = if format == UploadFormat::Csv { open_users_csv } else { open_users_jsonl };
-    Ok(open(plan.input(input), &plan.entity_options(options))?.with_notes(plan))
+    Ok(open(plan.input(input), &plan.entity_options(options))?.with_plan(plan))
 }
 
 /// Opens a delimited file of items. Unmapped columns become attributes, and categories are separated by `|`.
@@ -226,12 +227,13 @@ impl<T: ImportEntity> EntitySource<T> {
             hasher: RandomState::new(),
             rejected_id: None,
             detection_notes: Vec::new(),
+            category_splitter: None,
         }
     }
 
-    /// Adds the notes of the file's reading plan to the source's own.
-    fn with_notes(self, plan: ReadingPlan) -> EntitySource<T> {
-        EntitySource { detection_notes: plan.notes, ..self }
+    /// Adds the notes of the file's reading plan to the source's own, and splits categories as it says.
+    pub(crate) fn with_plan(self, plan: ReadingPlan) -> EntitySource<T> {
+        EntitySource { detection_notes: plan.notes, category_splitter: plan.category_splitter, ..self }
     }
 
     fn parse_next(&mut self) -> Result<Option<EntityRow<T>>> {
@@ -260,7 +262,10 @@ impl<T: ImportEntity> EntitySource<T> {
     }
 
     /// Validates a parsed update and records its warnings.
-    fn check_update(&mut self, update: EntityUpdate<T>) -> Result<EntityUpdate<T>, RejectReason> {
+    fn check_update(&mut self, mut update: EntityUpdate<T>) -> Result<EntityUpdate<T>, RejectReason> {
+        if let (Some(splitter), Some(categories)) = (&self.category_splitter, update.record.categories_mut()) {
+            splitter.split(categories);
+        }
         let warning = (self.validate)(&update.record)?;
         update.check_removals()?;
 

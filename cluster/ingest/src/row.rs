@@ -134,6 +134,10 @@ pub trait ImportEntity: ImportRecord {
     fn id(&self) -> &str;
     fn attributes(&self) -> &BTreeMap<String, String>;
     fn attributes_mut(&mut self) -> &mut BTreeMap<String, String>;
+    /// Returns the categories, if this kind of record has any.
+    fn categories_mut(&mut self) -> Option<&mut Vec<String>> {
+        None
+    }
     /// Selects the schema's declarations for this kind of record.
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes;
     /// Returns the names of what the record lacks to be shown and compared with others.
@@ -159,6 +163,10 @@ impl ImportEntity for v1::Item {
 
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.items
+    }
+
+    fn categories_mut(&mut self) -> Option<&mut Vec<String>> {
+        Some(&mut self.categories)
     }
 
     fn missing_content(&self) -> Vec<&'static str> {

@@ -1,5 +1,6 @@
 //! Chooses the column of each field that the user has not mapped.
 
+use super::category_lists::CategorySplitter;
 use super::names;
 use super::sample::TableSample;
 use crate::cells::parse_flag;
@@ -34,6 +35,7 @@ pub struct ReadingPlan {
     pub(crate) time_formats: Vec<String>,
     /// The names of all columns, if the rows are order lines.
     pub(crate) order_columns: Option<Vec<String>>,
+    pub(crate) category_splitter: Option<CategorySplitter>,
     /// What the user should know about the choices. They do not name the file.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -161,6 +163,13 @@ impl TableSample {
         if self.has_named("categoryl1") {
             self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", "categoryl1");
             self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "description", "productdescription");
+        }
+        if let Some(column) = self.planned_column(&plan, &ITEM_FIELDS, "categories")
+            && let Some(splitter) = self.detect_category_lists(column)
+        {
+            let name = &self.names[column];
+            plan.notes.push(format!("a cell of {name} may list several categories, which are stored separately"));
+            plan.category_splitter = Some(splitter);
         }
         self.choose_store(&mut plan);
         self.note_inactive_items(&mut plan);
@@ -328,6 +337,14 @@ impl TableSample {
         let filled = candidates.iter().find(|column| self.values(**column).next().is_some());
         if let Some(&column) = filled.or(candidates.first()) {
             plan.map.push((field.to_owned(), self.names[column].clone()));
+        }
+    }
+
+    /// Returns the column from which a source will read `field`.
+    pub(super) fn planned_column(&self, plan: &ReadingPlan, fields: &[FieldSynonyms], field: &str) -> Option<usize> {
+        match plan.column_of(field) {
+            Some(name) => self.index_of(name),
+            None => self.synonyms_of(fields, field).first().copied().filter(|column| self.is_available(plan, *column)),
         }
     }
 

@@ -147,3 +147,22 @@ fn a_stock_table_with_its_own_names_keeps_its_stores_apart() {
     assert_eq!(update.store_code.as_deref(), Some("York"));
     assert_eq!(update.record.attributes["in_stock"], "true");
 }
+
+#[test]
+fn lists_of_categories_are_split_and_names_with_commas_stay_whole() {
+    for (cells, expected) in [
+        ("Home/Action,Horror/Home, Garden & Tools", "Home/Action|Horror/Home, Garden & Tools"),
+        ("Drama/Drama, Crime/Crime, War & Politics", "Drama/Drama|Crime/Crime|War & Politics"),
+        ("Toys,Home, Garden & Tools", "Toys|Home, Garden & Tools"),
+        ("Jazz; Folk, World", "Jazz|Folk, World"),
+        ("Home/Home, Garden & Tools/Pots, pans", "Home/Home, Garden & Tools/Pots, pans"),
+        ("Food/Food, Drink > Tea/Cans 0,5 l/Tea &amp; cake", "Food/Food, Drink > Tea/Cans 0,5 l/Tea &amp; cake"),
+    ] {
+        let rows: String = cells.split('/').map(|cell| format!("a,\"{cell}\"\n")).collect();
+        let objects: String = cells.split('/').map(|cell| format!("{{\"id\":1,\"category\":\"{cell}\"}}\n")).collect();
+        for text in [format!("id,category\n{rows}"), objects] {
+            let categories: Vec<String> = read_items(&text, &[]).iter().map(|item| item.categories.join("|")).collect();
+            assert_eq!(categories.join("/"), expected);
+        }
+    }
+}

@@ -109,12 +109,14 @@ impl UploadSource {
                 {
                     UploadSource::Items(Box::new(PropertyTableSource::new(vec![(input, columns)], options)))
                 } else {
-                    UploadSource::Items(Box::new(entities::open_items_csv(input, &options)?))
+                    UploadSource::Items(Box::new(
+                        entities::open_items_csv(input, &options)?.with_plan(layout.plan.clone()),
+                    ))
                 }
             }
-            (ImportKind::Items, UploadFormat::Jsonl) => {
-                UploadSource::Items(Box::new(entities::open_items_jsonl(input, &options)?))
-            }
+            (ImportKind::Items, UploadFormat::Jsonl) => UploadSource::Items(Box::new(
+                entities::open_items_jsonl(input, &options)?.with_plan(layout.plan.clone()),
+            )),
             (ImportKind::Users, UploadFormat::Csv) => UploadSource::Users(entities::open_users_csv(input, &options)?),
             (ImportKind::Users, UploadFormat::Jsonl) => {
                 UploadSource::Users(entities::open_users_jsonl(input, &options)?)

@@ -2,6 +2,7 @@
 //!
 //! The rows are invented, in the form of real exports.
 
+mod readings;
 mod stores;
 
 use crate::importing::run;

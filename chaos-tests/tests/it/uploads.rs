@@ -12,7 +12,7 @@ const USER_COUNT: usize = 100;
 /// With these, the ratings need two batches.
 const RATINGS_PER_USER: usize = 120;
 
-fn upload_request(name: &str, content: &str) -> Value {
+pub(crate) fn upload_request(name: &str, content: &str) -> Value {
     let file = json!({ "name": name, "size_bytes": content.len(), "modified_ms": 1_700_000_000_000_i64 });
     json!({ "file": file, "data": STANDARD.encode(content) })
 }

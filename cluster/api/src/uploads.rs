@@ -69,6 +69,8 @@ pub struct UploadOptions {
     pub time_format: Option<String>,
     /// Value of events that means "not rated", such as 0 on a scale of 1 to 10.
     pub unrated: Option<f32>,
+    /// Whether to import the file even if its reading is doubtful. Default: false.
+    pub confirm_reading: Option<bool>,
 }
 
 /// What the rows of a file are.
@@ -146,6 +148,9 @@ pub struct ImportPreview {
     /// Why the file cannot be imported with these options.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Whether these options probably misread the file. That is a problem unless `confirm_reading` is set.
+    #[serde(default)]
+    pub is_doubtful: bool,
     /// The first 200 columns, or keys of the first JSON objects.
     pub columns: Vec<PreviewColumn>,
     /// The fields that rows of this kind have.

@@ -98,7 +98,7 @@ const ITEM_LENGTH_SYNONYMS: &[&str] =
     &["videoduration", "videolength", "trackduration", "itemduration", "durationms", "duration"];
 
 /// The fields of an event, with the column names that map to each.
-pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
+pub const EVENT_FIELDS: [FieldSynonyms; 11] = [
     ("event_id", &[&["eventid"]]),
     ("user_id", &[USER_ID_SYNONYMS]),
     ("item_id", &[ITEM_ID_SYNONYMS]),
@@ -112,6 +112,8 @@ pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
             PLAY_COUNT_SYNONYMS,
         ],
     ),
+    // No name is enough to tell that a column holds outcomes, so only a map gives this field one.
+    ("outcome", &[]),
     ("timestamp", &[TIMESTAMP_SYNONYMS]),
     ("session_id", &[&["sessionid", "session", "usersession"]]),
     ("recommendation_id", &[&["recommendationid"]]),

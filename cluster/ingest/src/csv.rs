@@ -9,6 +9,7 @@ use crate::item_lists::{CSV_EVENT_FIELDS, ItemListReader};
 use crate::json;
 use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
+use crate::outcome::apply_outcome;
 use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
 use crate::row::{ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
@@ -154,7 +155,7 @@ impl CsvEventSource {
         let context = self.parse_context(fields)?;
         let columns = &self.columns;
         let timestamp_parser = &self.file.defaults.timestamp_parser;
-        Ok(Event {
+        let mut event = Event {
             event_id: unescape_csv_id(columns.cell_or_empty(fields, "event_id")),
             user_id: unescape_csv_id(columns.cell_or_empty(fields, "user_id")),
             item_id: unescape_csv_id(columns.cell_or_empty(fields, "item_id")),
@@ -166,7 +167,12 @@ impl CsvEventSource {
             position: parse_number(columns.cell(fields, "position"), "position")?,
             context,
             import: 0,
-        })
+        };
+        if columns.has_field("outcome") {
+            let cell = columns.cell(fields, "outcome").unwrap_or_default();
+            apply_outcome(&mut event, columns.column_name("outcome").unwrap_or_default(), cell)?;
+        }
+        Ok(event)
     }
 
     /// An amount consumed is no part of a derived id, so that a file with higher counts adds no second event.

@@ -12,10 +12,12 @@
 //! | `plan` | choosing the column of each field |
 //! | `dates` | finding the format of dates |
 //! | `category_lists` | finding the separator of categories |
+//! | `doubts` | finding signs that a plan misreads its table |
 
 mod category_lists;
 mod content;
 mod dates;
+mod doubts;
 pub(crate) mod names;
 mod plan;
 mod sample;

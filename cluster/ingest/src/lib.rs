@@ -13,6 +13,8 @@
 //! | [`batch`] | grouping records into requests, and classifying and counting their outcomes |
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
+//! | [`plausibility`] | counting what the sampled events mean, and doubting an implausible result |
+//! | `outcome` | telling clicks from impressions by a column |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
 //! | [`type_mapping`] | mapping another system's event types to those of the schema |
 //! | [`schema_hints`] | lines of the schema that the data suggests |
@@ -89,7 +91,9 @@ mod nested_attributes;
 pub mod object_mapper;
 pub mod object_reader;
 pub mod orders;
+mod outcome;
 pub mod parquet;
+pub mod plausibility;
 pub mod preview;
 pub mod properties;
 pub mod rating_scale;

@@ -5,6 +5,7 @@ use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
 use crate::json::{self, JsonObject};
 use crate::nested::{self, ListElement};
+use crate::outcome::apply_outcome;
 use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
@@ -198,7 +199,16 @@ impl ObjectMapper {
         mapped.convert_field("timestamp", |value| self.parse_time(value))?;
         mapped.convert_field("context", coerce_context)?;
         mapped.convert_field("position", |value| Ok(coerce_position(value)))?;
-        json::event_from_object(mapped.fields).map(Some)
+        let outcome = mapped.fields.remove("outcome").filter(|value| !value.is_null());
+        let mut event = json::event_from_object(mapped.fields)?;
+        if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome") {
+            let cell = outcome.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+            if cell.is_none() {
+                self.warnings.record(format!("the line has no {key}, which counts as a no"));
+            }
+            apply_outcome(&mut event, key, cell.unwrap_or_default().trim())?;
+        }
+        Ok(Some(event))
     }
 
     fn is_rating_key(&self, key: &str) -> bool {
@@ -485,8 +495,9 @@ fn exported_name(field: &str) -> &str {
 }
 
 /// Returns the key that holds a field: the field's own name if the object has it, or else the most preferred synonym.
+/// A field without synonyms has to be mapped.
 fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<String> {
-    if object.contains_key(field) {
+    if !synonyms.is_empty() && object.contains_key(field) {
         return Some(field.to_owned());
     }
     for synonym in synonyms.iter().copied().flatten() {

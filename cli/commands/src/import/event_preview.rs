@@ -1,9 +1,13 @@
 //! Previews how the cluster will interpret a source's events, by sampling the start of the source before sending any.
 
 use crate::error::Result;
+use crate::import::catalog_probe;
+use crate::import::report::ImportReport;
 use crate::output;
 use docent_backup::schema;
 use docent_client::ClusterClient;
+use docent_ingest::detection::ReadingPlan;
+use docent_ingest::plausibility::{CatalogProbe, DoubtfulReading, check_meaning};
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::rating_scale::{
     PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration, check_rating_scale, values_by_type,
@@ -17,13 +21,16 @@ use docent_types::{Error, ErrorKind};
 /// Samples the start of a source and notes in the plan how the cluster will interpret its events.
 ///
 /// If a rating type has no declared scale, this declares the scale inferred from the sample, except in a dry run.
+/// With the `plan` of a file, it also looks up some of the events' items.
 ///
 /// # Errors
-/// The source cannot be read.
+/// The source cannot be read, or its reading is doubtful.
 pub async fn preview_events<S: ImportSource<Record = Event>>(
     source: S,
+    plan: Option<&ReadingPlan>,
     cluster: &ClusterClient,
     is_dry_run: bool,
+    report: &mut ImportReport,
 ) -> Result<PreviewedSource<S>> {
     let mut source = PreviewedSource::read(source, PREVIEW_EVENTS)?;
     let first_event = source.preview_records().next().map(describe_event);
@@ -32,6 +39,18 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     }
     if let Some(note) = suggest_users_are_items(source.preview_records()) {
         source.add_plan_note(&note);
+    }
+    // This comes before a scale is declared, so that a misread file leaves no trace in the schema.
+    let events: Vec<&Event> = source.preview_records().collect();
+    let (notes, doubts) = check_events(&events, plan, cluster).await;
+    for note in &notes {
+        source.add_plan_note(note);
+    }
+    for doubt in &doubts {
+        if let Err(error) = report.check_reading(source.name(), Some(doubt)) {
+            report.add_plan_notes(source.plan_notes());
+            return Err(error);
+        }
     }
     for (event_type, values) in values_by_type(source.preview_records()) {
         let note = match fetch_schema(cluster).await {
@@ -52,6 +71,40 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
         }
     }
     Ok(source)
+}
+
+/// Returns the notes on what the events mean, and the doubts about that.
+async fn check_events(
+    events: &[&Event],
+    plan: Option<&ReadingPlan>,
+    cluster: &ClusterClient,
+) -> (Vec<String>, Vec<DoubtfulReading>) {
+    let mut doubts = Vec::from_iter(plan.and_then(|plan| plan.doubt.clone()));
+    if events.is_empty() {
+        return (Vec::new(), doubts);
+    }
+    // A dry run works without a cluster, and a real import will report the failure when it sends.
+    let Ok(schema) = fetch_schema(cluster).await else {
+        let meaning = check_meaning(events, &Schema::default());
+        doubts.extend(meaning.doubt);
+        return (vec![format!("{}, by the default schema, as the cluster's was not read", meaning.note)], doubts);
+    };
+    let meaning = check_meaning(events, &schema);
+    let mut notes = vec![meaning.note];
+    doubts.extend(meaning.doubt);
+    if let Some(plan) = plan
+        && !schema.users_are_items
+    {
+        match catalog_probe::run(cluster, &CatalogProbe::new(events, plan)).await {
+            Ok(check) => {
+                notes.push(check.note);
+                doubts.extend(check.doubt);
+            }
+            // Storing events needs no access to the catalog.
+            Err(error) => notes.push(format!("the items were not looked up: {}", error.message)),
+        }
+    }
+    (notes, doubts)
 }
 
 /// Formats an event for display.

@@ -5,6 +5,8 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`event_preview`] | showing how the cluster will interpret a source's events |
+//! | [`catalog_probe`] | checking whether events find their items |
+//! | [`command_line`] | the commands that settle a doubtful reading |
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`generated`] | synthetic datasets as import sources |
@@ -18,6 +20,8 @@
 
 pub mod attributes;
 pub mod bucket_files;
+pub mod catalog_probe;
+pub mod command_line;
 pub mod event_preview;
 pub mod generated;
 pub mod pipeline;

@@ -1,8 +1,10 @@
 //! Reports an import's rejected lines and prints its summary.
 
 use crate::error::{CliError, Result};
+use crate::import::command_line::ImportCommandLine;
 use crate::output;
 use docent_api::imports::ImportCounts;
+use docent_ingest::plausibility::DoubtfulReading;
 use docent_ingest::row::RejectReason;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -59,6 +61,8 @@ pub struct ImportReport {
     is_dry_run: bool,
     is_undo: bool,
     import_number: Option<u32>,
+    /// The user's command, if a doubtful reading is to stop the import.
+    pub(crate) command_line: Option<ImportCommandLine>,
 }
 
 impl ImportReport {
@@ -83,6 +87,7 @@ impl ImportReport {
             is_dry_run,
             is_undo: false,
             import_number: None,
+            command_line: None,
         })
     }
 
@@ -139,6 +144,16 @@ impl ImportReport {
             lines.iter().for_each(output::print_note);
         }
         self.plan_notes.extend(lines);
+    }
+
+    /// Stops the import if the reading of a source is doubtful. Where the reading is settled, the doubt is only noted.
+    pub fn check_reading(&mut self, source: &str, doubt: Option<&DoubtfulReading>) -> Result<()> {
+        let Some(doubt) = doubt else { return Ok(()) };
+        if let Some(command_line) = &self.command_line {
+            return Err(command_line.stop(source, doubt));
+        }
+        self.add_plan_notes(vec![format!("{source}: {}", doubt.describe())]);
+        Ok(())
     }
 
     /// Keeps the notes on how files are read from being printed, for files whose layout is known.

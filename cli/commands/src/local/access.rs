@@ -7,6 +7,7 @@ use crate::local::layout::LocalClusterLayout;
 use crate::output;
 use crate::profiles::{self, ProfileFile};
 use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient};
+use docent_ingest::plausibility::shell_quote;
 use docent_security::ClusterSecret;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,8 +63,8 @@ pub fn example_commands(addr: &str, credentials: Option<&LocalCredentials>, subc
         let commands = subcommands.iter().map(|subcommand| format!("docent {subcommand} --node {addr}"));
         return commands.chain([format!("curl -s http://{addr}/v1/popular")]).collect();
     };
-    let ca_file = shell_quote(&credentials.ca_file);
-    let key_file = shell_quote(&credentials.key_file);
+    let ca_file = shell_quote(&credentials.ca_file.to_string_lossy());
+    let key_file = shell_quote(&credentials.key_file.to_string_lossy());
     let mut commands =
         vec![format!("docent profile set docent-up --node https://{addr} --ca-file {ca_file} --key-file {key_file}")];
     commands.extend(subcommands.iter().map(|subcommand| format!("docent {subcommand} --profile docent-up")));
@@ -89,12 +90,4 @@ pub fn warn_about_current_profile(layout: &LocalClusterLayout) {
              changes that"
         ));
     }
-}
-
-fn shell_quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte)) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

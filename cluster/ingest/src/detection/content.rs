@@ -11,6 +11,11 @@ use crate::{feeds, ga4};
 use docent_api::uploads::{FileContent, UploadFormat};
 use docent_types::schema::Schema;
 use serde_json::Value;
+use std::collections::HashSet;
+
+/// A table is not taken for users if this number and this share of its rows give an earlier user other values.
+const MIN_USER_CONFLICTS: usize = 10;
+const MIN_USER_CONFLICT_PERCENT: usize = 3;
 
 impl TableSample {
     /// Decides what the file holds.
@@ -35,7 +40,8 @@ impl TableSample {
         let has_title = self.has_field(&ITEM_FIELDS, "title") || self.has_named(names::TITLE);
         let has_time = self.has_time();
         // A catalog may have a column such as the address of each item's seller.
-        let is_like_catalog = has_item && has_title && !has_time && self.check_distinct(&item_columns).is_ok();
+        let is_like_catalog =
+            has_item && has_title && !has_time && self.check_distinct(&item_columns, FileContent::Items).is_ok();
         let has_user = self.has_field(&EVENT_FIELDS, "user_id") || (self.has_named(names::USER) && !is_like_catalog);
         if has_user && has_item {
             return Ok(FileContent::Events);
@@ -63,14 +69,15 @@ impl TableSample {
         if has_user || (!has_item && self.is_named_after_users()) {
             if self.given.column_of("user_id").is_none() {
                 let user_columns = [self.synonyms_of(&EVENT_FIELDS, "user_id"), self.named(names::USER)].concat();
-                self.check_distinct(if user_columns.is_empty() { &plain_id } else { &user_columns })?;
+                let id_columns = if user_columns.is_empty() { &plain_id } else { &user_columns };
+                self.check_distinct(id_columns, FileContent::Users)?;
             }
             return Ok(FileContent::Users);
         }
         // Stock may have a row for each store, but rows that repeat an item at different times may also be sales.
         let is_stock = !has_title && self.has_named(names::STOCK);
         if (has_time || !is_stock) && self.given.column_of("item_id").is_none() {
-            self.check_distinct(&[item_columns, plain_id].concat())?;
+            self.check_distinct(&[item_columns, plain_id].concat(), FileContent::Items)?;
         }
         Ok(if is_stock { FileContent::Stock } else { FileContent::Items })
     }
@@ -101,17 +108,26 @@ impl TableSample {
         ["user", "customer", "member"].iter().any(|word| file_name.contains(word))
     }
 
-    /// Fails if most rows repeat an id, whichever of `id_columns` is taken for it.
-    fn check_distinct(&self, id_columns: &[usize]) -> Result<()> {
-        let Some(&column) = id_columns.iter().max_by_key(|column| self.distinct_count(**column)) else { return Ok(()) };
-        let repeat_count = self.values(column).count() - self.distinct_count(column);
-        if 2 * repeat_count <= self.rows.len() {
+    /// Fails if most rows repeat an id, whichever of `id_columns` is taken for it. For users, whose import cannot be
+    /// undone, far fewer suffice if their values differ: the start of a large unsorted log repeats few of its users.
+    fn check_distinct(&self, id_columns: &[usize], content: FileContent) -> Result<()> {
+        let extended = self.read_extended();
+        let sample = extended.as_ref().unwrap_or(self);
+        let Some(&column) = id_columns.iter().max_by_key(|column| sample.distinct_count(**column)) else {
+            return Ok(());
+        };
+        let row_count = sample.rows.len();
+        let repeat_count = sample.values(column).count() - sample.distinct_count(column);
+        let copy_count = row_count - sample.rows.iter().collect::<HashSet<_>>().len();
+        let conflict_count = repeat_count.saturating_sub(copy_count);
+        let has_conflicts = conflict_count >= MIN_USER_CONFLICTS.max(row_count * MIN_USER_CONFLICT_PERCENT / 100);
+        let is_like_events = 2 * repeat_count > row_count || (content == FileContent::Users && has_conflicts);
+        if !is_like_events {
             return Ok(());
         }
         Err(ask_for_kind(&format!(
-            "{repeat_count} of the first {} rows repeat their {}, as events do, but no column has a usual name for the \
-             other id",
-            self.rows.len(),
+            "{repeat_count} of the first {row_count} rows repeat their {}, as events do, but no column has a usual \
+             name for the other id",
             self.names[column]
         )))
     }
@@ -143,7 +159,7 @@ impl TableSample {
         let mut id_columns = [names::USER, names::ITEM, names::SKU].into_iter().flat_map(|names| self.named(names));
         let needs_json_reader =
             !is_flat || id_columns.any(|column| self.is_nested(column)) || self.has_change_records();
-        let has_other_events = has_reviews || has_event_ids || self.has_event_types();
+        let has_other_events = has_reviews || has_event_ids || self.has_event_types() || self.has_loans();
         has_product && has_orders && !needs_json_reader && !has_other_events
     }
 

@@ -30,7 +30,7 @@ pub(super) const TIME: &str = "orderdate orderdatetime invoicedate orderpurchase
     datecreated eventtime datetime date datum dateadded dateadd reviewdate ratedat viewedat watchedat paidat \
     soldat placedat";
 /// Parts of the names of dates that are not the time of an event.
-pub(super) const OTHER_DATES: &str = "birth dob signup regist join since releas publi expir cancel refund return";
+pub(super) const OTHER_DATES: &str = "birth dob signup regist join since releas publi expir cancel refund return due";
 
 pub(super) const ORDER: &str = "orderid ordernumber orderno ordernr ordernum order# ordername orderreference idorder \
     incrementid orderincrementid amazonorderid salesordernumber salesorderid invoiceno invoicenumber invoiceid \
@@ -51,6 +51,22 @@ pub(super) const LINE_TOTAL: &str = "linetotal lineitemtotal rowtotal itemtotal 
 pub(super) const STATUS: &str = "financialstatus orderstatus status paymentstatus transactiontype bestellstatus type";
 pub(super) const CANCELLED: &str = "cancelledat canceledat refundedat returnedat returndate cancelled canceled \
     returned refunded iscancelled iscanceled isreturned isreturn isrefunded returnstatus void voided isvoid isvoided";
+
+pub(super) const RETURNED: &str = "returnedat returndate returned isreturned returnstatus";
+pub(super) const LOAN: &str = "loanid loandate loanedat borrowdate borroweddate borrowedat dateborrowed borrowerid \
+    rentalid rentaldate rentedat";
+pub(super) const DUE: &str = "duedate dueat dueon datedue due dueback";
+
+pub(super) const CLICKED: &str = "click clicked isclick isclicked hasclicked wasclicked didclick clk";
+/// Parts of the names of columns that say whether a user acted, that hold ratings, or that hold ids.
+pub(super) const OUTCOME_STEMS: &str = "click clk label outcome reward target convert conversion purchased ispurchase \
+    bought buy like watched played isread opened engaged accepted applied booked booking installed relevant";
+pub(super) const RATING_STEMS: &str = "rating stars score grade bewertung";
+pub(super) const ID_STEMS: &str = "id sku code isbn ean gtin key name title";
+/// Parts of the names of columns that describe the circumstances of an event, and not its outcome.
+pub(super) const CONTEXT_STEMS: &str = "mobile device platform page weekend holiday gender logged verified premium \
+    member promo discount sale gift stock return renew overdue reorder shuffle offline group variant position rank \
+    hour average avg predict model";
 
 pub(super) const STOCK: &str =
     "stock instock isinstock stockquantity stocklevel inventory onhand available availability quantity qty bestand";

@@ -14,6 +14,7 @@ use crate::item_fields::CONTENT_FIELDS;
 use crate::item_lists::IMPRESSIONS_FIELD;
 use crate::multi_item::MultiItemFormat;
 use crate::orders::{OrderStatus, is_order_field};
+use crate::plausibility::{AlternativeIds, DoubtfulReading};
 use docent_api::uploads::UploadFormat;
 use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,13 @@ pub struct ReadingPlan {
     /// The names of all columns, if the rows are order lines.
     pub(crate) order_columns: Option<Vec<String>>,
     pub(crate) category_splitter: Option<CategorySplitter>,
+    /// The type of events that have none, unless the user gives one.
+    pub(crate) event_type: Option<String>,
+    /// Why the plan probably misreads the file.
+    #[serde(skip)]
+    pub doubt: Option<DoubtfulReading>,
+    #[serde(skip)]
+    pub(crate) alternative_ids: Vec<AlternativeIds>,
     /// What the user should know about the choices. They do not name the file.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -94,9 +102,12 @@ impl ReadingPlan {
         EntityReadOptions { dialect: self.dialect(&given.dialect), ..given.clone() }
     }
 
-    /// Adds the detected formats of dates to the defaults.
+    /// Adds the detected type and formats of dates to the defaults.
     pub fn event_defaults(&self, mut given: EventDefaults) -> EventDefaults {
         given.timestamp_parser.formats.extend(self.time_formats.iter().cloned());
+        if given.event_type.is_empty() {
+            given.event_type = self.event_type.clone().unwrap_or_default();
+        }
         given
     }
 
@@ -118,6 +129,7 @@ impl TableSample {
                 plan.order_columns = Some(self.names.clone());
                 self.choose_time(&mut plan, defaults);
                 self.choose(&mut plan, "updated_at", self.named(names::UPDATED));
+                plan.doubt = self.check_returns(&plan);
                 return plan;
             }
             plan.notes.push(
@@ -131,11 +143,12 @@ impl TableSample {
                         DIR` declares that in the schema";
             plan.notes.push(note.to_owned());
         }
-        // An empty user id may be a visitor's, so a fuller column is no reason to take another.
-        self.choose_if_unknown(&mut plan, &EVENT_FIELDS, "user_id", names::USER);
-        self.choose_id(&mut plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
+        self.choose_event_ids(&mut plan);
         self.choose_impressions(&mut plan);
         self.choose_time(&mut plan, defaults);
+        self.choose_outcome(&mut plan, defaults);
+        plan.doubt = self.check_unused_columns(&plan, defaults);
+        plan.alternative_ids = self.find_alternative_ids(&plan);
         plan
     }
 
@@ -151,6 +164,12 @@ impl TableSample {
         lists.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
         lists.retain(|column| is_personalize || self.values(*column).any(|cell| cell.contains(['|', '['])));
         self.choose(plan, IMPRESSIONS_FIELD, lists);
+    }
+
+    pub(super) fn choose_event_ids(&self, plan: &mut ReadingPlan) {
+        // An empty user id may be a visitor's, so a fuller column is no reason to take another.
+        self.choose_if_unknown(plan, &EVENT_FIELDS, "user_id", names::USER);
+        self.choose_id(plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
     }
 
     /// Plans the import of the file as items. It is not for a shop's feed, which has rules of its own.
@@ -329,7 +348,7 @@ impl TableSample {
     }
 
     /// Maps a field that has no column yet to the first unused candidate that has values, or else to the first unused.
-    fn choose(&self, plan: &mut ReadingPlan, field: &str, mut candidates: Vec<usize>) {
+    pub(super) fn choose(&self, plan: &mut ReadingPlan, field: &str, mut candidates: Vec<usize>) {
         if plan.column_of(field).is_some() {
             return;
         }

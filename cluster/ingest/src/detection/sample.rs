@@ -14,6 +14,9 @@ use std::collections::HashSet;
 /// The limits of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
 const MAX_SAMPLE_ROWS: usize = 200;
 const MAX_SAMPLE_BYTES: usize = 1 << 20;
+/// The limits of the sample for checks that need more rows, such as those for repeated ids in an unsorted file.
+const MAX_EXTENDED_ROWS: usize = 10_000;
+const MAX_EXTENDED_BYTES: usize = 4 << 20;
 
 /// The columns and the first rows of a file.
 pub struct TableSample {
@@ -36,8 +39,23 @@ impl TableSample {
     /// # Errors
     /// The file or its header cannot be read, or the dialect's map has a constant that does not fit the file.
     pub fn read(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
+        TableSample::read_up_to(input, dialect, format, MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES)
+    }
+
+    /// Reads a longer sample. A failure is left for the import to report.
+    pub(super) fn read_extended(&self) -> Option<TableSample> {
+        TableSample::read_up_to(&self.input, &self.dialect, self.format, MAX_EXTENDED_ROWS, MAX_EXTENDED_BYTES).ok()
+    }
+
+    fn read_up_to(
+        input: &InputFile,
+        dialect: &CsvDialect,
+        format: UploadFormat,
+        max_rows: usize,
+        max_bytes: usize,
+    ) -> Result<TableSample> {
         let mut reader = TableReader::open(input, dialect, format)?;
-        let sample = TableSample::from_reader(&mut reader, input, dialect, format)?;
+        let sample = TableSample::from_reader(&mut reader, input, dialect, format, max_rows, max_bytes)?;
         if !reader.has_change_records {
             return Ok(sample);
         }
@@ -47,7 +65,7 @@ impl TableSample {
         }
         let mut reader = TableReader::open(input, &dialect, format)?;
         reader.change_mapper = Some(ObjectMapper { map: dialect.map.clone(), ..ObjectMapper::default() });
-        let changed_rows = TableSample::from_reader(&mut reader, input, &dialect, format);
+        let changed_rows = TableSample::from_reader(&mut reader, input, &dialect, format, max_rows, max_bytes);
         Ok(changed_rows.ok().filter(TableSample::has_order_lines).unwrap_or(sample))
     }
 
@@ -56,15 +74,17 @@ impl TableSample {
         input: &InputFile,
         dialect: &CsvDialect,
         format: UploadFormat,
+        max_rows: usize,
+        max_bytes: usize,
     ) -> Result<TableSample> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for _ in 0..MAX_SAMPLE_ROWS {
+        for _ in 0..max_rows {
             let Ok(Some(row)) = reader.next_row() else { break };
             let Ok(cells) = row.record else { continue };
             bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
             rows.push(cells);
-            if bytes >= MAX_SAMPLE_BYTES {
+            if bytes >= max_bytes {
                 break;
             }
         }

@@ -166,3 +166,61 @@ fn lists_of_categories_are_split_and_names_with_commas_stay_whole() {
         }
     }
 }
+
+/// Returns a log of 7 users and 11 items, whose further columns take each of `cells` in turn.
+fn log_with(columns: &str, cells: &[&str]) -> String {
+    let rows: String =
+        (0..400).map(|row| format!("u{},i{},{}\n", row % 7, row % 11, cells[row % cells.len()])).collect();
+    format!("user_id,item_id,{columns}\n{rows}")
+}
+
+fn suggested_flags(text: &str) -> String {
+    read_events(text, &[]).1.doubt.map(|doubt| doubt.correction.unwrap().to_flags()).unwrap_or_default()
+}
+
+#[test]
+fn a_row_whose_user_did_not_act_is_an_impression() {
+    for (column, map, expected) in [
+        ("is_click", vec![], ["impression", "click"]),
+        ("bought", vec![("outcome", "bought")], ["impression", "purchase"]),
+        ("skipped", vec![("outcome", "skipped")], ["view", "impression"]),
+    ] {
+        let (rows, plan) = read_events(&log_with(column, &["0", "True"]), &map);
+        assert_eq!([0, 1].map(|row| rows[row].record.as_ref().unwrap().r#type.as_str()), expected);
+        assert_eq!(plan.doubt, None);
+    }
+}
+
+#[test]
+fn an_unused_column_is_doubted_only_if_it_looks_like_the_outcome() {
+    for (columns, cells, flags) in [
+        ("label", ["1", "-1"], "--map outcome=label --type click"),
+        ("y", ["0", "1"], "--map outcome=y --type click"),
+        ("type,clicked", ["view,no", "view,yes"], "--map outcome=clicked --type click"),
+        ("My Rating", ["1", "5"], "--map 'value=My Rating'"),
+        ("reaction", ["like", "dislike"], "--map type=reaction"),
+        ("label", ["1", "1"], ""),
+        ("mobile,is_first,channel", ["0,0,1", "1,1,2"], ""),
+        ("rating,liked", ["1,0", "5,1"], ""),
+    ] {
+        assert_eq!(suggested_flags(&log_with(columns, &cells)), flags, "{columns}");
+    }
+    let property_of_users = log_with("student", &["0", "1", "0", "0", "1", "0", "0"]);
+    assert_eq!(suggested_flags(&property_of_users), "");
+    let sorted = log_with("label", &["1"]) + "u1,i1,0\n";
+    assert_eq!(suggested_flags(&sorted), "--map outcome=label --type click");
+}
+
+#[test]
+fn loans_are_not_taken_for_returned_orders() {
+    let columns = "transaction_id,issue_date,due_date,return_date,status";
+    let (rows, plan) = read_events(&log_with(columns, &["1,2026-01-01,2026-01-22,2026-01-06,Returned"]), &[]);
+    assert!(!plan.has_orders() && plan.doubt.is_none(), "{plan:?}");
+    assert_eq!(rows[0].record.as_ref().unwrap().timestamp_ms, parse_date("2026-01-01").ok());
+
+    for (status, is_doubted) in [("2,Returned", true), ("2,Paid", false), ("2,Cancelled", false)] {
+        let (_dir, input) = temp_input(log_with("order_id,status", &["1,Returned", status, status]));
+        let plan = TableSample::read(&input, &dialect(&[]), UploadFormat::Csv).unwrap().plan_events(&event_defaults());
+        assert_eq!((plan.has_orders(), plan.doubt.is_some()), (true, is_doubted), "{status}");
+    }
+}

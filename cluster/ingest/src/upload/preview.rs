@@ -13,6 +13,7 @@ use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::pluralize;
 use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow, is_removal};
+use crate::plausibility::{CONFIRM_FLAG, CatalogProbe, DoubtfulReading, check_meaning};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
@@ -48,9 +49,24 @@ pub struct InspectedUpload {
     pub inferred_types: BTreeMap<String, EventType>,
     /// The sample of a file of orders, whose products should be looked up for [`InspectedUpload::show_matches`].
     pub order_rows: Vec<OrderRow>,
+    /// The items of other events, which should be looked up too.
+    pub catalog_probe: Option<CatalogProbe>,
+    is_confirmed: bool,
 }
 
 impl InspectedUpload {
+    /// Makes a doubt the preview's problem, or a note if the reading is confirmed. An earlier problem comes first.
+    pub fn add_doubt(&mut self, doubt: Option<DoubtfulReading>) {
+        let Some(doubt) = doubt.filter(|_| self.reader.is_some()) else { return };
+        self.preview.is_doubtful = true;
+        if self.is_confirmed {
+            self.preview.notes.push(doubt.describe());
+            return;
+        }
+        self.preview.problem = Some(format!("{}; if the reading is right, use {CONFIRM_FLAG}", doubt.describe()));
+        self.reader = None;
+    }
+
     /// Makes the preview show the catalog's items for the sampled orders, and what matched nothing.
     pub fn show_matches(&mut self, matcher: &CatalogMatcher) {
         let warnings = ImportWarnings::default();
@@ -102,6 +118,8 @@ pub fn inspect_upload(
         preview,
         inferred_types: BTreeMap::new(),
         order_rows: Vec::new(),
+        catalog_probe: None,
+        doubt: None,
         column_count: 0,
         read_error: None,
     };
@@ -126,12 +144,17 @@ pub fn inspect_upload(
     if builder.preview.kind.is_none() {
         builder.preview.skip_reason = Some("this does not look like a table of events, items or users".to_owned());
     }
-    Ok(InspectedUpload {
+    let mut inspected = InspectedUpload {
         preview: builder.preview,
         reader,
         inferred_types: builder.inferred_types,
         order_rows: builder.order_rows,
-    })
+        catalog_probe: builder.catalog_probe,
+        is_confirmed: builder.layout.options.confirm_reading == Some(true),
+    };
+    inspected.add_doubt(builder.layout.plan.doubt);
+    inspected.add_doubt(builder.doubt);
+    Ok(inspected)
 }
 
 fn empty_preview(layout: &UploadLayout) -> ImportPreview {
@@ -145,6 +168,7 @@ fn empty_preview(layout: &UploadLayout) -> ImportPreview {
         dataset: None,
         skip_reason: None,
         problem: None,
+        is_doubtful: false,
         columns: Vec::new(),
         fields: Vec::new(),
         events: Vec::new(),
@@ -170,6 +194,9 @@ struct PreviewBuilder<'a> {
     preview: ImportPreview,
     inferred_types: BTreeMap<String, EventType>,
     order_rows: Vec<OrderRow>,
+    catalog_probe: Option<CatalogProbe>,
+    /// What is implausible about the sampled events.
+    doubt: Option<DoubtfulReading>,
     /// The number of all columns, of which the preview may list only some.
     column_count: usize,
     /// What ended the sample of a file that is read whole.
@@ -281,7 +308,13 @@ impl PreviewBuilder<'_> {
         let sample = TableSample::read(&self.input, &self.layout.dialect(), self.layout.format)?;
         let content = match self.layout.options.kind {
             Some(kind) => kind.plain_content(),
-            None => sample.detect_content()?,
+            None => sample.detect_content().map_err(|error| match sample.guess_missing_id() {
+                Some(guess) => error.with_hint(format!(
+                    "choose whether the rows are events, items or users; for events, use {}",
+                    guess.to_flags()
+                )),
+                None => error,
+            })?,
         };
         let kind = content.kind();
         self.preview.content = Some(content);
@@ -357,6 +390,13 @@ impl PreviewBuilder<'_> {
     }
 
     fn describe_events(&mut self, events: Vec<Event>) {
+        let sampled: Vec<&Event> = events.iter().collect();
+        let meaning = check_meaning(&sampled, self.schema);
+        self.preview.notes.push(meaning.note);
+        self.doubt = meaning.doubt;
+        if !self.layout.plan.has_orders() && !self.schema.users_are_items {
+            self.catalog_probe = Some(CatalogProbe::new(&sampled, &self.layout.plan));
+        }
         self.preview.notes.extend(suggest_users_are_items(events.iter()).filter(|_| !self.schema.users_are_items));
         for (event_type, values) in rating_scale::values_by_type(events.iter()) {
             match rating_scale::check_rating_scale(self.schema, &event_type, &values) {

@@ -270,3 +270,18 @@ fn files_that_a_node_cannot_afford_to_read_are_referred_to_the_command() {
         assert!(error.message.contains("`docent import`") && error.field.as_deref() == Some(field), "{error}");
     }
 }
+
+#[test]
+fn a_doubtful_reading_is_a_problem_until_it_is_corrected_or_confirmed() {
+    let content = "{\"user\":1,\"item\":1,\"outcome\":true}\n{\"user\":1,\"item\":2,\"outcome\":false}\n";
+    let stopped = inspect("a", content.as_bytes(), json!({})).unwrap();
+    assert!(stopped.reader.is_none() && stopped.preview.is_doubtful);
+    assert!(stopped.preview.problem.unwrap().contains("--map outcome=outcome"));
+    for (options, meaning) in [
+        (json!({"map": {"outcome": "outcome"}}), "1 like, 0 dislikes, 1 showing"),
+        (json!({"confirm_reading": true}), "2 likes, 0 dislikes, 0 showings"),
+    ] {
+        let settled = preview("a", content, options);
+        assert!(settled.problem.is_none() && settled.notes.join("\n").contains(meaning), "{settled:?}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Supports `docent import`: the list of imports, partial updates of items and users, and undoing an import's changes
 //! to items.
 
+mod catalog_probe;
 mod order_catalog;
 mod records;
 mod undo;

@@ -4,6 +4,7 @@ use super::datasets::FileGroupArgs;
 use super::file_flags::find_inputs;
 use super::files;
 use crate::error::{CliError, Result};
+use crate::import::command_line::DetectedFile;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -32,9 +33,15 @@ pub(crate) async fn import(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let mut detected = Vec::new();
+    // The command that settles one file names the others too, so all are looked at before the first error is returned.
+    let mut results = Vec::new();
     for input in find_inputs(locations, report)? {
-        let content = detect_content(&input)?;
+        let content = detect_content(&input, report);
+        results.push((input, content));
+    }
+    let mut detected = Vec::new();
+    for (input, content) in results {
+        let content = content.map_err(|error| with_command_for_events(error, &input, report))?;
         report.add_plan_notes(vec![format!("{}: the file holds {}", input.name(), content.name())]);
         detected.push((input, content));
     }
@@ -56,8 +63,29 @@ pub(crate) async fn import(
     Ok(())
 }
 
-fn detect_content(input: &InputFile) -> Result<FileContent> {
+/// Adds the command that reads an unclear file as events, if its missing id can be guessed.
+fn with_command_for_events(error: CliError, input: &InputFile, report: &ImportReport) -> CliError {
+    if let Ok(sample) = TableSample::read(input, &CsvDialect::default(), row_format(input))
+        && sample.detect_content().is_err()
+        && let Some(guess) = sample.guess_missing_id()
+        && let Some(command_line) = &report.command_line
+        && let Some(command) = command_line.corrected(input.name(), &guess)
+    {
+        return error.with_hint(format!(
+            "nothing was imported; if the rows are events, run\n       {command}\n     \
+             if they are not, use the subcommand `users` or `items`"
+        ));
+    }
+    error
+}
+
+fn detect_content(input: &InputFile, report: &mut ImportReport) -> Result<FileContent> {
     let sample = TableSample::read(input, &CsvDialect::default(), row_format(input))?;
+    if let Some(command_line) = &mut report.command_line {
+        let subcommand = if row_format(input) == UploadFormat::Csv { "csv" } else { "jsonl" };
+        let columns = sample.column_names().to_vec();
+        command_line.files.push(DetectedFile { name: input.name().to_owned(), subcommand, columns });
+    }
     if MovieLensFile::from_header(sample.column_names()).is_some_and(|file| file != MovieLensFile::Ratings) {
         return Err(CliError::usage(format!("{} is a file of MovieLens", input.name()))
             .with_hint("import its folder with `docent import movielens DIR`"));

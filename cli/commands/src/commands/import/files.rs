@@ -172,13 +172,13 @@ pub(super) async fn import_inputs(
                     continue;
                 }
                 let source = CsvEventSource::open(file.input, &file.dialect, file.defaults)?;
-                import_events(source, target, options, report).await?;
+                import_planned_events(source, Some(&file.plan), target, options, report).await?;
             }
         }
         FileCommand::Adjacency { text, events, .. } => {
             for input in inputs {
                 let source = AdjacencyEventSource::open(input, events.defaults(text)?)?;
-                import_events(source, target, options, report).await?;
+                import_planned_events(source, Some(&ReadingPlan::default()), target, options, report).await?;
             }
         }
         FileCommand::Jsonl { map, format, merge_visitors, text, events, .. } => {
@@ -200,7 +200,7 @@ pub(super) async fn import_inputs(
                 let source = JsonlEventSource::open(file.input, &file.dialect.map, file.defaults)?
                     .with_format((*format).into())
                     .with_visitor_links(visitor_links.clone());
-                import_events(source, target, options, report).await?;
+                import_planned_events(source, Some(&file.plan), target, options, report).await?;
             }
             if let Some(links) = visitor_links {
                 visitor_merges::run(target.cluster, links.take(), target.is_dry_run, report).await?;
@@ -250,6 +250,10 @@ impl EventFile {
     ) -> Result<EventFile> {
         let plan = TableSample::read(&input, dialect, format)?.plan_events(&defaults);
         report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());
+        // Orders store their titles before their events are previewed.
+        if plan.has_orders() {
+            report.check_reading(input.name(), plan.doubt.as_ref())?;
+        }
         Ok(EventFile::new(input, dialect, format, defaults, plan))
     }
 
@@ -285,10 +289,21 @@ pub(super) async fn import_events<S>(
 where
     S: row::ImportSource<Record = Event> + 'static,
 {
+    import_planned_events(source, None, target, options, report).await
+}
+
+/// Like [`import_events`], but also checks the `plan` of a file, and whether its events find their items.
+async fn import_planned_events(
+    source: impl row::ImportSource<Record = Event> + 'static,
+    plan: Option<&ReadingPlan>,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
     // The preview may add a rating scale to the schema, which a dry run or an undo must not do.
     let is_read_only = target.is_dry_run || target.is_undo;
     let source = map_types(Box::new(source), target).await?;
-    let source = preview_events(source, target.cluster, is_read_only).await?;
+    let source = preview_events(source, plan, target.cluster, is_read_only, report).await?;
     pipeline::run("events", source, target, options, report).await
 }
 

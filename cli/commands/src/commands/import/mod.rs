@@ -27,6 +27,7 @@ pub use file_flags::{EventFlags, TextFlags};
 use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::import::command_line::ImportCommandLine;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::registry::ActiveImport;
 use crate::import::report::ImportReport;
@@ -75,6 +76,9 @@ pub struct ImportArgs {
     /// Remove the fields of items and users that the file does not have; by default only its columns are changed
     #[arg(long, global = true)]
     replace: bool,
+    /// Import events even if their reading is doubtful, as with an unused column that looks like the outcome
+    #[arg(long, global = true)]
+    confirm_reading: bool,
     /// Read the whole source and show how it would be imported, but send nothing
     #[arg(long, global = true)]
     dry_run: bool,
@@ -181,6 +185,20 @@ impl ImportArgs {
         if files.starts_with(ITEMS_SOURCE_PREFIX) { format!("./{files}") } else { files }
     }
 
+    /// Returns the command to correct if a reading is doubtful, or `None` if the user or a definition has settled it.
+    fn unconfirmed_command(&self) -> Option<ImportCommandLine> {
+        let is_defined = matches!(self.source, Some(ImportCommand::Dataset { .. } | ImportCommand::Movielens { .. }));
+        if self.confirm_reading || self.undo || is_defined {
+            return None;
+        }
+        Some(ImportCommandLine {
+            words: std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect(),
+            has_subcommand: matches!(self.source, Some(ImportCommand::Files(_))),
+            locations: self.files.iter().map(Location::to_string).collect(),
+            files: Vec::new(),
+        })
+    }
+
     fn pipeline_options(&self) -> PipelineOptions {
         PipelineOptions {
             batch_size: self.batch,
@@ -212,6 +230,7 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     if args.undo {
         report = report.for_undo();
     }
+    report.command_line = args.unconfirmed_command();
     // Only an import that adds data gets a number, with which it can be undone later.
     let adds_data = !args.undo && !args.dry_run;
     let registry_entry = adds_data.then(|| ActiveImport::new(&cluster, &args.describe_source()));

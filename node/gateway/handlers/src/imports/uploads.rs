@@ -141,13 +141,25 @@ impl<'a> ImportHandlers<'a> {
         })
     }
 
-    /// Inspects the start of a file and, if it has orders, looks up their products.
+    /// Inspects the start of a file and, if it has events or orders, looks up their items.
     async fn inspect(self, operation: Operation, request: UploadRequest) -> Result<InspectedUpload> {
         let mut inspected = self.gateway.admit(operation, self.inspect_head(request)).await?;
         if inspected.reader.is_some() && !inspected.order_rows.is_empty() {
             match self.match_with_catalog(&inspected.order_rows).await? {
                 Some(matcher) => inspected.show_matches(&matcher),
                 None => inspected.preview.notes.push(missing_role_note()),
+            }
+        }
+        if inspected.reader.is_some()
+            && let Some(probe) = inspected.catalog_probe.take()
+        {
+            match self.probe_catalog(&probe).await {
+                Ok(check) => {
+                    inspected.preview.notes.push(check.note);
+                    inspected.add_doubt(check.doubt);
+                }
+                // Storing events needs no access to the catalog.
+                Err(error) => inspected.preview.notes.push(format!("the items were not looked up: {}", error.message)),
             }
         }
         Ok(inspected)

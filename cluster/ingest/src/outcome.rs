@@ -1,0 +1,45 @@
+//! Reads the column of a log that says whether the user acted on the item that was shown.
+
+use crate::cells::parse_flag;
+use crate::messages::shorten_quote;
+use crate::row::RejectReason;
+use crate::table::{is_missing, simplify};
+use docent_proto::v1::Event;
+
+const IMPRESSION: &str = "impression";
+/// Parts of the names of columns in which a yes means that the user passed the item over.
+pub(crate) const NEGATIVE_STEMS: &str = "skip ignor dismiss bounce dislik reject";
+
+/// Returns true if `name` contains one of the `stems`, which spaces separate.
+pub(crate) fn has_stem(name: &str, stems: &str) -> bool {
+    stems.split(' ').any(|stem| name.contains(stem))
+}
+
+/// Reads a flag, a count, or a word such as `ignored`.
+pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
+    if let Ok(number) = cell.parse::<f32>() {
+        return number.is_finite().then_some(number > 0.0);
+    }
+    match simplify(cell).as_str() {
+        "click" | "clicked" | "accepted" | "opened" | "liked" | "positive" | "ja" | "oui" => Some(true),
+        "noclick" | "notclicked" | "ignored" | "skipped" | "dismissed" | "rejected" | "shown" | "negative" | "nein"
+        | "non" => Some(false),
+        _ => parse_flag(cell),
+    }
+}
+
+/// Makes an impression of an event whose user did not act, according to its `cell` in `column`. An empty cell is a no.
+pub(crate) fn apply_outcome(event: &mut Event, column: &str, cell: &str) -> Result<(), RejectReason> {
+    let Some(is_yes) = parse_outcome(cell).or(is_missing(cell).then_some(false)) else {
+        return Err(RejectReason::for_field("outcome", format!("{:?} is neither yes nor no", shorten_quote(cell))));
+    };
+    let has_acted = is_yes != has_stem(&column.to_lowercase(), NEGATIVE_STEMS);
+    if !has_acted {
+        IMPRESSION.clone_into(&mut event.r#type);
+        event.value = None;
+    } else if event.r#type.eq_ignore_ascii_case(IMPRESSION) {
+        // A log may call all its rows impressions. This one gets the default type instead.
+        event.r#type.clear();
+    }
+    Ok(())
+}

@@ -34,6 +34,13 @@ export function ReadingOptions({ preview, options, onChange }: ReadingProps) {
   return (
     <>
       <ColumnMapping preview={preview} options={options} onChange={onChange} />
+      {preview.is_doubtful && (
+        <Checkbox
+          label="Import it as it is read"
+          isChecked={options.confirm_reading ?? false}
+          onChange={(confirm_reading) => onChange({ ...options, confirm_reading })}
+        />
+      )}
       <details>
         <summary>More options</summary>
         <DialectOptions preview={preview} options={options} onChange={onChange} />
@@ -89,6 +96,12 @@ function DialectOptions({ preview, options, onChange }: ReadingProps) {
               placeholder="Detect"
               value={options.event_type}
               onCommit={(event_type) => change({ event_type })}
+            />
+            <TextOption
+              label="Value for not rated"
+              placeholder="A number, such as 0"
+              value={options.unrated?.toString()}
+              onCommit={(text) => change({ unrated: Number.isFinite(Number(text)) ? Number(text) : undefined })}
             />
             <SelectField
               label="Unit of timestamps"

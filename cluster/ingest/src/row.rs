@@ -10,7 +10,7 @@ use docent_types::pseudonym::has_pseudonym_form;
 use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::store_row::{STORE_CODE, validate_store_row};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A batch is closed once it reaches this size, which leaves room in the request for the record that exceeded it.
 pub const MAX_BATCH_BYTES: usize = docent_types::limits::MAX_REQUEST_BYTES / 2;
@@ -267,6 +267,16 @@ impl EntityUpdate<v1::Item> {
         let removed = fields.into_iter().filter(|(field, is_empty)| *is_empty && is_mentioned(field));
         self.removed_fields = removed.map(|(field, _)| field).collect();
     }
+}
+
+/// What an import says if it uses [`list_store_items`].
+pub const STOCK_WITHOUT_CATALOG: &str = "the catalog is empty, so every id in this file becomes an item";
+
+/// Returns an update with only the id for each item that has a store's line. Such a line creates no item by itself.
+pub fn list_store_items<'a>(updates: impl Iterator<Item = &'a EntityUpdate<v1::Item>>) -> Vec<EntityUpdate<v1::Item>> {
+    let ids: BTreeSet<&str> =
+        updates.filter(|update| update.store_code.is_some()).map(|update| update.record.id()).collect();
+    ids.into_iter().map(|id| EntityUpdate::new(v1::Item { item_id: id.to_owned(), ..v1::Item::default() })).collect()
 }
 
 impl From<EntityUpdate<v1::Item>> for v1::ItemUpdate {

@@ -360,7 +360,13 @@ impl ItemShard {
 
             let should_replace = options.replace && change.store_code.is_none();
             if let Some(store_code) = change.store_code.take() {
-                // An empty change remains, which creates or confirms the item like a line that has only its id.
+                // A store also stocks goods that are not for sale, which every list would show if it could add them.
+                if prior_state != PriorState::Present {
+                    let message = "the catalog has no such item, and a store's line adds none; import the item first";
+                    outcome.rejected.push(RejectedUpdate { index, error: Error::invalid("item_id", message) });
+                    continue;
+                }
+                // An empty change remains, which confirms the item like a line that has only its id.
                 let row_change = std::mem::take(&mut change);
                 let id = StoreRowId { item_id: item_id.clone(), store_code };
                 let stored = self.store_record(tx, &id)?;

@@ -77,6 +77,12 @@ fn a_row_changes_only_its_store_and_a_request_sees_only_that_store() {
         assert_eq!(client.patch("/v1/items/bulb", &invalid).unwrap().0, 400, "{invalid}");
     }
 
+    // A store's line adds nothing to the catalog.
+    shop.write("pallets.csv", "item_id,store_code,quantity\nrug,east,3\npallet,east,0\n");
+    shop.run_failing("docent import items pallets.csv", 4, "the catalog has no such item");
+    shop.assert_offers("store=east", &["rug 9"]);
+    shop.assert_shown(&["bulb", "lamp", "rug"]);
+
     // A product is shown as the variant that the store has.
     shop.run(r#"(echo 'product_attribute = "family"'; docent schema show) > s.toml; docent schema apply s.toml"#, &[]);
     shop.assert_offers("store=north&filter=in_stock", &["lamp 20.00"]);

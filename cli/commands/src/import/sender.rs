@@ -3,7 +3,7 @@
 use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
-use docent_ingest::row::{EntityUpdate, RejectReason};
+use docent_ingest::row::{EntityUpdate, RejectReason, list_store_items};
 use docent_ingest::type_mapping::TypeRule;
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -30,6 +30,8 @@ pub struct ImportTarget<'a> {
     /// Set for the files of an export. Items and users are stored exactly as given, and ids that appear only in events
     /// are treated as deleted.
     pub is_export: bool,
+    /// Creates the items that the lines of stores name, which is meant for an empty catalog.
+    pub lists_store_items: bool,
     /// Sends nothing, and counts every valid record as accepted.
     pub is_dry_run: bool,
     /// Deletes events instead of adding them. Deleted events count as accepted, and missing ones as duplicates.
@@ -51,6 +53,7 @@ impl<'a> ImportTarget<'a> {
             restore_deleted: false,
             replace: false,
             is_export: false,
+            lists_store_items: false,
             is_dry_run: false,
             is_undo: false,
             registry_entry: None,
@@ -235,6 +238,11 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
         async move {
             if self.is_dry_run || self.is_export {
                 return self.send_batch(node, &complete_records(batch)).await;
+            }
+            let listed = if self.lists_store_items { list_store_items(batch.iter()) } else { Vec::new() };
+            if !listed.is_empty() {
+                let target = ImportTarget { replace: false, ..*self };
+                target.send_batch(node, listed.as_slice()).await?;
             }
             let updates = batch.iter().cloned().map(v1::ItemUpdate::from);
             let import = self.import_number().await;

@@ -51,6 +51,8 @@ pub struct InspectedUpload {
     pub order_rows: Vec<OrderRow>,
     /// The items of other events, which should be looked up too.
     pub catalog_probe: Option<CatalogProbe>,
+    /// Whether the sample has lines of stores.
+    pub has_store_rows: bool,
     is_confirmed: bool,
 }
 
@@ -119,6 +121,7 @@ pub fn inspect_upload(
         inferred_types: BTreeMap::new(),
         order_rows: Vec::new(),
         catalog_probe: None,
+        has_store_rows: false,
         doubt: None,
         column_count: 0,
         read_error: None,
@@ -150,6 +153,7 @@ pub fn inspect_upload(
         inferred_types: builder.inferred_types,
         order_rows: builder.order_rows,
         catalog_probe: builder.catalog_probe,
+        has_store_rows: builder.has_store_rows,
         is_confirmed: builder.layout.options.confirm_reading == Some(true),
     };
     inspected.add_doubt(builder.layout.plan.doubt);
@@ -195,6 +199,7 @@ struct PreviewBuilder<'a> {
     inferred_types: BTreeMap<String, EventType>,
     order_rows: Vec<OrderRow>,
     catalog_probe: Option<CatalogProbe>,
+    has_store_rows: bool,
     /// What is implausible about the sampled events.
     doubt: Option<DoubtfulReading>,
     /// The number of all columns, of which the preview may list only some.
@@ -438,6 +443,7 @@ impl PreviewBuilder<'_> {
 
         let rows = converter.convert_rows(rows);
         let updates = self.summarize(&source, rows);
+        self.has_store_rows = updates.iter().any(|update| update.store_code.is_some());
         let descriptions = describe_attribute_types(updates.iter().map(|update| &update.record), &declared);
         if !descriptions.is_empty() {
             self.preview.notes.push(format!("attributes: {}", descriptions.join(", ")));

@@ -6,6 +6,7 @@ use super::items::{self, ItemFlags};
 use super::orders;
 use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
+use crate::import::catalog_probe::read_first_items;
 use crate::import::event_preview::preview_events;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
@@ -327,5 +328,11 @@ where
     } else {
         "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
     });
+    let has_store_rows = source.preview_records().any(|update| update.store_code.is_some());
+    let lists_store_items = has_store_rows && !target.is_dry_run && read_first_items(target.cluster).await?.is_empty();
+    if lists_store_items {
+        source.add_plan_note(row::STOCK_WITHOUT_CATALOG);
+    }
+    let target = &ImportTarget { lists_store_items, ..*target };
     pipeline::run(kind, source, target, options, report).await
 }

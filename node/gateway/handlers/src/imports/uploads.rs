@@ -19,7 +19,7 @@ use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome};
 use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
 use docent_ingest::rating_scale::ScaleDeclaration;
-use docent_ingest::row::{EntityUpdate, ImportRecord, SourceRow};
+use docent_ingest::row::{EntityUpdate, ImportRecord, STOCK_WITHOUT_CATALOG, SourceRow, list_store_items};
 use docent_ingest::upload::{
     InspectedUpload, MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, UploadReader, UploadRows, inspect_upload,
     is_compressed,
@@ -50,6 +50,8 @@ struct UploadCursor {
     reader: UploadReader,
     /// The import's entry in the list, if it has one.
     import: Option<ImportEntry>,
+    /// Whether the items of stores' lines are created, because the catalog was empty at the start.
+    lists_store_items: bool,
     counts: ImportCounts,
     /// The number of rows for each warning.
     warnings: BTreeMap<String, u64>,
@@ -80,6 +82,10 @@ impl<'a> ImportHandlers<'a> {
             self.gateway.principal().authorize(storing_operation(reader.kind()))?;
 
             let mut notes = Vec::new();
+            let lists_store_items = inspected.has_store_rows && self.read_first_items().await?.is_empty();
+            if lists_store_items {
+                notes.push(STOCK_WITHOUT_CATALOG.to_owned());
+            }
             for (name, inferred) in inspected.inferred_types {
                 let declaration = match self.declare_event_type(&name, inferred.clone()).await {
                     Ok(revision) => ScaleDeclaration::Applied(revision),
@@ -97,7 +103,13 @@ impl<'a> ImportHandlers<'a> {
                     Err(error) => notes.push(format!("this import has no number to undo it by: {}", error.message)),
                 }
             }
-            let cursor = UploadCursor { reader, import, counts: ImportCounts::default(), warnings: BTreeMap::new() };
+            let cursor = UploadCursor {
+                reader,
+                import,
+                lists_store_items,
+                counts: ImportCounts::default(),
+                warnings: BTreeMap::new(),
+            };
             Ok(self.describe_progress(cursor, Vec::new(), notes))
         })
     }
@@ -114,6 +126,14 @@ impl<'a> ImportHandlers<'a> {
             let (mut cursor, rows) =
                 self.gateway.admit(Operation::UploadChunk, self.read_chunk(request, &warnings)).await?;
             let import_number = cursor.import.as_ref().map(|import| import.number);
+            if cursor.lists_store_items
+                && let UploadRows::Items(rows) = &rows
+            {
+                let listed = list_store_items(rows.iter().filter_map(|row| row.record.as_ref().ok()));
+                if !listed.is_empty() {
+                    self.write_items(listed, import_number).await?;
+                }
+            }
             let mut outcome = match rows {
                 UploadRows::Events(rows) => self.store_events(rows, import_number).await?,
                 UploadRows::Orders(rows) => self.store_orders(rows, import_number, &warnings).await?,

@@ -3,6 +3,7 @@
 //! To the file system `s3://bucket/keys` is a relative path. A file written to it would land in a local folder named
 //! `s3:`, and the command would report success.
 
+use crate::import::inputs::InputLocation;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
@@ -21,6 +22,19 @@ impl TypedValueParser for LocationParser {
     fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<Location, clap::Error> {
         let path = PathBufValueParser::new().parse_ref(command, argument, value)?;
         Location::parse(&path).map_err(|reason| invalid_value(command, argument, &reason))
+    }
+}
+
+/// Parses what an import reads, which may also be `-` or an `https://` address.
+#[derive(Clone, Copy)]
+pub(crate) struct InputParser;
+
+impl TypedValueParser for InputParser {
+    type Value = InputLocation;
+
+    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<Self::Value, clap::Error> {
+        let path = PathBufValueParser::new().parse_ref(command, argument, value)?;
+        InputLocation::parse(&path).map_err(|reason| invalid_value(command, argument, &reason))
     }
 }
 

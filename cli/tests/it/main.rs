@@ -5,6 +5,7 @@
 mod api_compatibility;
 mod config_check;
 mod formats;
+mod import_inputs;
 mod json_messages;
 mod reference;
 
@@ -169,7 +170,7 @@ fn a_url_is_never_taken_for_a_local_path_or_repeated() {
         ("export all --out", "gs://bucket/hunter2"),
         ("export events --out", "gs://bucket/hunter2"),
         ("import all", "gs://bucket/hunter2"),
-        ("import csv local.csv", "https://host/events.csv?token=hunter2"),
+        ("import csv local.csv", "http://host/events.csv?token=hunter2"),
         ("generate --out", "gs://bucket/hunter2"),
         ("up --from-backup", "gs://bucket/hunter2"),
         ("import csv local.csv --rejects", "s3://bucket/hunter2"),

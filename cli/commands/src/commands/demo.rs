@@ -10,6 +10,7 @@ mod visitors;
 use crate::commands::up::{self, STOP_TIMEOUT};
 use crate::commands::{import, recommend, train};
 use crate::error::{CliError, Result};
+use crate::import::inputs::InputLocation;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -235,6 +236,7 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, layout: &LocalClu
         None => {
             print_heading("Importing the products, orders and product views of an invented hobby shop");
             let files = shop::write_exports(&layout.dir, SystemClock::default().now_ms())?;
+            let files: Vec<_> = files.into_iter().map(InputLocation::Stored).collect();
             import::detected::import(&files, target, PipelineOptions::default(), &mut report).await?;
         }
     }

@@ -9,6 +9,8 @@
 //! | [`command_line`] | the commands that settle a doubtful reading |
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
+//! | [`inputs`] | opening files, standard input and web addresses |
+//! | `temporary_file` | keeping data that arrives only once |
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
@@ -24,10 +26,12 @@ pub mod catalog_probe;
 pub mod command_line;
 pub mod event_preview;
 pub mod generated;
+pub mod inputs;
 pub mod pipeline;
 pub mod registry;
 pub mod report;
 pub mod sender;
+mod temporary_file;
 pub mod undo;
 pub mod visitor_merges;
 pub mod whole_catalog;

@@ -5,6 +5,7 @@ use super::file_flags::find_inputs;
 use super::files;
 use crate::error::{CliError, Result};
 use crate::import::command_line::DetectedFile;
+use crate::import::inputs::InputLocation;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -15,7 +16,6 @@ use docent_ingest::detection::{FileContent, TableSample};
 use docent_ingest::file::InputFile;
 use docent_ingest::item_files::row_format;
 use docent_ingest::upload::MovieLensFile;
-use docent_storage::Location;
 
 /// The subcommand for each content and format, in the order of import. Orders need the catalog to find their items.
 const STEPS: [(&[FileContent], Option<UploadFormat>, &str); 5] = [
@@ -28,7 +28,7 @@ const STEPS: [(&[FileContent], Option<UploadFormat>, &str); 5] = [
 
 /// Imports the files, or nothing if the content of any is unclear.
 pub(crate) async fn import(
-    locations: &[Location],
+    locations: &[InputLocation],
     target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,

@@ -1,8 +1,9 @@
 //! The flags of `docent import` that describe the format of a file.
 
 use crate::error::{CliError, Result};
-use crate::import::bucket_files::input_path;
+use crate::import::inputs::{self, InputLocation};
 use crate::import::report::ImportReport;
+use docent_ingest::columns;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::entities::EntityReadOptions;
 use docent_ingest::events::EventDefaults;
@@ -11,9 +12,7 @@ use docent_ingest::multi_item::MultiItemFormat;
 use docent_ingest::object_mapper::EventFormat;
 use docent_ingest::records::{self, QuoteStyle};
 use docent_ingest::time::{self, TimestampParser, TimestampUnit};
-use docent_ingest::{columns, folders};
 use docent_runtime::{Clock, SystemClock};
-use docent_storage::Location;
 
 /// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
@@ -125,7 +124,7 @@ pub struct TextFlags {
 
 impl TextFlags {
     /// Opens all files before any is read, so that a missing one cannot leave a partial import.
-    pub(super) fn open_files(&self, locations: &[Location], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+    pub(super) fn open_files(&self, locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
         Ok(find_inputs(locations, report)?.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
     }
 
@@ -135,12 +134,10 @@ impl TextFlags {
 }
 
 /// Opens the files at or under the locations, and plans a step for each.
-pub(super) fn find_inputs(locations: &[Location], report: &mut ImportReport) -> Result<Vec<InputFile>> {
-    let paths: Vec<_> = locations.iter().map(input_path).collect();
-    let found = folders::find_files(&paths)?;
-    report.add_plan_notes(found.notes);
-    report.plan_steps(found.inputs.len());
-    Ok(found.inputs)
+pub(super) fn find_inputs(locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+    let inputs = inputs::open(locations, report)?;
+    report.plan_steps(inputs.len());
+    Ok(inputs)
 }
 
 /// Defaults for every event of a file.

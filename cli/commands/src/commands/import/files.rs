@@ -8,11 +8,12 @@ use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
 use crate::import::catalog_probe::read_first_items;
 use crate::import::event_preview::preview_events;
+use crate::import::inputs::InputLocation;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
 use crate::import::visitor_merges;
-use crate::path_arguments::LocationParser;
+use crate::path_arguments::InputParser;
 use docent_api::uploads::UploadFormat;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::detection::{ReadingPlan, TableSample};
@@ -26,7 +27,6 @@ use docent_ingest::row::{self, EntityUpdate, ImportEntity};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::{columns, entities};
 use docent_proto::v1::Event;
-use docent_storage::Location;
 use std::fmt;
 
 #[derive(Debug, clap::Subcommand)]
@@ -34,9 +34,9 @@ pub(super) enum FileCommand {
     /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
     /// session_id, ...; or a shop's orders, with a line for each product
     Csv {
-        /// Files, folders or s3:// URLs to import
-        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-        files: Vec<Location>,
+        /// Files, folders, s3:// or https:// URLs, or - for standard input
+        #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+        files: Vec<InputLocation>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
         /// Columns to store as event context
@@ -53,9 +53,9 @@ pub(super) enum FileCommand {
     },
     /// Import events from adjacency lists, with lines of the form `user item item ...`
     Adjacency {
-        /// Files, folders or s3:// URLs to import
-        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-        files: Vec<Location>,
+        /// Files, folders, s3:// or https:// URLs, or - for standard input
+        #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+        files: Vec<InputLocation>,
         #[command(flatten)]
         text: TextFlags,
         #[command(flatten)]
@@ -64,9 +64,9 @@ pub(super) enum FileCommand {
     /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms, or from a GA4
     /// export; unknown fields are counted and skipped
     Jsonl {
-        /// Files, folders or s3:// URLs to import
-        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-        files: Vec<Location>,
+        /// Files, folders, s3:// or https:// URLs, or - for standard input
+        #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+        files: Vec<InputLocation>,
         /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku. A key that leads
         /// through a list, such as items.sku, makes an event of each element; items.0.sku takes the first
         #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
@@ -85,9 +85,9 @@ pub(super) enum FileCommand {
     /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
     /// blocks
     Users {
-        /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
-        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-        files: Vec<Location>,
+        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+        files: Vec<InputLocation>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
     },
@@ -95,9 +95,9 @@ pub(super) enum FileCommand {
     /// columns as attributes; or one property per line), from a shop's export or stock file, or from a Google
     /// Merchant feed. Take-down marks are applied
     Items {
-        /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
-        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-        files: Vec<Location>,
+        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+        files: Vec<InputLocation>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
         #[command(flatten)]

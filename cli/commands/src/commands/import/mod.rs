@@ -28,12 +28,13 @@ use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::import::command_line::ImportCommandLine;
+use crate::import::inputs::InputLocation;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::registry::ActiveImport;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::import::undo;
-use crate::path_arguments::LocationParser;
+use crate::path_arguments::{InputParser, LocationParser};
 use docent_client::ClusterClient;
 use docent_storage::Location;
 use docent_types::import::ITEMS_SOURCE_PREFIX;
@@ -52,9 +53,10 @@ pub(super) const MAX_CONCURRENT_BATCHES: usize = 64;
 pub struct ImportArgs {
     #[command(subcommand)]
     source: Option<ImportCommand>,
-    /// Files, folders or s3:// URLs whose content is detected: events, orders, items, stock or users
-    #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
-    files: Vec<Location>,
+    /// Files, folders, s3:// or https:// URLs, or - for standard input. Their content is detected: events, orders,
+    /// items, stock or users
+    #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
+    files: Vec<InputLocation>,
     /// Number of rejected lines to tolerate; with more, the exit code is 4
     #[arg(long, global = true, default_value_t = 0)]
     max_errors: u64,
@@ -180,7 +182,7 @@ impl ImportArgs {
         if let Some(source) = &self.source {
             return source.to_string();
         }
-        let files = self.files.iter().map(Location::to_string).collect::<Vec<_>>().join(" ");
+        let files = self.files.iter().map(InputLocation::to_string).collect::<Vec<_>>().join(" ");
         // A file such as `items sold.csv` must not pass for the subcommand, or an undo would leave its events.
         if files.starts_with(ITEMS_SOURCE_PREFIX) { format!("./{files}") } else { files }
     }
@@ -194,7 +196,7 @@ impl ImportArgs {
         Some(ImportCommandLine {
             words: std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect(),
             has_subcommand: matches!(self.source, Some(ImportCommand::Files(_))),
-            locations: self.files.iter().map(Location::to_string).collect(),
+            locations: self.files.iter().map(InputLocation::to_string).collect(),
             files: Vec::new(),
         })
     }

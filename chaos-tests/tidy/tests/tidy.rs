@@ -150,6 +150,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("forust-ml", &["docent-algorithms"]),
     ("peg", &["docent-rules"]),
     ("parquet", &["docent-ingest"]),
+    ("rusqlite", &["docent-commands"]),
     ("object_store", &["docent-storage"]),
     ("rdkafka", &["docent-kafka"]),
     ("opentelemetry", &["docent-runtime", "docent"]),

@@ -6,6 +6,7 @@ mod api_compatibility;
 mod config_check;
 mod formats;
 mod import_inputs;
+mod import_queries;
 mod json_messages;
 mod reference;
 

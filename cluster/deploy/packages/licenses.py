@@ -35,9 +35,9 @@ Docent is licensed under the Apache License, Version 2.0. On Debian systems, its
 text is in /usr/share/common-licenses/Apache-2.0. The tarball has it in LICENSE.
 
 The programs contain the components below, and the C and C++ libraries that some
-of them bundle: faiss, librdkafka, jemalloc, zstd and parts of BoringSSL. Where a
-component offers the GPL (/usr/share/common-licenses/GPL-2) as one of several
-licenses, Docent uses it under another one.
+of them bundle: faiss, librdkafka, jemalloc, zstd, SQLite and parts of BoringSSL.
+Where a component offers the GPL (/usr/share/common-licenses/GPL-2) as one of
+several licenses, Docent uses it under another one.
 
 third-party-licenses.txt, in this directory, has their copyright notices and
 license texts. In the Debian package it is compressed.

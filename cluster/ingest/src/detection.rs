@@ -10,6 +10,7 @@
 //! | `names` | the column names that only detection knows |
 //! | `content` | telling events, orders, items, stock and users apart |
 //! | `plan` | choosing the column of each field |
+//! | [`queries`] | proposing SQL for tables that share keys |
 //! | `dates` | finding the format of dates |
 //! | `category_lists` | finding the separator of categories |
 //! | `doubts` | finding signs that a plan misreads its table |
@@ -20,6 +21,7 @@ mod dates;
 mod doubts;
 pub(crate) mod names;
 mod plan;
+pub mod queries;
 mod sample;
 #[cfg(test)]
 mod tests;

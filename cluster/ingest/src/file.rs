@@ -88,7 +88,7 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
     (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
     (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst files need no unpacking"),
     (&[0xfd, b'7', b'z', b'X'], "compressed with xz", "unpack it first: unxz; .gz and .zst files need no unpacking"),
-    (b"SQLi", "an SQLite database", "export a table as CSV first"),
+    (b"SQLi", "an SQLite database", "query it as a local file: docent import FILE --sql 'SELECT ...'"),
 ];
 
 impl InputFile {

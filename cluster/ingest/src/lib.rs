@@ -28,7 +28,8 @@
 //! | [`records`] | splitting lines into delimited, quoted fields |
 //! | [`parquet`] | decoding Parquet rows into JSON objects, and writing the tables of an export |
 //! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
-//! | `table` | reading any of these formats as rows of text cells |
+//! | [`sql_names`] | naming files and columns in queries |
+//! | [`table`] | reading any of these formats as rows of text cells |
 //! | [`detection`] | telling from a sample what a file holds, and which column is which |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
@@ -100,8 +101,9 @@ pub mod rating_scale;
 pub mod records;
 pub mod row;
 pub mod schema_hints;
+pub mod sql_names;
 pub mod stream;
-mod table;
+pub mod table;
 #[cfg(test)]
 mod test_support;
 pub mod time;

@@ -18,11 +18,11 @@ const MAX_KEYS: usize = 500;
 const MAX_KEY_BYTES: usize = 256;
 
 /// The rows of one file. The top-level keys of JSON objects count as columns.
-pub(crate) struct TableReader {
+pub struct TableReader {
     file_name: String,
     rows: RowFormat,
     /// The names of the columns so far. Without a header, these are their numbers.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     partition: Vec<PartitionColumn>,
     /// If set, the columns of a change record are those of its row, and the keys of its envelope that this maps.
     pub(crate) change_mapper: Option<ObjectMapper>,
@@ -48,7 +48,7 @@ enum RowFormat {
 
 impl TableReader {
     /// Starts at the first row. `Jsonl` stands for Parquet too.
-    pub(crate) fn open(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableReader> {
+    pub fn open(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableReader> {
         let mut names = Vec::new();
         let rows = match format {
             UploadFormat::Jsonl => RowFormat::Objects(Box::new(ObjectReader::open(input)?)),
@@ -71,7 +71,8 @@ impl TableReader {
         })
     }
 
-    pub(crate) fn next_row(&mut self) -> Result<Option<SourceRow<Vec<String>>>> {
+    /// Returns the cells of the next row, or the reason why its line is rejected.
+    pub fn next_row(&mut self) -> Result<Option<SourceRow<Vec<String>>>> {
         match &mut self.rows {
             RowFormat::Delimited(records) => {
                 let record =
@@ -134,7 +135,7 @@ fn cell_text(value: Value) -> String {
 }
 
 /// Returns true for an empty cell, and for what databases, R and pandas write instead of one.
-pub(crate) fn is_missing(cell: &str) -> bool {
+pub fn is_missing(cell: &str) -> bool {
     matches!(cell, "" | "NULL" | "null" | "\\N" | "NA" | "N/A" | "NaN" | "nan" | "NaT" | "None")
 }
 

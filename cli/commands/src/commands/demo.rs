@@ -237,7 +237,8 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, layout: &LocalClu
             print_heading("Importing the products, orders and product views of an invented hobby shop");
             let files = shop::write_exports(&layout.dir, SystemClock::default().now_ms())?;
             let files: Vec<_> = files.into_iter().map(InputLocation::Stored).collect();
-            import::detected::import(&files, target, PipelineOptions::default(), &mut report).await?;
+            let queries = import::SqlFlags::default();
+            import::detected::import(&files, &queries, target, PipelineOptions::default(), &mut report).await?;
         }
     }
     for source in report.sources() {

@@ -13,6 +13,7 @@ use docent_ingest::folders;
 use docent_ingest::item_files::has_json_objects;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
+use encoding_rs::Encoding;
 use reqwest::Url;
 use reqwest::blocking::Client;
 use reqwest::redirect::{Action, Attempt, Policy};
@@ -69,11 +70,15 @@ impl fmt::Display for InputLocation {
     }
 }
 
-/// Opens the files at or under the locations, in their order.
+/// Opens the files at or under the locations, in their order, so that a missing one cannot leave a partial import.
 ///
 /// # Errors
 /// One of them cannot be read completely, or is empty.
-pub fn open(locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+pub fn open(
+    locations: &[InputLocation],
+    encoding: Option<&'static Encoding>,
+    report: &mut ImportReport,
+) -> Result<Vec<InputFile>> {
     let mut inputs = Vec::new();
     // Adjacent paths are searched together, so that the log of their Delta table is read once.
     let mut paths = Vec::new();
@@ -95,7 +100,7 @@ pub fn open(locations: &[InputLocation], report: &mut ImportReport) -> Result<Ve
         inputs.push(copy);
     }
     inputs.extend(find_files(&paths, report)?);
-    Ok(inputs)
+    Ok(inputs.into_iter().map(|input| input.with_encoding(encoding)).collect())
 }
 
 fn find_files(paths: &[InputPath], report: &mut ImportReport) -> Result<Vec<InputFile>> {

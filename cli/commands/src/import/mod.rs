@@ -10,6 +10,7 @@
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`inputs`] | opening files, standard input and web addresses |
+//! | [`sql`] | running queries over files and SQLite databases |
 //! | `temporary_file` | keeping data that arrives only once |
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
@@ -31,6 +32,7 @@ pub mod pipeline;
 pub mod registry;
 pub mod report;
 pub mod sender;
+pub mod sql;
 mod temporary_file;
 pub mod undo;
 pub mod visitor_merges;

@@ -138,6 +138,16 @@ impl ImportReport {
         }
     }
 
+    /// Returns true if any line has been rejected so far.
+    pub fn has_rejections(&self) -> bool {
+        self.rejected_count > 0
+    }
+
+    /// Returns true if more lines have been rejected than `--max-errors` allows.
+    pub fn has_too_many_rejections(&self) -> bool {
+        self.rejected_count > self.max_errors
+    }
+
     /// Prints notes on how a source will be interpreted, and keeps them for the JSON summary.
     pub fn add_plan_notes(&mut self, lines: Vec<String>) {
         if self.prints_plan {
@@ -189,7 +199,7 @@ impl ImportReport {
             output::OutputFormat::Json => self.print_json_summary(),
             output::OutputFormat::Table => self.print_text_summary(),
         }
-        if self.rejected_count > self.max_errors {
+        if self.has_too_many_rejections() {
             let allowed = format!("--max-errors allows {}", output::format_count(self.max_errors));
             let message = format!("{} rejected; {allowed}", output::pluralize(self.rejected_count, "line"));
             let hint = if self.is_dry_run {

@@ -20,6 +20,7 @@ mod import_event_preview;
 mod import_pipeline;
 mod import_report;
 mod import_sender;
+mod import_sql;
 mod import_whole_catalog;
 mod job_progress;
 mod json_lines;

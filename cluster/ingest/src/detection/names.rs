@@ -9,6 +9,8 @@ pub(super) const USER: &str = "customeruniqueid userid customerid idcustomer cus
     shopperid householdkey householdid visitorid uid kundennummer kundennr customeremail email emailaddress \
     billingemail emailbilling billingemailaddress buyeremail useremail username buyerusername user customer \
     loyaltyid loyaltynumber loyaltycard loyaltycardnumber clientnumber";
+/// The person behind a customer id that changes with each order.
+pub(super) const UNIQUE_USER: &str = "customeruniqueid";
 /// Several customers may have one name, so it is used only for orders, which would otherwise all be those of guests.
 pub(super) const CUSTOMER_NAME: &str = "customername buyer buyername";
 
@@ -22,13 +24,19 @@ pub(crate) const TITLE: &str = "lineitemname lineitemtitle productname productti
     articlename displayname artikelname artikelbezeichnung bezeichnung produktname titel titre nom titulo título";
 /// These name the product only in an order.
 pub(super) const LINE_TITLE: &str = "product item title itemdescription productdescription description";
+/// Works of the same title are told apart by who made them.
+pub(super) const WORK_TITLE: &str = "track trackname tracktitle mastermetadatatrackname song songname songtitle \
+    episode episodename episodetitle book booktitle film movie movietitle title album albumname productname itemname \
+    product item";
+pub(super) const CREATOR: &str = "artist artistname artists mastermetadataalbumartistname band performer composer \
+    author authors authorname bookauthor director podcast podcastname show showname series brand manufacturer";
 pub(crate) const CATEGORY: &str = "productcategory productcategories productcategoryname itemcategory categoryname \
     category categories maincategory productline productgroup kategorie warengruppe catégorie categoria categoría";
 
 pub(super) const TIME: &str = "orderdate orderdatetime invoicedate orderpurchasetimestamp purchasedate purchasedat \
     orderedat ordercreatedat transactiondate transactiondt saledate salesdate bestelldatum timestamp createdat \
     datecreated eventtime datetime date datum dateadded dateadd reviewdate ratedat viewedat watchedat paidat \
-    soldat placedat";
+    soldat placedat playedat listenedat scrobbledat uts";
 /// Parts of the names of dates that are not the time of an event.
 pub(super) const OTHER_DATES: &str = "birth dob signup regist join since releas publi expir cancel refund return due";
 

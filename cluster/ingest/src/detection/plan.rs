@@ -378,7 +378,7 @@ impl TableSample {
     }
 
     /// Chooses the id column with the best name, unless it has many gaps or repeats and another has none.
-    fn choose_id(
+    pub(super) fn choose_id(
         &self,
         plan: &mut ReadingPlan,
         fields: &[FieldSynonyms],

@@ -1,8 +1,8 @@
 //! `docent import FILE...`: detects what each file holds, and imports it as the matching subcommand would.
 
 use super::datasets::FileGroupArgs;
-use super::file_flags::find_inputs;
 use super::files;
+use super::sql_queries::SqlFlags;
 use crate::error::{CliError, Result};
 use crate::import::command_line::DetectedFile;
 use crate::import::inputs::InputLocation;
@@ -29,13 +29,16 @@ const STEPS: [(&[FileContent], Option<UploadFormat>, &str); 5] = [
 /// Imports the files, or nothing if the content of any is unclear.
 pub(crate) async fn import(
     locations: &[InputLocation],
+    queries: &SqlFlags,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
+    let opened = queries.open_detected(locations, report)?;
+    report.plan_steps(opened.len());
     // The command that settles one file names the others too, so all are looked at before the first error is returned.
     let mut results = Vec::new();
-    for input in find_inputs(locations, report)? {
+    for input in opened {
         let content = detect_content(&input, report);
         results.push((input, content));
     }
@@ -100,7 +103,7 @@ fn detect_content(input: &InputFile, report: &mut ImportReport) -> Result<FileCo
         let reason = CliError::from(error).error.message;
         CliError::usage(format!("cannot tell what {} holds: {reason}", input.name())).with_hint(
             "nothing was imported; leave the file out, or use `docent import csv`, `jsonl`, `items` or `users` with \
-             --map FIELD=COLUMN",
+             --map FIELD=COLUMN, or join it to another file with --sql",
         )
     })
 }

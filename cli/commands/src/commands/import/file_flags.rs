@@ -1,8 +1,10 @@
 //! The flags of `docent import` that describe the format of a file.
 
+use super::sql_queries::SqlFlags;
 use crate::error::{CliError, Result};
-use crate::import::inputs::{self, InputLocation};
+use crate::import::inputs::InputLocation;
 use crate::import::report::ImportReport;
+use docent_api::uploads::UploadFormat;
 use docent_ingest::columns;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::entities::EntityReadOptions;
@@ -33,6 +35,8 @@ pub(super) struct DelimitedFileFlags {
     no_header: bool,
     #[command(flatten)]
     pub(super) text: TextFlags,
+    #[command(flatten)]
+    pub(super) queries: SqlFlags,
 }
 
 /// The values of `--quotes`.
@@ -123,21 +127,9 @@ pub struct TextFlags {
 }
 
 impl TextFlags {
-    /// Opens all files before any is read, so that a missing one cannot leave a partial import.
-    pub(super) fn open_files(&self, locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
-        Ok(find_inputs(locations, report)?.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
-    }
-
     fn timestamp_parser(&self) -> TimestampParser {
         TimestampParser { unit: self.timestamp_unit.into(), formats: self.time_format.clone() }
     }
-}
-
-/// Opens the files at or under the locations, and plans a step for each.
-pub(super) fn find_inputs(locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
-    let inputs = inputs::open(locations, report)?;
-    report.plan_steps(inputs.len());
-    Ok(inputs)
 }
 
 /// Defaults for every event of a file.
@@ -180,7 +172,21 @@ pub(super) fn event_defaults(event_type: &str) -> EventDefaults {
 }
 
 impl DelimitedFileFlags {
+    /// Opens the files, or the results of the queries over them.
+    pub(super) fn open(&self, locations: &[InputLocation], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+        self.queries.open(locations, self.text.encoding, &self.file_dialect(&[])?, UploadFormat::Csv, report)
+    }
+
+    /// Returns the dialect of what [`Self::open`] returns. The result of a query is always ordinary CSV.
     pub(super) fn dialect(&self, context: &[String]) -> Result<CsvDialect> {
+        let dialect = self.file_dialect(context)?;
+        if !self.queries.has_queries() {
+            return Ok(dialect);
+        }
+        Ok(CsvDialect { delimiter: ",".to_owned(), quotes: QuoteStyle::Doubled, has_header: true, ..dialect })
+    }
+
+    fn file_dialect(&self, context: &[String]) -> Result<CsvDialect> {
         let delimiter = records::parse_delimiter(&self.delimiter)
             .map_err(|reason| CliError::usage(format!("--delimiter {:?}: {reason}", self.delimiter)))?;
         Ok(CsvDialect {

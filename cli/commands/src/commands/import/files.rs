@@ -4,11 +4,12 @@ use super::event_types::map_types;
 use super::file_flags::{DelimitedFileFlags, EventFlags, EventFormatFlag, TextFlags};
 use super::items::{self, ItemFlags};
 use super::orders;
+use super::sql_queries::{SqlFlags, check_item_names, sample_tables};
 use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
 use crate::import::catalog_probe::read_first_items;
 use crate::import::event_preview::preview_events;
-use crate::import::inputs::InputLocation;
+use crate::import::inputs::{self, InputLocation};
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
@@ -78,6 +79,8 @@ pub(super) enum FileCommand {
         #[arg(long)]
         merge_visitors: bool,
         #[command(flatten)]
+        queries: SqlFlags,
+        #[command(flatten)]
         text: TextFlags,
         #[command(flatten)]
         events: EventFlags,
@@ -85,7 +88,7 @@ pub(super) enum FileCommand {
     /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
     /// blocks
     Users {
-        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are JSON Lines, others CSV
         #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
         files: Vec<InputLocation>,
         #[command(flatten)]
@@ -95,7 +98,7 @@ pub(super) enum FileCommand {
     /// columns as attributes; or one property per line), from a shop's export or stock file, or from a Google
     /// Merchant feed. Take-down marks are applied
     Items {
-        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are JSON Lines, others CSV
         #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
         files: Vec<InputLocation>,
         #[command(flatten)]
@@ -140,11 +143,25 @@ pub(super) async fn import(
     let inputs = match command {
         FileCommand::Csv { files, delimited, .. }
         | FileCommand::Users { files, delimited }
-        | FileCommand::Items { files, delimited, .. } => delimited.text.open_files(files, report)?,
-        FileCommand::Adjacency { files, text, .. } | FileCommand::Jsonl { files, text, .. } => {
-            text.open_files(files, report)?
+        | FileCommand::Items { files, delimited, .. } => delimited.open(files, report)?,
+        FileCommand::Jsonl { files, text, queries, .. } => {
+            queries.open(files, text.encoding, &CsvDialect::default(), UploadFormat::Jsonl, report)?
         }
+        FileCommand::Adjacency { files, text, .. } => inputs::open(files, text.encoding, report)?,
     };
+    // The ids of a query are the user's choice, and an undo must find the events under the ids that they got.
+    match command {
+        _ if target.is_undo => {}
+        FileCommand::Csv { delimited, .. } if !delimited.queries.has_queries() => {
+            check_item_names(&sample_tables(&inputs, &delimited.dialect(&[])?), false)?;
+        }
+        FileCommand::Jsonl { map, queries, .. } if !queries.has_queries() => {
+            let dialect = CsvDialect { map: map.clone(), ..CsvDialect::default() };
+            check_item_names(&sample_tables(&inputs, &dialect), false)?;
+        }
+        _ => {}
+    }
+    report.plan_steps(inputs.len());
     import_inputs(command, inputs, target, options, report).await
 }
 

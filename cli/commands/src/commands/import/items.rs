@@ -65,6 +65,10 @@ pub(super) async fn import(
 
     let mut catalog_changes = None;
     if flags.whole_catalog {
+        if delimited.queries.has_queries() && report.has_rejections() {
+            let message = "--whole-catalog cannot tell which items are missing, because a table has rejected lines";
+            return Err(CliError::rejected(message).with_hint("nothing was imported; correct the lines"));
+        }
         catalog_changes =
             Some(CatalogChanges::plan(&files, &read_options, target, flags.confirm_hiding, report).await?);
     }

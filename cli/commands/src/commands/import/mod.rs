@@ -5,6 +5,7 @@
 //! | `file_flags` | the flags that describe the format of a file |
 //! | `files` | the subcommands that read files of events, users or items |
 //! | `detected` | choosing one of those subcommands by the content of each file |
+//! | `sql_queries` | `--sql`, and the queries that an import proposes |
 //! | `orders` | the import of a shop's orders |
 //! | `items` | the import of items: tables, shop feeds and whole catalogs |
 //! | `datasets` | known public datasets and the generated one |
@@ -19,10 +20,12 @@ mod files;
 mod full_export;
 mod items;
 mod orders;
+mod sql_queries;
 
 pub use datasets::import_movielens;
 pub(crate) use file_flags::EventFormatFlag;
 pub use file_flags::{EventFlags, TextFlags};
+pub(crate) use sql_queries::SqlFlags;
 
 use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
@@ -57,6 +60,8 @@ pub struct ImportArgs {
     /// items, stock or users
     #[arg(required = true, value_name = "FILE", value_parser = InputParser)]
     files: Vec<InputLocation>,
+    #[command(flatten)]
+    queries: SqlFlags,
     /// Number of rejected lines to tolerate; with more, the exit code is 4
     #[arg(long, global = true, default_value_t = 0)]
     max_errors: u64,
@@ -160,6 +165,9 @@ impl ImportArgs {
         if let (Some(_), [file, ..]) = (&self.source, &self.files[..]) {
             return Err(CliError::usage(format!("{file} stands before the subcommand; name the files after it")));
         }
+        if self.source.is_some() && self.queries.has_queries() {
+            return Err(CliError::usage("--sql stands before the subcommand; put it after csv, jsonl, users or items"));
+        }
         let reads_only_events = matches!(&self.source, Some(ImportCommand::Files(command)) if command.reads_events());
         if self.replace && reads_only_events {
             return Err(CliError::usage("--replace applies to items and users, not to events"));
@@ -246,7 +254,7 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     };
     let result = match &args.source {
         Some(source) => import_source(source, &target, args.pipeline_options(), &mut report).await,
-        None => detected::import(&args.files, &target, args.pipeline_options(), &mut report).await,
+        None => detected::import(&args.files, &args.queries, &target, args.pipeline_options(), &mut report).await,
     };
 
     // A failed import is recorded too, because it may have sent some of its records.

@@ -11,6 +11,7 @@
 //! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
 //! | [`member_flags`] | the flags of the commands that run a member or read its files |
 //! | [`signals`] | the signals that stop a command |
+//! | [`metrics_server`] | the port on which a connector serves its metrics |
 //! | [`commands`] | one file for each command |
 //! | [`export_manifest`] | the file in which a full export names its data key |
 //! | [`error`] | error messages, hints and exit codes |
@@ -42,6 +43,7 @@ pub mod job_progress;
 pub mod json_lines;
 pub mod local;
 pub mod member_flags;
+pub mod metrics_server;
 pub mod model_summary;
 mod model_versions;
 pub mod output;

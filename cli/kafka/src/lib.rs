@@ -13,7 +13,7 @@
 //! | `delivery` | sending batches to the cluster, and releasing their offsets in order |
 //! | `dead_letters` | the topic or file for bad records |
 //! | `monitor` | lag, progress, and the end of `--until-end` |
-//! | `report`, `metrics_server` | counts, metrics, warnings and the final summary |
+//! | `report` | counts, metrics, warnings and the final summary |
 //! | `dry_run` | showing how the first records would be read |
 
 mod batch;
@@ -23,7 +23,6 @@ mod dead_letters;
 mod delivery;
 mod dry_run;
 mod group_member;
-mod metrics_server;
 mod monitor;
 mod offsets;
 mod report;
@@ -38,6 +37,7 @@ use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::sender::{BatchSender, ImportTarget};
+use docent_commands::metrics_server;
 use docent_commands::signals::ShutdownSignals;
 use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader};
 use docent_proto::v1;

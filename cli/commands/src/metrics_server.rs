@@ -1,6 +1,6 @@
-//! Serves the connector's metrics at `GET /metrics`. They hold counts and the names of topics, and need no key.
+//! Serves a connector's metrics at `GET /metrics`. They hold counts and the names of topics, and need no key.
 
-use docent_commands::error::{CliError, Result};
+use crate::error::{CliError, Result};
 use docent_runtime::listener::{ConnectionLimits, EvictableSocket};
 use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
@@ -25,7 +25,7 @@ const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
 ///
 /// # Errors
 /// The address cannot be bound.
-pub(super) async fn start(address: SocketAddr, exporter: MetricsExporter, supervisor: &Supervisor) -> Result<()> {
+pub async fn start(address: SocketAddr, exporter: MetricsExporter, supervisor: &Supervisor) -> Result<()> {
     let cannot_listen = |error| CliError::failed(format!("cannot serve metrics on {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(cannot_listen)?;
     tracing::info!("serving metrics at http://{}/metrics", listener.local_addr().map_err(cannot_listen)?);

@@ -15,6 +15,7 @@
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
+//! | [`change_filter`] | sending only the records that differ, for a source that is polled |
 //! | [`registry`] | the cluster's import registry |
 //! | [`undo`] | undoing an import by its number |
 //! | [`visitor_merges`] | merging the visitors of an analytics export into their accounts |
@@ -24,6 +25,7 @@
 pub mod attributes;
 pub mod bucket_files;
 pub mod catalog_probe;
+pub mod change_filter;
 pub mod command_line;
 pub mod event_preview;
 pub mod generated;

@@ -1,5 +1,6 @@
 //! Sends one batch to the cluster over gRPC.
 
+use crate::import::change_filter::ChangeFilter;
 use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
@@ -40,6 +41,8 @@ pub struct ImportTarget<'a> {
     pub registry_entry: Option<&'a ActiveImport<'a>>,
     /// The rules for event types that the configuration of the source's system gives.
     pub type_rules: &'a [TypeRule],
+    /// Set for a connector's poll. Events and updates that would change nothing are not sent, and count as duplicates.
+    pub changes: Option<&'a ChangeFilter>,
 }
 
 /// The maximum number of users whose events are deleted concurrently.
@@ -58,6 +61,7 @@ impl<'a> ImportTarget<'a> {
             is_undo: false,
             registry_entry: None,
             type_rules: &[],
+            changes: None,
         }
     }
 
@@ -132,6 +136,10 @@ impl<'a> ImportTarget<'a> {
 impl BatchSender<v1::Event> for ImportTarget<'_> {
     fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
+            if let Some(changes) = self.changes {
+                let unfiltered = ImportTarget { changes: None, ..*self };
+                return changes.send_changes::<v1::Event>(&unfiltered, node, batch).await;
+            }
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
@@ -236,6 +244,10 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
         batch: &'a [EntityUpdate<v1::Item>],
     ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
+            if let Some(changes) = self.changes {
+                let unfiltered = ImportTarget { changes: None, ..*self };
+                return changes.send_changes::<EntityUpdate<v1::Item>>(&unfiltered, node, batch).await;
+            }
             if self.is_dry_run || self.is_export {
                 return self.send_batch(node, &complete_records(batch)).await;
             }
@@ -262,6 +274,10 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
         batch: &'a [EntityUpdate<v1::User>],
     ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
+            if let Some(changes) = self.changes {
+                let unfiltered = ImportTarget { changes: None, ..*self };
+                return changes.send_changes::<EntityUpdate<v1::User>>(&unfiltered, node, batch).await;
+            }
             if self.is_dry_run || self.is_export {
                 return self.send_batch(node, &complete_records(batch)).await;
             }

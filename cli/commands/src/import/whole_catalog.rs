@@ -9,7 +9,7 @@ use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::output::{self, ProgressReporter};
 use crate::page_stream::next_page;
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::GrpcClient;
 use docent_ingest::feeds::FeedOptions;
 use docent_ingest::item_files::{ItemFile, ItemSource};
 use docent_ingest::preview::PreviewedSource;
@@ -168,8 +168,12 @@ impl CatalogChanges {
     ) -> Result<CatalogChanges> {
         let listed = read_listed_items(files.to_vec(), options.clone()).await?;
         refuse_doubtful_lines(&listed.doubtful_lines, report)?;
-        let changes = CatalogChanges::compare(target.cluster, &listed, options.now_ms).await?;
+        let mut changes = CatalogChanges::compare(target, &listed, options.now_ms).await?;
         report.add_plan_notes(vec![changes.describe()]);
+        // Any visitor can create stubs, which must not stop a connector whose ids the catalog already has.
+        if target.changes.is_some() && changes.counts.described.listed > 0 {
+            changes.counts.stubs = ShownCounts::default();
+        }
         if is_confirmed {
             return Ok(changes);
         }
@@ -179,14 +183,14 @@ impl CatalogChanges {
             return Ok(changes);
         }
         Err(CliError::usage(reason).with_hint(
-            "nothing was changed; check that the file is complete and has the ids that events use, and confirm with \
+            "nothing was changed; check that the source is complete and has the ids that events use, and confirm with \
              --confirm-hiding",
         ))
     }
 
-    async fn compare(cluster: &ClusterClient, listed: &ListedItems, now_ms: i64) -> Result<CatalogChanges> {
+    async fn compare(target: &ImportTarget<'_>, listed: &ListedItems, now_ms: i64) -> Result<CatalogChanges> {
         let request = v1::ExportRequest { pseudonymous: true, ..v1::ExportRequest::default() };
-        let mut pages = cluster.call_idempotent(GrpcClient::export_items, request).await?;
+        let mut pages = target.cluster.call_idempotent(GrpcClient::export_items, request).await?;
         let mut progress = ProgressReporter::new("comparing with the catalog", 0);
         let mut changes = CatalogChanges { row_count: listed.row_count, ..CatalogChanges::default() };
         let mut returning = HashSet::new();
@@ -194,6 +198,9 @@ impl CatalogChanges {
         while let Some(page) = next_page(&mut pages).await? {
             item_count += page.items.len() as u64;
             for stored in page.items {
+                if let Some(filter) = target.changes {
+                    filter.add_stored_item(&stored);
+                }
                 let is_listed = listed.contains(&stored.item_id);
                 if is_listed && stored.expires_ms == Some(left_catalog_expiry_ms(stored.available_from_ms)) {
                     returning.insert(stored.item_id);

@@ -16,6 +16,7 @@ mod generate_event_writer;
 mod generate_events;
 mod help;
 mod http_types_fields;
+mod import_change_filter;
 mod import_event_preview;
 mod import_pipeline;
 mod import_report;

@@ -7,6 +7,7 @@ use crate::commands::{
     recommend, recover, report, results, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade,
     users, verify,
 };
+use crate::database_flags::{ConnectDatabaseArgs, DatabaseFlags, DatabaseRows};
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
 use crate::help;
@@ -158,7 +159,7 @@ enum CliCommand {
     /// List past imports or undo one
     #[command(subcommand)]
     Imports(imports::ImportsCommand),
-    /// Store the events, items or users of a stream continuously
+    /// Store the events, items or users of a database or a stream continuously
     #[command(subcommand)]
     Connect(connect::ConnectCommand),
     /// Look for problems in the stored data and in what lists have shown, and show what the collector has not used
@@ -176,8 +177,8 @@ enum CliCommand {
     Manpages(manpages::ManpagesArgs),
 }
 
-/// What the binary supplies: its version, and the commands that need the code of a node, a coordinator or the Kafka
-/// client. This crate depends on none of those, so it compiles beside them and not again when they change.
+/// What the binary supplies: its version, and the commands that need the code of a node, a coordinator or a
+/// connector. This crate depends on none of those, so it compiles beside them and not again when they change.
 pub trait BinaryCommands {
     /// Returns the text of `--version`.
     fn version_text(&self) -> String;
@@ -200,10 +201,14 @@ pub trait BinaryCommands {
     ) -> CommandFuture<'a>;
     /// Runs `docent connect kafka`, whose flags have been validated.
     fn connect_kafka<'a>(&self, flags: &'a GlobalFlags, args: &'a connect::KafkaArgs) -> CommandFuture<'a>;
+    /// Reads all rows of the queries of `docent import database`.
+    fn read_database<'a>(&self, database: &'a DatabaseFlags) -> CommandFuture<'a, DatabaseRows>;
+    /// Runs `docent connect database`.
+    fn connect_database<'a>(&self, flags: &'a GlobalFlags, args: &'a ConnectDatabaseArgs) -> CommandFuture<'a>;
 }
 
 /// A running command.
-pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<()>>;
+pub type CommandFuture<'a, T = ()> = LocalBoxFuture<'a, Result<T>>;
 
 fn root_command(binary: &dyn BinaryCommands) -> Command {
     help::hide_unused_connection_flags(Cli::command()).version(binary.version_text())
@@ -313,7 +318,7 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
         CliCommand::Users(command) => users::run(flags, &command).await,
         CliCommand::Items(command) => items::run(flags, &command).await,
         CliCommand::Export(args) => export::run(flags, &args).await,
-        CliCommand::Import(args) => import::run(flags, &args).await,
+        CliCommand::Import(args) => import::run(flags, &args, binary).await,
         CliCommand::Imports(command) => imports::run(flags, &command).await,
         CliCommand::Connect(command) => connect::run(flags, &command, binary).await,
         CliCommand::DataQuality => data_quality::run(flags).await,

@@ -10,6 +10,7 @@
 //! | `collection_flag`, `byte_size` | where `--collection` applies, and sizes with units |
 //! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
 //! | [`member_flags`] | the flags of the commands that run a member or read its files |
+//! | [`database_flags`] | the flags of the commands that read a database |
 //! | [`signals`] | the signals that stop a command |
 //! | [`metrics_server`] | the port on which a connector serves its metrics |
 //! | [`commands`] | one file for each command |
@@ -31,6 +32,7 @@ mod byte_size;
 pub mod cli;
 mod collection_flag;
 pub mod commands;
+pub mod database_flags;
 pub mod erasures;
 pub mod error;
 pub mod export_manifest;

@@ -1,4 +1,4 @@
-//! The commands that need the code of a node, a coordinator or the Kafka client.
+//! The commands that need the code of a node, a coordinator, the Kafka client or a database driver.
 
 pub mod config;
 pub mod data_dir;
@@ -8,6 +8,7 @@ pub mod recover;
 use crate::build_info;
 use docent_commands::cli::{BinaryCommands, CommandFuture};
 use docent_commands::commands::connect::KafkaArgs;
+use docent_commands::database_flags::{ConnectDatabaseArgs, DatabaseFlags, DatabaseRows};
 use docent_commands::error::Result;
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::member_flags::{CheckArgs, DataDirCommand, MemberArgs};
@@ -57,8 +58,33 @@ impl BinaryCommands for DocentBinary {
 
     #[cfg(not(feature = "kafka"))]
     fn connect_kafka<'a>(&self, _flags: &'a GlobalFlags, _args: &'a KafkaArgs) -> CommandFuture<'a> {
-        let message = "this build of docent has no Kafka client; `make demo` leaves it out to build faster";
-        let failure = docent_commands::error::CliError::failed(message);
-        Box::pin(std::future::ready(Err(failure.with_hint("run `make build`, and use target/dist/docent"))))
+        fail_without("Kafka client")
     }
+
+    #[cfg(feature = "database")]
+    fn read_database<'a>(&self, database: &'a DatabaseFlags) -> CommandFuture<'a, DatabaseRows> {
+        docent_database::read(database)
+    }
+
+    #[cfg(not(feature = "database"))]
+    fn read_database<'a>(&self, _database: &'a DatabaseFlags) -> CommandFuture<'a, DatabaseRows> {
+        fail_without("database driver")
+    }
+
+    #[cfg(feature = "database")]
+    fn connect_database<'a>(&self, flags: &'a GlobalFlags, args: &'a ConnectDatabaseArgs) -> CommandFuture<'a> {
+        docent_database::connect(flags, args)
+    }
+
+    #[cfg(not(feature = "database"))]
+    fn connect_database<'a>(&self, _flags: &'a GlobalFlags, _args: &'a ConnectDatabaseArgs) -> CommandFuture<'a> {
+        fail_without("database driver")
+    }
+}
+
+#[cfg(not(all(feature = "database", feature = "kafka")))]
+fn fail_without<'a, T: 'a>(component: &str) -> CommandFuture<'a, T> {
+    let message = format!("this build of docent has no {component}; `make demo` leaves it out to build faster");
+    let failure = docent_commands::error::CliError::failed(message);
+    Box::pin(std::future::ready(Err(failure.with_hint("run `make build`, and use target/dist/docent"))))
 }

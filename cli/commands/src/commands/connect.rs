@@ -1,7 +1,8 @@
-//! `docent connect kafka`. The flags are in every build, and the connector only in those with the feature `kafka`.
+//! `docent connect`. The flags are in every build, and each connector only in those with the feature of its name.
 
 use crate::cli::BinaryCommands;
 use crate::commands::import::{EventFlags, EventFormatFlag, MAX_CONCURRENT_BATCHES, TextFlags, check_range};
+use crate::database_flags::ConnectDatabaseArgs;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use docent_ingest::columns;
@@ -16,6 +17,8 @@ const MAX_TOPIC_BYTES: usize = 249;
 /// Subcommands of `docent connect`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ConnectCommand {
+    /// Poll queries on PostgreSQL or MySQL until stopped, and store what has changed
+    Database(Box<ConnectDatabaseArgs>),
     /// Store the JSON records of Kafka topics until stopped; several copies with the same --group share the work
     Kafka(Box<KafkaArgs>),
 }
@@ -191,7 +194,11 @@ impl KafkaArgs {
 
 /// Runs a connector until it is stopped.
 pub async fn run(flags: &GlobalFlags, command: &ConnectCommand, binary: &dyn BinaryCommands) -> Result<()> {
-    let ConnectCommand::Kafka(args) = command;
-    args.validate()?;
-    binary.connect_kafka(flags, args).await
+    match command {
+        ConnectCommand::Database(args) => binary.connect_database(flags, args).await,
+        ConnectCommand::Kafka(args) => {
+            args.validate()?;
+            binary.connect_kafka(flags, args).await
+        }
+    }
 }

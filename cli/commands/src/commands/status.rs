@@ -3,12 +3,15 @@
 use crate::error::{CliError, Result, is_refusal};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
+use crate::import::registry::{self, CONNECTOR_SOURCE_PREFIX};
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
 use docent_backup::shard_splits;
 use docent_client::ClusterClient;
 use docent_proto::v1;
+use docent_runtime::{Clock, SystemClock};
 use docent_types::health::HealthProblemKind;
+use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -28,6 +31,25 @@ pub struct StatusArgs {
     wait_timeout: u64,
 }
 
+/// How far the cluster is behind a database that a connector follows.
+#[derive(Serialize)]
+struct ConnectorStatus {
+    /// The number of the connector's entry in the import registry.
+    import: u32,
+    source: String,
+    /// The age of the connector's recorded position, by this machine's clock.
+    lag_seconds: i64,
+}
+
+/// The output of `--output json`.
+#[derive(Serialize)]
+struct StatusDocument<T> {
+    #[serde(flatten)]
+    cluster: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    connectors: Vec<ConnectorStatus>,
+}
+
 /// Prints the cluster's status. It fails with exit code 3 if the cluster is not ready.
 pub async fn run(flags: &GlobalFlags, args: &StatusArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
@@ -36,12 +58,28 @@ pub async fn run(flags: &GlobalFlags, args: &StatusArgs) -> Result<()> {
     } else {
         readiness::fetch_cluster_status(&cluster).await?
     };
+    let connectors = if state.is_ready { fetch_connectors(&cluster).await } else { Vec::new() };
     if flags.is_json() {
-        output::print_json(&http_types::cluster(&state)?);
+        output::print_json(&StatusDocument { cluster: http_types::cluster(&state)?, connectors });
     } else {
-        print_status(&state);
+        print_status(&state, &connectors);
     }
     if state.is_ready { Ok(()) } else { Err(not_ready_error(&state)) }
+}
+
+/// Returns the connectors of the selected collection. A failure must not hide the rest of the status.
+async fn fetch_connectors(cluster: &ClusterClient) -> Vec<ConnectorStatus> {
+    let entries = registry::list_connectors(cluster).await.unwrap_or_else(|error| {
+        output::print_note(format!("cannot list the connectors: {}", error.message));
+        Vec::new()
+    });
+    let now_ms = SystemClock::default().now_ms();
+    let statuses = entries.into_iter().map(|entry| ConnectorStatus {
+        import: entry.number,
+        source: entry.source.trim_start_matches(CONNECTOR_SOURCE_PREFIX).to_owned(),
+        lag_seconds: now_ms.saturating_sub(entry.finished_ms.unwrap_or(entry.started_ms)).max(0) / 1_000,
+    });
+    statuses.collect()
 }
 
 fn not_ready_error(state: &v1::Cluster) -> CliError {
@@ -66,7 +104,7 @@ async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<
     }
 }
 
-fn print_status(state: &v1::Cluster) {
+fn print_status(state: &v1::Cluster, connectors: &[ConnectorStatus]) {
     let live = match state.live_version {
         0 => "none yet; train one with `docent train --wait`".to_owned(),
         version => format!("version {version}"),
@@ -90,6 +128,9 @@ fn print_status(state: &v1::Cluster) {
     }
     if let Some(backups) = &state.backups {
         output::print_line(format!("backup   {}", super::backup::describe_status(backups)));
+    }
+    for ConnectorStatus { import, source, lag_seconds } in connectors {
+        output::print_line(format!("follows  {}, lag {lag_seconds} s (import {import})", output::single_line(source)));
     }
     output::print_line(format!("format   {}", state.format));
     output::print_line(format!("source   node {}, at metadata index {}\n", state.node, state.metadata_index));

@@ -9,7 +9,11 @@ use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::Error;
 use docent_types::import::MAX_SOURCE_BYTES;
+use std::collections::BTreeMap;
 use tokio::sync::OnceCell;
+
+/// The start of the `source` of a database connector's entry, whose `finished_ms` is the connector's position.
+pub const CONNECTOR_SOURCE_PREFIX: &str = "connect database ";
 
 /// Adds an import to the registry or updates its entry, and returns the entry with its number.
 pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Result<v1::Import, Error> {
@@ -20,6 +24,17 @@ pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Resul
 /// Returns the most recent imports, ordered by number.
 pub async fn list_imports(cluster: &ClusterClient) -> Result<Vec<v1::Import>, Error> {
     Ok(cluster.call_idempotent(GrpcClient::list_imports, v1::ListImportsRequest {}).await?.imports)
+}
+
+/// Returns the newest entry of each database connector, unless that has been undone.
+pub async fn list_connectors(cluster: &ClusterClient) -> Result<Vec<v1::Import>, Error> {
+    let mut newest_by_source = BTreeMap::new();
+    for import in list_imports(cluster).await? {
+        if import.source.starts_with(CONNECTOR_SOURCE_PREFIX) {
+            newest_by_source.insert(import.source.clone(), import);
+        }
+    }
+    Ok(newest_by_source.into_values().filter(|import| import.undone_ms.is_none()).collect())
 }
 
 /// The registry entry of a running import. It is created with the first batch of events or items, so that a mistyped

@@ -8,10 +8,12 @@
 //! | `sql_queries` | `--sql`, and the queries that an import proposes |
 //! | `orders` | the import of a shop's orders |
 //! | `items` | the import of items: tables, shop feeds and whole catalogs |
+//! | [`database`] | the results of a database's queries |
 //! | `datasets` | known public datasets and the generated one |
 //! | `event_types` | keeping the meaning of another system's event types |
 //! | `full_export` | the directory that `docent export all` writes |
 
+pub mod database;
 mod datasets;
 pub(super) mod detected;
 mod event_types;
@@ -27,7 +29,9 @@ pub(crate) use file_flags::EventFormatFlag;
 pub use file_flags::{EventFlags, TextFlags};
 pub(crate) use sql_queries::SqlFlags;
 
+use crate::cli::BinaryCommands;
 use crate::commands::generate::DatasetSizeFlags;
+use crate::database_flags::ImportDatabaseArgs;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::import::command_line::ImportCommandLine;
@@ -107,6 +111,8 @@ enum ImportCommand {
         #[arg(long)]
         skip_erasures: bool,
     },
+    /// Import the rows of queries on PostgreSQL or MySQL; `docent connect database` keeps them current
+    Database(ImportDatabaseArgs),
     /// Import a known dataset in its published layout; omit the name to list the known datasets
     Dataset {
         /// Name of the dataset
@@ -136,7 +142,10 @@ impl ImportCommand {
         match self {
             ImportCommand::Files(command) => command.reads_events(),
             ImportCommand::Dataset { .. } => true,
-            ImportCommand::All { .. } | ImportCommand::Movielens { .. } | ImportCommand::Generated(_) => false,
+            ImportCommand::All { .. }
+            | ImportCommand::Database(_)
+            | ImportCommand::Movielens { .. }
+            | ImportCommand::Generated(_) => false,
         }
     }
 }
@@ -146,6 +155,8 @@ impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ImportCommand::All { dir, .. } => write!(f, "all {dir}"),
+            // The URL has not been checked for a password yet.
+            ImportCommand::Database(_) => f.write_str("database"),
             ImportCommand::Dataset { name: Some(name), dir: Some(dir), .. } => {
                 write!(f, "dataset {name} {dir}")
             }
@@ -226,7 +237,7 @@ pub(super) fn check_range(flag: &str, value: usize, max: usize) -> Result<()> {
 }
 
 /// Runs the import and prints its summary.
-pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
+pub async fn run(flags: &GlobalFlags, args: &ImportArgs, binary: &dyn BinaryCommands) -> Result<()> {
     args.validate()?;
     if let Some(ImportCommand::Dataset { name: None, definitions, .. }) = &args.source {
         return datasets::print_known_datasets(definitions.as_deref());
@@ -253,7 +264,7 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         ..ImportTarget::new(&cluster)
     };
     let result = match &args.source {
-        Some(source) => import_source(source, &target, args.pipeline_options(), &mut report).await,
+        Some(source) => import_source(source, binary, &target, args.pipeline_options(), &mut report).await,
         None => detected::import(&args.files, &args.queries, &target, args.pipeline_options(), &mut report).await,
     };
 
@@ -278,6 +289,7 @@ async fn undo_latest_item_import(flags: &GlobalFlags, cluster: &ClusterClient, a
 
 async fn import_source(
     source: &ImportCommand,
+    binary: &dyn BinaryCommands,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
@@ -285,6 +297,11 @@ async fn import_source(
     match source {
         ImportCommand::All { dir, skip_erasures } => {
             full_export::import(target, dir, *skip_erasures, options, report).await
+        }
+        ImportCommand::Database(args) => {
+            let rows = binary.read_database(&args.database).await?;
+            let missing = database::MissingItems::from_flags(args.whole_catalog, args.confirm_hiding);
+            database::import(rows, &args.database, missing, target, options, report).await
         }
         ImportCommand::Movielens { dir } => import_movielens(target, dir, options, report).await,
         ImportCommand::Generated(size) => {

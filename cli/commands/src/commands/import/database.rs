@@ -1,0 +1,113 @@
+//! Imports the results of a database's queries as files, for `docent import database` and for each poll of a connector.
+
+use super::datasets::FileGroupArgs;
+use super::file_flags::event_defaults;
+use super::files::{self, FileCommand};
+use super::orders;
+use crate::database_flags::{DatabaseFlags, DatabaseRows, QueryRows};
+use crate::error::{CliError, Result};
+use crate::import::pipeline::PipelineOptions;
+use crate::import::report::ImportReport;
+use crate::import::sender::ImportTarget;
+use clap::Parser;
+use docent_api::uploads::UploadFormat;
+use docent_ingest::csv::CsvDialect;
+use docent_ingest::detection::{ReadingPlan, TableSample};
+use docent_ingest::orders::OrderLineSource;
+
+/// What happens to the stored items that the query does not return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingItems {
+    Keep,
+    /// Hides them, but fails if they are most of the catalog.
+    Hide,
+    HideConfirmed,
+}
+
+impl MissingItems {
+    pub fn from_flags(is_whole_catalog: bool, is_confirmed: bool) -> MissingItems {
+        match (is_whole_catalog, is_confirmed) {
+            (false, _) => MissingItems::Keep,
+            (true, false) => MissingItems::Hide,
+            (true, true) => MissingItems::HideConfirmed,
+        }
+    }
+}
+
+/// Imports the items, the users and then the events, because orders need the catalog to find their items.
+///
+/// # Errors
+/// The columns do not fit, too many items would be hidden, or the cluster does not accept a batch.
+pub async fn import(
+    rows: DatabaseRows,
+    flags: &DatabaseFlags,
+    missing: MissingItems,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    report.plan_steps([&rows.items, &rows.users, &rows.events].into_iter().flatten().count());
+    if let Some(items) = rows.items {
+        let command = match missing {
+            MissingItems::Keep => parse_command(&["items"])?,
+            MissingItems::Hide => parse_command(&["items", "--whole-catalog"])?,
+            MissingItems::HideConfirmed => parse_command(&["items", "--whole-catalog", "--confirm-hiding"])?,
+        };
+        files::import_inputs(&command, vec![items.table], target, options, report).await?;
+    }
+    if let Some(users) = rows.users {
+        files::import_inputs(&parse_command(&["users"])?, vec![users.table], target, options, report).await?;
+    }
+    match rows.events {
+        Some(events) if events.row_count > 0 => import_events(events, flags, target, options, report).await?,
+        Some(events) => report.add_plan_notes(vec![format!("{}: there are no rows", events.table.name())]),
+        None => {}
+    }
+    Ok(())
+}
+
+/// Parsing gives every other flag its default. The file name is not used.
+fn parse_command(arguments: &[&str]) -> Result<FileCommand> {
+    let parsed = FileGroupArgs::try_parse_from(arguments.iter().copied().chain(["--delimiter=,", "FILE"]));
+    parsed.map(|args| args.command).map_err(|error| CliError::usage(error.to_string()))
+}
+
+async fn import_events(
+    rows: QueryRows,
+    flags: &DatabaseFlags,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    let dialect =
+        CsvDialect { delimiter: ",".to_owned(), context_columns: flags.context.clone(), ..CsvDialect::default() };
+    let defaults = event_defaults("");
+    let by_values = TableSample::read(&rows.table, &dialect, UploadFormat::Csv)?.plan_events(&defaults);
+    if !by_values.has_orders() {
+        let mut arguments = vec!["csv"];
+        for column in &flags.context {
+            arguments.extend(["--context", column.as_str()]);
+        }
+        return files::import_inputs(&parse_command(&arguments)?, vec![rows.table], target, options, report).await;
+    }
+
+    // A poll may hold only guests or only cancellations, and must still be read like every other. The columns of orders
+    // are therefore chosen by their names alone.
+    let by_names = TableSample::read(&rows.header, &dialect, UploadFormat::Csv)?.plan_events(&defaults);
+    if let Some((field, column)) = find_extra_field(&by_values, &by_names).or(find_extra_field(&by_names, &by_values)) {
+        return Err(CliError::usage(format!("the column {column} of --events-query may be the orders' {field}"))
+            .with_hint(format!("if it is, select `{column} AS {field}`; otherwise leave it out")));
+    }
+    // A query sees the present, whereas concurrent transactions can move `updated_at` backwards.
+    let plan = by_names.without_revisions();
+    let input = plan.input(rows.table);
+    report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());
+    let dialect = plan.dialect(&dialect);
+    let open = || OrderLineSource::open(input.clone(), &dialect, UploadFormat::Csv, &plan, defaults.clone());
+    orders::import(open, target, options, report).await
+}
+
+/// Returns a field and its column that `plan` has and `other` lacks.
+fn find_extra_field<'a>(plan: &'a ReadingPlan, other: &ReadingPlan) -> Option<&'a (String, String)> {
+    plan.map.iter().find(|(field, _)| other.map.iter().all(|(other_field, _)| other_field != field))
+}

@@ -1,0 +1,98 @@
+//! The text of a query, and the time that replaces its `:since`.
+
+use docent_commands::error::{CliError, Result};
+use docent_commands::settings_file;
+use docent_runtime::{Clock, SystemClock};
+use jiff::Timestamp;
+use std::path::Path;
+use std::time::Duration;
+
+const SINCE: &str = ":since";
+
+/// One statement, without a final semicolon.
+pub(crate) struct SqlQuery {
+    /// The query's name in messages, such as `items-query`.
+    pub(crate) name: &'static str,
+    pub(crate) text: String,
+}
+
+/// One run of a query.
+pub(crate) struct QueryRequest<'a> {
+    pub(crate) query: &'a SqlQuery,
+    /// The time from which changes are needed, by this machine's clock. `None` asks for all rows.
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) timeout: Duration,
+}
+
+impl QueryRequest<'_> {
+    /// Returns the statement for a server whose clock has just shown `server_now_ms`. Rows are stamped by that clock,
+    /// so `:since` is moved by its difference from ours.
+    pub(crate) fn statement(&self, server_now_ms: i64) -> String {
+        let skew_ms = server_now_ms.saturating_sub(SystemClock::default().now_ms());
+        self.query.with_since(self.since_ms.map_or(0, |since_ms| since_ms.saturating_add(skew_ms)))
+    }
+}
+
+impl SqlQuery {
+    /// Reads the value of a flag, which is the query or `@FILE`.
+    ///
+    /// # Errors
+    /// The file cannot be read, or the query is empty.
+    pub(crate) fn from_flag(name: &'static str, value: Option<&str>) -> Result<Option<SqlQuery>> {
+        let Some(value) = value else { return Ok(None) };
+        let text = match value.strip_prefix('@') {
+            Some(path) => settings_file::read(Path::new(path))?,
+            None => value.to_owned(),
+        };
+        let text = text.trim_start_matches('\u{feff}').trim().trim_end_matches(';').to_owned();
+        if text.is_empty() {
+            return Err(CliError::usage(format!("--{name} is empty")));
+        }
+        Ok(Some(SqlQuery { name, text }))
+    }
+
+    pub(crate) fn has_since(&self) -> bool {
+        self.with_since(0) != self.text
+    }
+
+    /// Writes the time as a literal in UTC, rounded down to a second. PostgreSQL's `COPY` takes no parameters.
+    fn with_since(&self, since_ms: i64) -> String {
+        let time = Timestamp::from_millisecond(since_ms.max(0)).unwrap_or(Timestamp::UNIX_EPOCH);
+        let literal = time.strftime("'%Y-%m-%d %H:%M:%S'").to_string();
+        let mut statement = String::new();
+        let mut rest = self.text.as_str();
+        while let Some((before, after)) = rest.split_once(SINCE) {
+            let is_other_name =
+                before.ends_with(':') || before.ends_with(is_name_char) || after.starts_with(is_name_char);
+            statement.push_str(before);
+            statement.push_str(if is_other_name { SINCE } else { literal.as_str() });
+            rest = after;
+        }
+        statement.push_str(rest);
+        statement
+    }
+}
+
+fn is_name_char(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn since_is_replaced_only_as_a_whole_name() {
+        let query = SqlQuery::from_flag("q", Some("a>:since AND b::since = 'c:since :since_x';\n")).unwrap().unwrap();
+        assert_eq!(query.with_since(61_999), "a>'1970-01-01 00:01:01' AND b::since = 'c:since :since_x'");
+    }
+
+    #[test]
+    fn since_follows_the_clock_of_the_server() {
+        const DAY_MS: i64 = 86_400_000;
+        let query = SqlQuery::from_flag("q", Some(":since")).unwrap().unwrap();
+        let since_ms = Some(SystemClock::default().now_ms() - DAY_MS / 2);
+        let request = QueryRequest { query: &query, since_ms, timeout: Duration::ZERO };
+        assert!(request.statement(10 * DAY_MS).starts_with("'1970-01-10 "));
+    }
+}

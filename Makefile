@@ -78,7 +78,7 @@ test-packages: dist ## Install the packages into minimal Debian systems and run 
 programs: setup ## Build docent, the benchmarks and the chaos tools: target/release
 	cargo build --release --locked --workspace --bins
 
-# Without the feature `kafka`, because librdkafka takes minutes to compile. zstd would inline even without optimisation.
+# Without the features `kafka` and `database`, which take minutes to compile. zstd would inline even without optimisation.
 demo: ## Start six processes, import, train, recommend, kill a node. DATA=DIR for MovieLens, KEEP=1 to leave it running
 	@.ci/setup demo
 	CFLAGS="$${CFLAGS:-} -DZSTD_NO_INLINE" cargo build --profile demo --locked -p docent --no-default-features --features faiss
@@ -112,9 +112,10 @@ test: setup ## All tests but those of `make test-long`, clusters of real process
 	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
 	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
-test-long: test-binary-kafka test-tools ## Further faults and variations, simulations and the Kafka connector. CI runs it after `make test`
+test-long: test-binary-kafka test-tools ## Further faults and variations, simulations and the connectors. CI runs it after `make test`
 	@$(call run-tests,--workspace,$(TEST_THREADS),$(LONG_TESTS))
 	$(call run-tests,--workspace,$(TEST_THREADS),,$(LONG_TEST_FILTERSET),--lib --bins --test kafka --test simulation)
+	$(MAKE) --no-print-directory test-databases
 
 .PHONY: test-long test-doc test-tools setup-web test-binary test-binary-kafka console-screenshots typescript-examples typescript-types
 test-doc: test-binary
@@ -235,6 +236,18 @@ test-upgrade: test-binary ## Upgrade this tree under load to HEAD with a raised 
 .PHONY: test-kafka
 test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
 	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1
+
+.PHONY: test-databases test-vendure
+test-databases: test-binary-kafka ## A part of `make test-long`: imports and the connector with PostgreSQL and MariaDB. ARGS="-k NAME"
+	@.ci/setup databases
+	python3 -B chaos-tests/databases/test_databases.py --verbose $(ARGS)
+
+test-vendure: setup-web test-binary-kafka ## The guide's queries follow a real shop: Vendure from npm, on PostgreSQL. Needs Node.js 20.19 or later
+	@.ci/setup databases
+	mkdir -p target/vendure
+	[ -f target/vendure/$(NPM_PACKAGES) ] || npm install --prefix target/vendure --ignore-scripts --no-audit --no-fund \
+	  --loglevel=error @vendure/core@3.8.2 @vendure/create@3.7.3 pg@8
+	python3 -B chaos-tests/databases/follow_vendure.py target/vendure/node_modules
 
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every scenario on real processes: at most an hour on two cores. ARGS="--help"

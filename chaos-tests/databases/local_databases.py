@@ -1,0 +1,1 @@
+../python/local_databases.py

@@ -1,0 +1,187 @@
+"""Tests `docent import database` and `docent connect database` between real servers and a real cluster."""
+
+import contextlib
+import itertools
+import json
+import random
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from local_cluster import LocalCluster, start_cluster
+from local_databases import PASSWORD, Connector, DatabaseServer, MariadbServer, PostgresServer, start_database
+
+PRODUCT_COUNT = 40
+WRITER_COUNT = 8
+SCHEMA = f"""
+    DROP TABLE IF EXISTS products, order_lines;
+    CREATE TABLE products (id int PRIMARY KEY, name text, price int, active boolean);
+    CREATE TABLE order_lines (
+        id int PRIMARY KEY, order_id int, customer int, product int, quantity int, state text, changed timestamp(6));
+    INSERT INTO products VALUES {", ".join(f"({n}, 'Tea {n}', 5, true)" for n in range(1, PRODUCT_COUNT + 1))};
+"""
+ITEMS = "SELECT id AS item_id, name AS title, price FROM products WHERE active"
+ORDERS = """
+    SELECT id AS line_id, order_id, customer AS user_id, product AS item_id, quantity, 3 AS price, state AS status,
+        CAST('2026-01-01' AS date) AS timestamp
+    FROM order_lines WHERE changed >= :since;"""
+QUERIES = [f"--items-query={ITEMS}", f"--events-query={ORDERS}"]
+
+
+def export(cluster: LocalCluster, kind: str) -> list[Any]:
+    return [json.loads(line) for line in cluster.run_cli("export", kind).splitlines()]
+
+
+def shown_items(cluster: LocalCluster) -> list[list[str]]:
+    shown = [item for item in export(cluster, "items") if "expires_ms" not in item]
+    return sorted([item["item_id"], item["title"], str(item["attributes"]["price"])] for item in shown)
+
+
+class PostgresTests(unittest.TestCase):
+    kind: type[DatabaseServer] = PostgresServer
+    sleep_function = "pg_sleep"
+    set_western_time_zone = "ALTER DATABASE postgres SET timezone = 'Etc/GMT+8'"
+    call_next_value = "nextval('counter')"
+    two_categories = "ARRAY['green', 'loose']"
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.server = cls.enterClassContext(start_database(cls.kind))
+
+    def setUp(self) -> None:
+        self.server.sql(f"{SCHEMA} {self.set_western_time_zone}")
+
+    def run_import(self, cluster: LocalCluster, *flags: str, parameters: str = "") -> None:
+        cluster.write_file("password", f"{PASSWORD}\n")
+        cluster.run_cli("import", "database", self.server.url + parameters, "--password-file=password", *flags)
+
+    def assert_in_step(self, cluster: LocalCluster) -> None:
+        self.assertEqual(shown_items(cluster), sorted(self.server.sql(ITEMS)))
+        lines = self.server.sql("SELECT order_id, customer, product, state, 3 * quantity FROM order_lines")
+        types = {"paid": "purchase", "cancelled": "return"}
+        expected = [(*ids, types[state], float(total)) for *ids, state, total in lines if total != "0"]
+        fields = ["session_id", "user_id", "item_id", "type", "value"]
+        self.assertCountEqual([tuple(event[name] for name in fields) for event in export(cluster, "events")], expected)
+
+    def write_until(self, stopped: threading.Event, writer: int) -> None:
+        """Places, edits and cancels orders and changes products, in transactions that commit after their time."""
+        draw = random.Random(writer).randint
+        first_order = (writer + 1) * 100_000
+        for order in itertools.count(first_order):
+            if stopped.is_set():
+                return
+            line = f"{order}, {draw(1, 20)}, {draw(1, PRODUCT_COUNT)}, 1, 'paid', now()"
+            edit = "state = 'cancelled'" if draw(0, 2) == 0 else f"quantity = {draw(0, 9)}, state = 'paid'"
+            edited_line = draw(2 * first_order, 2 * order)
+            # The server is killed meanwhile, and whatever it has kept is the truth.
+            with contextlib.suppress(ChildProcessError):
+                self.server.sql(f"""
+                    BEGIN;
+                    INSERT INTO order_lines VALUES ({2 * order}, {line}), ({2 * order + 1}, {line});
+                    UPDATE order_lines SET {edit}, changed = now() WHERE id = {edited_line} AND quantity > 0;
+                    UPDATE products SET price = {draw(1, 99)}, active = id > {draw(0, 10)} WHERE id = {draw(1, 30)};
+                    SELECT {self.sleep_function}({draw(0, 1_500) / 1_000});
+                    COMMIT;""")
+            time.sleep(0.1)
+
+    def test_the_cluster_equals_the_database_after_kills_of_the_connector_a_node_and_the_database(self) -> None:
+        stopped = threading.Event()
+        with start_cluster(node_count=3) as cluster, Connector(cluster, self.server, *QUERIES) as connector:
+            with ThreadPoolExecutor(WRITER_COUNT) as pool:
+                writers = [pool.submit(self.write_until, stopped, writer) for writer in range(WRITER_COUNT)]
+                try:
+                    connector.wait_for_two()
+                    cluster.node_processes[0].kill()
+                    time.sleep(1.2)  # so that the next kill probably meets a poll that waits for a leader
+                    connector.kill()
+                    connector.start()
+                    connector.wait_for_two()
+                    cluster.node_processes[0].start()
+                    self.server.kill()
+                    connector.wait_for_two("failed_polls_total")
+                    self.server.start()
+                    connector.wait_for_two()
+                finally:
+                    stopped.set()
+            for writer in writers:
+                writer.result()
+            connector.wait_for_two()
+            self.assertTrue(self.server.sql("SELECT id FROM order_lines WHERE state = 'cancelled'"))
+            self.assert_in_step(cluster)
+            self.assertNotIn("horse", connector.log_path.read_text())
+
+    def test_a_connector_keeps_its_place_writes_only_changes_and_empties_no_catalog(self) -> None:
+        self.server.sql("INSERT INTO order_lines VALUES (1, 1, 1, 1, 2, 'paid', '2026-01-01')")
+        with start_cluster() as cluster, Connector(cluster, self.server, *QUERIES) as connector:
+            connector.wait_for_two()
+            connector.kill()
+            connector.start()
+            connector.wait_for_two()
+            self.assertEqual(connector.metric("writes_total"), 0)
+            self.assertRegex(cluster.run_cli("status"), rf"follows  {self.server.scheme}://.* lag \d+ s")
+
+            # The line is stamped before the position, as that of a long transaction is.
+            self.server.sql("""
+                UPDATE order_lines SET quantity = 3, changed = now() - INTERVAL '2' MINUTE;
+                UPDATE products SET active = false WHERE id = 2""")
+            connector.wait_for_two()
+            self.assert_in_step(cluster)
+            self.assertEqual(connector.metric("writes_total"), 2)
+
+            catalog = shown_items(cluster)
+            self.server.sql("UPDATE products SET active = id < 4")
+            connector.wait_for_two("failed_polls_total")
+            self.assertEqual(shown_items(cluster), catalog)
+            self.assertGreater(connector.metric("lag_seconds"), 0)
+
+            cluster.call("DELETE", "/v1/users/1")
+            self.server.sql("UPDATE order_lines SET quantity = 4, changed = now(); UPDATE products SET active = true")
+            connector.wait_for_two()
+            self.assertEqual(len(shown_items(cluster)), PRODUCT_COUNT)
+            self.assertEqual(export(cluster, "events"), [])
+
+    def test_an_import_verifies_tls_cannot_write_and_stores_nothing_of_a_failed_query(self) -> None:
+        title = 'Thé "vert", 🍵'
+        self.server.sql(f"CREATE SEQUENCE counter; UPDATE products SET name = '{title}', price = NULL WHERE id = 1")
+        fails_halfway = "SELECT id, (SELECT name FROM products WHERE id > 38 AND p.id > 30) AS title FROM products p"
+        with start_cluster() as cluster:
+            for query, message in [
+                (f"SELECT {self.call_next_value} AS item_id", "(?i)read.only transaction"),
+                ("SELECT 1; COMMIT; DELETE FROM products", "multiple commands|SQL syntax"),
+                (fails_halfway, "more than (one|1) row"),
+            ]:
+                with self.assertRaisesRegex(RuntimeError, message):
+                    self.run_import(cluster, f"--items-query={query}")
+            with self.assertRaisesRegex(RuntimeError, "sslrootcert"):
+                self.run_import(cluster, *QUERIES, parameters="?sslmode=verify-full")
+            with self.assertRaisesRegex(RuntimeError, "list of processes"):
+                cluster.run_cli("import", "database", self.server.url.replace("@", ":secret@"), *QUERIES)
+            self.run_import(cluster, *QUERIES, "--dry-run", parameters="?sslmode=require")
+            self.assertEqual(export(cluster, "items"), [])
+
+            items = f"--items-query=SELECT id, name, price, {self.two_categories} AS categories FROM products"
+            users = "--users-query=SELECT 'ada' AS user_id, 'UK' AS country"
+            self.run_import(cluster, items, users, parameters=f"?sslrootcert={self.server.directory}/ca.pem")
+            item = cluster.call("GET", "/v1/items/1")
+            self.assertEqual((item["title"], item["categories"]), (title, ["green", "loose"]))
+            self.assertFalse(item.get("attributes"))
+            self.assertEqual(cluster.call("GET", "/v1/users/ada")["attributes"], {"country": "UK"})
+
+            self.server.sql("""INSERT INTO order_lines
+                VALUES (1, 1, 1, 1, 1, 'paid', now()), (2, 2, 1, 2, 1, 'cancelled', now())""")
+            with self.assertRaisesRegex(RuntimeError, "phase AS status"):
+                self.run_import(cluster, f"--events-query={ORDERS.replace('AS status', 'AS phase')}")
+
+
+class MariadbTests(PostgresTests):
+    kind = MariadbServer
+    sleep_function = "sleep"
+    set_western_time_zone = "SET GLOBAL time_zone = '-08:00'"
+    call_next_value = "nextval(counter)"
+    two_categories = "JSON_ARRAY('green', 'loose')"
+
+
+if __name__ == "__main__":
+    unittest.main()

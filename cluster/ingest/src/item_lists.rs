@@ -18,14 +18,14 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 pub(crate) const IMPRESSIONS_FIELD: &str = "impressions";
-const HISTORY_FIELD: &str = "history";
+pub(crate) const HISTORY_FIELD: &str = "history";
 /// These fields have no synonyms, because a column with such a name often holds a count or a text.
 const LIST_FIELDS: [FieldSynonyms; 2] = [(IMPRESSIONS_FIELD, &[]), (HISTORY_FIELD, &[])];
 /// The fields of a delimited file of events.
 pub(crate) static CSV_EVENT_FIELDS: LazyLock<Vec<FieldSynonyms>> =
     LazyLock::new(|| EVENT_FIELDS.into_iter().chain(LIST_FIELDS).collect());
 
-const IMPRESSION_TYPE: &str = "impression";
+pub(crate) const IMPRESSION_TYPE: &str = "impression";
 /// A history ends this long before the file's first event, so that it is no part of that visit.
 const HISTORY_GAP_MS: i64 = 3_600_000;
 /// The time between two items of a history, which keeps their order.

@@ -3,6 +3,7 @@
 //! The command and uploads share these checks. Those that need the unused columns are in [`crate::detection`].
 
 use crate::detection::ReadingPlan;
+use crate::item_lists::{HISTORY_FIELD, IMPRESSION_TYPE};
 use crate::messages::{format_count, pluralize, shorten_quote};
 use crate::rating_scale::{RatingScaleAction, check_rating_scale, values_by_type};
 use docent_proto::v1::Event;
@@ -174,6 +175,11 @@ pub struct CatalogProbe {
 impl CatalogProbe {
     /// Spreads the probes evenly over the sampled events.
     pub fn new(events: &[&Event], plan: &ReadingPlan) -> CatalogProbe {
+        let mut events = events.to_vec();
+        // A history may reach back before the catalog, whereas what was shown must be in it.
+        if plan.column_of(HISTORY_FIELD).is_some() && events.iter().any(|event| event.r#type == IMPRESSION_TYPE) {
+            events.retain(|event| event.r#type == IMPRESSION_TYPE);
+        }
         let count = events.len().min(PROBED_EVENTS);
         let item_ids = (0..count).map(|index| events[index * events.len() / count].item_id.clone()).collect();
         CatalogProbe { item_ids, alternatives: plan.alternative_ids.clone() }
@@ -237,6 +243,15 @@ mod tests {
             assert_eq!(check_values("rating", &values).doubt.unwrap().correction.unwrap().unrated, Some(marker));
             assert_eq!(check_values("purchase", &values).doubt, None);
         }
+    }
+
+    #[test]
+    fn impressions_and_old_histories_raise_no_doubt() {
+        assert_eq!(check_values("impression", &[0; 10]).doubt, None);
+        let shown = Event { item_id: "new".to_owned(), r#type: "impression".to_owned(), ..Event::default() };
+        let earlier = Event { item_id: "old".to_owned(), r#type: "click".to_owned(), ..Event::default() };
+        let plan = ReadingPlan::from_map(&[("history".to_owned(), "4".to_owned())]);
+        assert_eq!(CatalogProbe::new(&[&shown, &earlier], &plan).item_ids, ["new"]);
     }
 
     #[test]

@@ -11,10 +11,20 @@ pub(crate) const MAX_PREVIEW_BYTES: usize = 16 << 20;
 /// Changes or rejects a record.
 type RecordTransform<T> = Box<dyn FnMut(T) -> Result<T, RejectReason> + Send>;
 
+/// What a source said about a row just after it had read it.
+struct RowDetails {
+    has_more_rows_in_line: bool,
+    rejected_id: Option<String>,
+}
+
 /// Wraps a source whose first rows have been read ahead. Reading it still yields every row, in order.
 pub struct PreviewedSource<S: ImportSource> {
     source: S,
     preview_rows: VecDeque<SourceRow<S::Record>>,
+    /// There is one entry for each of `preview_rows`.
+    preview_details: VecDeque<RowDetails>,
+    /// Set if the last returned row was buffered, because the source has moved on since.
+    last_details: Option<RowDetails>,
     plan_notes: Vec<String>,
     transform: Option<RecordTransform<S::Record>>,
 }
@@ -26,6 +36,7 @@ impl<S: ImportSource> PreviewedSource<S> {
     /// The source cannot be read.
     pub fn read(mut source: S, max_rows: usize) -> Result<PreviewedSource<S>> {
         let mut preview_rows = VecDeque::new();
+        let mut preview_details = VecDeque::new();
         let mut bytes = 0;
         while preview_rows.len() < max_rows
             && bytes < MAX_PREVIEW_BYTES
@@ -33,8 +44,19 @@ impl<S: ImportSource> PreviewedSource<S> {
         {
             bytes += row.record.as_ref().map_or(0, ImportRecord::size_bytes);
             preview_rows.push_back(row);
+            preview_details.push_back(RowDetails {
+                has_more_rows_in_line: source.has_more_rows_in_line(),
+                rejected_id: source.rejected_id().map(str::to_owned),
+            });
         }
-        Ok(PreviewedSource { source, preview_rows, plan_notes: Vec::new(), transform: None })
+        Ok(PreviewedSource {
+            source,
+            preview_rows,
+            preview_details,
+            last_details: None,
+            plan_notes: Vec::new(),
+            transform: None,
+        })
     }
 
     /// Returns the buffered records that were not rejected and are to be stored.
@@ -81,7 +103,22 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
         self.source.warnings()
     }
 
+    fn has_more_rows_in_line(&self) -> bool {
+        match &self.last_details {
+            Some(details) => details.has_more_rows_in_line,
+            None => self.source.has_more_rows_in_line(),
+        }
+    }
+
+    fn rejected_id(&self) -> Option<&str> {
+        match &self.last_details {
+            Some(details) => details.rejected_id.as_deref(),
+            None => self.source.rejected_id(),
+        }
+    }
+
     fn next_row(&mut self) -> Result<Option<SourceRow<S::Record>>> {
+        self.last_details = self.preview_details.pop_front();
         if let Some(row) = self.preview_rows.pop_front() {
             return Ok(Some(row));
         }

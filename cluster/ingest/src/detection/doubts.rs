@@ -6,6 +6,7 @@ use super::sample::TableSample;
 use crate::cells::parse_flag;
 use crate::columns::{EVENT_FIELDS, is_rating_column};
 use crate::events::EventDefaults;
+use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::messages::shorten_quote;
 use crate::outcome::{NEGATIVE_STEMS, has_stem, parse_outcome};
 use crate::plausibility::{AlternativeIds, DoubtfulReading, ReadingCorrection};
@@ -57,7 +58,8 @@ impl TableSample {
     }
 
     fn unused_columns(&self, plan: &ReadingPlan) -> Vec<usize> {
-        let used: Vec<usize> = EVENT_FIELDS.iter().filter_map(|(field, _)| self.event_column(plan, field)).collect();
+        let used: Vec<usize> =
+            CSV_EVENT_FIELDS.iter().filter_map(|(field, _)| self.event_column(plan, field)).collect();
         let mut unused: Vec<usize> = (0..self.names.len().min(MAX_JUDGED_COLUMNS)).collect();
         unused.retain(|column| {
             let name = &self.names[*column];

@@ -91,6 +91,8 @@ async fn import_events(
         return files::import_inputs(&parse_command(&arguments)?, vec![rows.table], target, options, report).await;
     }
 
+    report.check_reading(rows.table.name(), by_values.doubt.as_ref())?;
+
     // A poll may hold only guests or only cancellations, and must still be read like every other. The columns of orders
     // are therefore chosen by their names alone.
     let by_names = TableSample::read(&rows.header, &dialect, UploadFormat::Csv)?.plan_events(&defaults);

@@ -52,6 +52,10 @@ pub fn shell_quote(word: &str) -> String {
     if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-=,:".contains(&byte)) {
         return word.to_owned();
     }
+    // Queries have many single quotes, and stay readable in double ones if the shell would expand nothing there.
+    if word.contains('\'') && !word.contains(['"', '$', '`', '\\', '!']) {
+        return format!("\"{word}\"");
+    }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 

@@ -1,7 +1,11 @@
 //! Rewrites the user's command into those that settle a doubtful reading.
 
 use crate::error::CliError;
+use crate::import::inputs::InputLocation;
 use docent_ingest::plausibility::{CONFIRM_FLAG, DoubtfulReading, ReadingCorrection, shell_quote};
+use reqwest::Url;
+use std::collections::BTreeMap;
+use std::path::Path;
 
 /// The command that started an import.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +17,8 @@ pub struct ImportCommandLine {
     /// Without a subcommand, the arguments that name files or folders, and the files that were found there.
     pub locations: Vec<String>,
     pub files: Vec<DetectedFile>,
+    /// The query of each result, by its name. It is `None` if it reads another result, which no command can name.
+    pub queries: BTreeMap<String, Option<String>>,
 }
 
 /// A file whose content is detected.
@@ -26,6 +32,24 @@ pub struct DetectedFile {
 }
 
 impl ImportCommandLine {
+    /// Returns the command of this process, with nothing known about its files.
+    pub fn from_process() -> ImportCommandLine {
+        let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+        ImportCommandLine { words, ..ImportCommandLine::default() }
+    }
+
+    /// Notes that the input `name` is the result of `sql`. `read_names` must include any other results that it reads.
+    pub fn add_query(&mut self, name: &str, sql: &str, read_names: &[&str]) {
+        let reads_only_files = read_names.iter().all(|read| !self.queries.contains_key(*read));
+        self.queries.insert(name.to_owned(), reads_only_files.then(|| sql.to_owned()));
+    }
+
+    /// Returns the command with further queries.
+    pub fn with_queries(&self, queries: &[String]) -> String {
+        let flags: Vec<String> = queries.iter().map(|sql| sql_flag(sql)).collect();
+        join(&self.words, &flags.join(" "))
+    }
+
     /// Returns the error with which the import stops at the file `name`. Each command has a line of its own.
     pub fn stop(&self, name: &str, doubt: &DoubtfulReading) -> CliError {
         let mut hint = "nothing of this file was stored".to_owned();
@@ -46,29 +70,91 @@ impl ImportCommandLine {
             return Some(join(&remove_replaced_flags(&self.words, correction), &flags));
         }
         let file = self.files.iter().find(|file| file.name == name)?;
-        let first_location = self.words.iter().position(|word| self.locations.contains(word))?;
         let (alike, others): (Vec<&DetectedFile>, Vec<&DetectedFile>) =
             self.files.iter().partition(|other| other.columns == file.columns && other.subcommand == file.subcommand);
-        let mut words = if others.is_empty() { self.words.clone() } else { self.with_files(&alike) };
-        let position = self.words[..first_location].iter().rposition(|word| word == "import")?;
+        // Each command with a query opens all locations, but standard input can be read only once.
+        if !others.is_empty() && !self.queries.is_empty() && self.reads_standard_input() {
+            return None;
+        }
+        let keeps_inputs = others.is_empty() && self.queries.is_empty();
+        let mut words = if keeps_inputs { self.words.clone() } else { self.with_files(&alike)? };
+        let position = words.iter().position(|word| word == "import")?;
         words.insert(position + 1, file.subcommand.to_owned());
         // This flag is meant for the files of items and users.
         words.retain(|word| word != "--replace");
         let command = join(&words, &flags);
-        Some(if others.is_empty() { command } else { format!("{} && {command}", join(&self.with_files(&others), "")) })
+        Some(if others.is_empty() { command } else { format!("{} && {command}", join(&self.with_files(&others)?, "")) })
     }
 
-    fn with_files(&self, files: &[&DetectedFile]) -> Vec<String> {
-        let kept = self.words.iter().filter(|word| !self.locations.contains(word));
-        kept.chain(files.iter().map(|file| &file.name)).cloned().collect()
+    /// Returns the words that import only `files`, or `None` if just some of them are the results of queries.
+    fn with_files(&self, files: &[&DetectedFile]) -> Option<Vec<String>> {
+        if files.iter().all(|file| !self.queries.contains_key(&file.name)) {
+            let kept = self.words.iter().filter(|word| !self.is_location(word)).cloned();
+            return Some(kept.chain(files.iter().map(|file| self.argument_for(&file.name))).collect());
+        }
+        let mut words = self.words.clone();
+        while let Some(position) = words.iter().position(|word| word == "--sql") {
+            let end = words.len().min(position + 2);
+            words.drain(position..end);
+        }
+        words.retain(|word| !word.starts_with("--sql="));
+        for file in files {
+            let sql = self.queries.get(&file.name)?.as_ref()?;
+            let position = end_of_flags(&words);
+            words.insert(position, format!("--sql={sql}"));
+        }
+        Some(words)
+    }
+
+    fn is_location(&self, word: &str) -> bool {
+        InputLocation::parse(Path::new(word)).is_ok_and(|location| self.locations.contains(&location.to_string()))
+    }
+
+    fn reads_standard_input(&self) -> bool {
+        self.is_location("-")
+    }
+
+    /// Returns the argument that opens the input `name`. The name of a stream has gained an ending if it holds JSON.
+    fn argument_for(&self, name: &str) -> String {
+        let stream = match name.strip_suffix(".jsonl").unwrap_or(name) {
+            "stdin" => "-",
+            other => other,
+        };
+        if !self.is_location(name) && self.is_location(stream) { stream.to_owned() } else { name.to_owned() }
     }
 }
 
-/// Quotes a command, and adds flags that are quoted already.
+/// Returns the flag that runs a query, quoted for a shell. Its names come from files, and must not become commands.
+pub fn sql_flag(sql: &str) -> String {
+    format!("--sql {}", shell_quote(sql))
+}
+
+/// Removes the credentials and parameters of a web address, and the password of any other. A database's parameters
+/// stay, because they choose its TLS, and an import accepts none that is secret.
+fn redact(word: &str) -> String {
+    if word.contains(['@', '?', '#'])
+        && let Ok(address @ InputLocation::Web(_)) = InputLocation::parse(Path::new(word))
+    {
+        return address.to_string();
+    }
+    if let Ok(mut url) = Url::parse(word)
+        && url.password().is_some()
+        && url.set_password(None).is_ok()
+    {
+        return url.to_string();
+    }
+    word.to_owned()
+}
+
+fn end_of_flags(words: &[String]) -> usize {
+    words.iter().position(|word| word == "--").unwrap_or(words.len())
+}
+
+/// Quotes a command without its secrets, and adds flags that are quoted already.
 fn join(words: &[String], flags: &str) -> String {
-    let mut quoted: Vec<String> = words.iter().map(|word| shell_quote(word)).collect();
+    let mut quoted: Vec<String> = words.iter().map(|word| shell_quote(&redact(word))).collect();
     if !flags.is_empty() {
-        quoted.insert(words.iter().position(|word| word == "--").unwrap_or(words.len()), flags.to_owned());
+        quoted.insert(end_of_flags(words), flags.to_owned());
     }
     quoted.join(" ")
 }

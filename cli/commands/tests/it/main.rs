@@ -17,6 +17,7 @@ mod generate_events;
 mod help;
 mod http_types_fields;
 mod import_change_filter;
+mod import_command_line;
 mod import_event_preview;
 mod import_pipeline;
 mod import_report;

@@ -15,6 +15,7 @@ use docent_ingest::csv::CsvDialect;
 use docent_ingest::detection::{FileContent, TableSample};
 use docent_ingest::file::InputFile;
 use docent_ingest::item_files::row_format;
+use docent_ingest::plausibility::shell_quote;
 use docent_ingest::upload::MovieLensFile;
 
 /// The subcommand for each content and format, in the order of import. Orders need the catalog to find their items.
@@ -95,7 +96,7 @@ fn detect_content(input: &InputFile, report: &mut ImportReport) -> Result<FileCo
     }
     if sample.is_gorse_feedback() {
         let dir = input.path().parent().filter(|dir| !dir.as_os_str().is_empty());
-        let dir = dir.map_or_else(|| ".".to_owned(), |dir| dir.display().to_string());
+        let dir = dir.map_or_else(|| ".".to_owned(), |dir| shell_quote(&dir.to_string_lossy()));
         return Err(CliError::usage(format!("{} is feedback of Gorse, where read is no like", input.name()))
             .with_hint(format!("import its folder with `docent import dataset gorse {dir}`")));
     }

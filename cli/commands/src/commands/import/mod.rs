@@ -176,6 +176,10 @@ impl ImportArgs {
         if let (Some(_), [file, ..]) = (&self.source, &self.files[..]) {
             return Err(CliError::usage(format!("{file} stands before the subcommand; name the files after it")));
         }
+        if matches!(self.source, Some(ImportCommand::Database(_))) && self.queries.has_queries() {
+            return Err(CliError::usage("--sql applies to files, not to a database server")
+                .with_hint("use --items-query, --events-query or --users-query"));
+        }
         if self.source.is_some() && self.queries.has_queries() {
             return Err(CliError::usage("--sql stands before the subcommand; put it after csv, jsonl, users or items"));
         }
@@ -213,10 +217,9 @@ impl ImportArgs {
             return None;
         }
         Some(ImportCommandLine {
-            words: std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect(),
             has_subcommand: matches!(self.source, Some(ImportCommand::Files(_))),
             locations: self.files.iter().map(InputLocation::to_string).collect(),
-            files: Vec::new(),
+            ..ImportCommandLine::from_process()
         })
     }
 

@@ -3,6 +3,7 @@
 //! A proposal that the data confirms is printed and run. For any other, the import stops and prints the command.
 
 use crate::error::{CliError, Result};
+use crate::import::command_line::{ImportCommandLine, sql_flag};
 use crate::import::inputs::{self, InputLocation};
 use crate::import::report::ImportReport;
 use crate::import::sql::{SqlEngine, database_path};
@@ -15,7 +16,6 @@ use docent_ingest::file::InputFile;
 use docent_ingest::item_files::row_format;
 use docent_ingest::sql_names::{quote_name, table_name};
 use encoding_rs::Encoding;
-use std::path::Path;
 
 /// The most tables that are compared with each other. More files than that are the parts of a few tables.
 const MAX_COMPARED_TABLES: usize = 100;
@@ -54,7 +54,11 @@ impl SqlFlags {
         let mut engine = open_engine(locations, encoding, dialect, report)?;
         let mut results = Vec::new();
         for (index, sql) in self.sql.iter().enumerate() {
-            results.push(engine.query(&format!("query {}", index + 1), sql, format, report)?);
+            let result = engine.query(&format!("query {}", index + 1), sql, format, report)?;
+            if let Some(command_line) = &mut report.command_line {
+                command_line.add_query(result.name(), sql, &[]);
+            }
+            results.push(result);
         }
         let unread = engine.unread_files();
         if !unread.is_empty() {
@@ -137,7 +141,10 @@ fn propose_for_database(mut engine: SqlEngine, report: &mut ImportReport) -> Res
     if proposed.is_empty() {
         return Ok(format!("{description}; add --sql 'SELECT ...' for the items, and again for the events"));
     }
-    Ok(format!("{description}; if these are the right ones, run:\n{}", command_with(&proposed)))
+    Ok(format!(
+        "{description}; if these are the right ones, run:\n       {}",
+        ImportCommandLine::from_process().with_queries(&proposed)
+    ))
 }
 
 /// Replaces the files that the proposals read with their results.
@@ -149,7 +156,7 @@ fn run_proposals(
     let mut inputs = Vec::new();
     for (index, file) in files.iter().enumerate() {
         if let Some(proposal) = proposals.iter().find(|proposal| proposal.tables[0] == index) {
-            let flag = format!("--sql {}", shell_quote(&proposal.sql));
+            let flag = sql_flag(&proposal.sql);
             report.add_plan_notes(vec![format!(
                 "{}: it shares a key with another file, so it is read as {flag}",
                 file.name()
@@ -157,7 +164,12 @@ fn run_proposals(
             let tables = proposal.tables.iter().map(|table| files[*table].clone()).collect();
             let mut engine = SqlEngine::new(tables, &CsvDialect::default())?;
             check_join(&mut engine, file.name(), proposal, report)?;
-            inputs.push(engine.query(&format!("{} (query)", file.name()), &proposal.sql, row_format(file), report)?);
+            let result = engine.query(&format!("{} (query)", file.name()), &proposal.sql, row_format(file), report)?;
+            if let Some(command_line) = &mut report.command_line {
+                let read_names: Vec<&str> = proposal.tables.iter().map(|table| files[*table].name()).collect();
+                command_line.add_query(result.name(), &proposal.sql, &read_names);
+            }
+            inputs.push(result);
         } else if !proposals.iter().any(|proposal| proposal.tables.contains(&index)) {
             inputs.push(file.clone());
         }
@@ -181,8 +193,8 @@ fn check_join(engine: &mut SqlEngine, name: &str, proposal: &ProposedQuery, repo
                 continue;
             }
         }
-        let command = command_with(std::slice::from_ref(&proposal.sql));
-        let hint = format!("nothing was imported; import the catalog alone, then adapt or run:\n{command}");
+        let command = ImportCommandLine::from_process().with_queries(std::slice::from_ref(&proposal.sql));
+        let hint = format!("nothing was imported; import the catalog alone, then adapt or run:\n       {command}");
         return Err(CliError::usage(problem).with_hint(hint));
     }
     Ok(())
@@ -209,36 +221,7 @@ pub(super) fn check_item_names(tables: &[NamedTable], reads_items: bool) -> Resu
     }
     let Some(problem) = problem else { return Ok(()) };
     Err(CliError::usage(problem).with_hint(format!(
-        "nothing was imported; --sql 'SELECT * FROM ...' keeps the ids, and this makes them of two columns:\n{}",
-        command_with(&proposed)
+        "nothing was imported; --sql 'SELECT * FROM ...' keeps the ids, and this makes them of two columns:\n       {}",
+        ImportCommandLine::from_process().with_queries(&proposed)
     )))
-}
-
-/// Returns this process's command line with further queries, and without the secrets of its addresses.
-fn command_with(queries: &[String]) -> String {
-    let mut command = "     docent".to_owned();
-    for argument in std::env::args_os().skip(1) {
-        let mut text = argument.to_string_lossy().into_owned();
-        if text.contains(['@', '?'])
-            && let Ok(address @ InputLocation::Web(_)) = InputLocation::parse(Path::new(&argument))
-        {
-            text = address.to_string();
-        }
-        command += &format!(" {}", shell_quote(&text));
-    }
-    for query in queries {
-        command += &format!(" --sql {}", shell_quote(query));
-    }
-    command
-}
-
-/// Quotes a word for a POSIX shell. The names in a query come from files, and must not become commands.
-fn shell_quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|character| character.is_alphanumeric() || "-_./:=,".contains(character)) {
-        word.to_owned()
-    } else if word.contains('\'') && !word.contains(['"', '$', '`', '\\', '!']) {
-        format!("\"{word}\"")
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
 }

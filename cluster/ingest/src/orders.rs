@@ -30,7 +30,7 @@ use docent_proto::v1::Event;
 use docent_types::order_line::{REMOVED_KEY, REVISION_KEY};
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
-pub(crate) const ORDER_FIELDS: [FieldSynonyms; 16] = [
+pub(crate) const ORDER_FIELDS: [FieldSynonyms; 19] = [
     ("order_id", &[]),
     ("user_id", &[]),
     ("item_id", &[]),
@@ -47,6 +47,10 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 16] = [
     ("line_id", &[]),
     ("event_id", &[]),
     ("updated_at", &[]),
+    // A joined table of orders has these beside the line's own.
+    ("header_status", &[]),
+    ("header_cancelled", &[]),
+    ("header_updated_at", &[]),
 ];
 
 /// What is reported if the caller may not read the catalog.

@@ -79,7 +79,7 @@ impl ReadingPlan {
     /// Ignores when order lines were last changed, for a source whose rows are always the current ones.
     #[must_use]
     pub fn without_revisions(mut self) -> ReadingPlan {
-        self.map.retain(|(field, _)| field != "updated_at");
+        self.map.retain(|(field, _)| field != "updated_at" && field != "header_updated_at");
         self
     }
 
@@ -287,6 +287,9 @@ impl TableSample {
             ("returned_quantity", names::RETURNED_QUANTITY),
             ("status", names::STATUS),
             ("cancelled", names::CANCELLED),
+            ("header_status", "headerstatus"),
+            ("header_cancelled", "headercancelled"),
+            ("header_updated_at", "headerupdatedat"),
         ] {
             self.choose(&mut plan, field, self.named(names));
         }

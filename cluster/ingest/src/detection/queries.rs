@@ -121,6 +121,7 @@ impl TableSample {
     /// Calls `visit` with the cells of up to `max_rows` rows, until it returns false.
     fn visit_rows(&self, max_rows: usize, visit: &mut dyn FnMut(&[String]) -> bool) -> Result<()> {
         let mut reader = TableReader::open(&self.input, &self.dialect, self.format)?;
+        reader.change_mapper.clone_from(&self.change_mapper);
         for _ in 0..max_rows {
             let Some(row) = reader.next_row()? else { break };
             if row.record.is_ok_and(|cells| !visit(&cells)) {
@@ -219,7 +220,12 @@ pub fn propose_joins(tables: &[NamedTable]) -> Vec<ProposedQuery> {
 
 fn propose_join(lines_index: usize, tables: &[NamedTable]) -> Option<ProposedQuery> {
     let lines = &tables[lines_index];
-    let headers = (0..tables.len()).filter_map(|index| Some((index, lines.header_key(&tables[index])?)));
+    // A query would see the envelopes of change records, and not the rows that were sampled.
+    if lines.sample.change_mapper.is_some() {
+        return None;
+    }
+    let plain_tables = (0..tables.len()).filter(|index| tables[*index].sample.change_mapper.is_none());
+    let headers = plain_tables.filter_map(|index| Some((index, lines.header_key(&tables[index])?)));
     let (header_index, reference) = headers.min_by_key(|(index, reference)| {
         let header = &tables[*index];
         let is_named = header.is_named_by(&lines.sample.names[reference.column]);
@@ -273,16 +279,15 @@ fn header_columns(lines: &TableSample, header: &TableSample, has_orders: bool) -
         return Vec::from_iter(time.map(|column| (column, "timestamp")));
     }
     let mut columns = Vec::from_iter(header.time_column().map(|column| (column, "order_date")));
-    let mut cancelled = header.order_column("cancelled");
-    if lines.order_column("status").is_none() {
-        columns.extend(header.order_column("status").map(|column| (column, "order_status")));
-    } else {
-        // That field understands a status too, so both a returned line and a cancelled order are seen.
-        cancelled = header.order_column("status").or(cancelled);
+    // Where the lines have such a column too, both a returned line and a cancelled order must be seen.
+    for (field, only_alias, second_alias) in
+        [("status", "order_status", "header_status"), ("cancelled", "cancelled", "header_cancelled")]
+    {
+        let alias = if lines.order_column(field).is_none() { only_alias } else { second_alias };
+        columns.extend(header.order_column(field).map(|column| (column, alias)));
     }
-    // If the lines have such a column themselves, the import reports the header's as not used.
-    let alias = if lines.order_column("cancelled").is_none() { "cancelled" } else { "order_cancelled" };
-    columns.extend(cancelled.map(|column| (column, alias)));
+    // Cancelling an order often leaves the rows of its lines untouched.
+    columns.extend(header.named(names::UPDATED).first().map(|column| (*column, "header_updated_at")));
     columns
 }
 

@@ -320,19 +320,25 @@ impl OrderLineSource {
         Ok(OrderLine { event, product, categories: self.cell(cells, "categories").to_owned() })
     }
 
-    /// Returns the value of [`REVISION_KEY`].
+    /// Returns the value of [`REVISION_KEY`], which is the last change of the line or of its order.
     fn read_revision(&self, cells: &[String]) -> String {
-        let cell = self.cell(cells, "updated_at");
+        let line_ms = self.read_change_time(cells, "updated_at");
+        let order_ms = self.read_change_time(cells, "header_updated_at");
+        line_ms.max(order_ms).map(|time_ms| time_ms.to_string()).unwrap_or_default()
+    }
+
+    fn read_change_time(&self, cells: &[String], field: &str) -> Option<i64> {
+        let cell = self.cell(cells, field);
         if cell.is_empty() {
-            return String::new();
+            return None;
         }
         // A revision in the far future would keep every later change out.
         let defaults = &self.file.defaults;
         match defaults.timestamp_parser.parse(cell) {
-            Ok(time_ms) if validate_timestamp(time_ms, defaults.now_ms).is_ok() => time_ms.to_string(),
+            Ok(time_ms) if validate_timestamp(time_ms, defaults.now_ms).is_ok() => Some(time_ms),
             _ => {
-                self.file.warnings.record("updated_at is not a past time, so the line replaces any stored state");
-                String::new()
+                self.file.warnings.record(format!("{field} is not a past time, so it cannot keep an older state out"));
+                None
             }
         }
     }
@@ -361,17 +367,19 @@ impl OrderLineSource {
 
     /// Turns a purchase into a return if its row says that all of it was taken back.
     fn apply_cancellation(&self, event: &mut Event, cells: &[String], quantity: f32) -> Result<(), RejectReason> {
-        let cancelled = self.order.cancelled.as_str();
-        let cancelled_flag = cells::parse_flag(cancelled.trim_end_matches(".0"));
-        let mut cancelled_ms = None;
-        if cancelled_flag.is_none() && !cancelled.is_empty() {
-            cancelled_ms = self.file.defaults.timestamp_parser.parse(cancelled).ok().filter(|time_ms| *time_ms > 0);
+        let mut is_cancelled = OrderStatus::parse(self.cell(cells, "header_status")) == OrderStatus::Returned;
+        let mut cancelled_ms: Option<i64> = None;
+        for cell in [self.order.cancelled.as_str(), self.cell(cells, "header_cancelled")] {
+            let flag = cells::parse_flag(cell.trim_end_matches(".0"));
+            is_cancelled |= flag == Some(true) || OrderStatus::parse(cell) == OrderStatus::Returned;
+            if flag.is_none() && !cell.is_empty() && cancelled_ms.is_none() {
+                cancelled_ms = self.file.defaults.timestamp_parser.parse(cell).ok().filter(|time_ms| *time_ms > 0);
+            }
         }
         let returned_quantity = self.read_quantity(cells, "returned_quantity")?.unwrap_or(0.0).abs();
         let is_taken_back = self.order.status == OrderStatus::Returned
-            || cancelled_flag == Some(true)
+            || is_cancelled
             || cancelled_ms.is_some()
-            || OrderStatus::parse(cancelled) == OrderStatus::Returned
             || (returned_quantity > 0.0 && returned_quantity >= quantity);
         let warnings = &self.file.warnings;
         if !is_taken_back {

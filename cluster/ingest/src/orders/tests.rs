@@ -277,3 +277,18 @@ fn the_deletion_of_a_line_of_which_only_the_key_was_logged_is_rejected() {
     let record = r#"{"op":"d","before":{"id":7,"order_id":0,"customer_id":null,"product_id":0,"quantity":0}}"#;
     assert!(read_message(record, &[]).remove(0).unwrap_err().message.contains("REPLICA IDENTITY FULL"));
 }
+
+#[test]
+fn a_joined_order_cancels_a_line_whose_own_row_is_untouched() {
+    let cluster = FakeCluster::default().import(
+        "order_id,user_id,date,sku,qty,price,status,returned,updated_at,header_status,header_cancelled,\
+         header_updated_at\n\
+         1,kim,2024-05-20,A,1,5,paid,no,2024-05-20,cancelled,,2024-05-22\n\
+         2,kim,2024-05-20,B,1,5,paid,no,2024-05-20,paid,2024-05-22,2024-05-22\n\
+         3,kim,2024-05-20,C,1,5,paid,no,2024-05-22,paid,,2024-05-20",
+    );
+    assert_eq!(cluster.event_summary(), "kim return A 5, kim return B 5, kim purchase C 5");
+    for event in &cluster.events {
+        assert_eq!(event.context[REVISION_KEY], parse_date("2024-05-22").unwrap().to_string());
+    }
+}

@@ -199,8 +199,7 @@ impl OrderLineSource {
         if !total.is_empty() {
             return Some(number);
         }
-        // Without rounding, 6 times 2.55 would be 15.299999.
-        Some(((f64::from(number) * f64::from(quantity) * 1e4).round() / 1e4) as f32)
+        Some(scale_amount(number, f64::from(quantity)))
     }
 
     fn read_line(&mut self, cells: &[String], line: u64) -> Result<Option<OrderLine>, RejectReason> {
@@ -365,7 +364,8 @@ impl OrderLineSource {
         Ok(event)
     }
 
-    /// Turns a purchase into a return if its row says that all of it was taken back.
+    /// Turns a purchase into a return if its row says that all of it was taken back. If only some units were, the
+    /// value becomes that of the others.
     fn apply_cancellation(&self, event: &mut Event, cells: &[String], quantity: f32) -> Result<(), RejectReason> {
         let mut is_cancelled = OrderStatus::parse(self.cell(cells, "header_status")) == OrderStatus::Returned;
         let mut cancelled_ms: Option<i64> = None;
@@ -383,7 +383,11 @@ impl OrderLineSource {
             || (returned_quantity > 0.0 && returned_quantity >= quantity);
         let warnings = &self.file.warnings;
         if !is_taken_back {
-            if self.order.status == OrderStatus::PartlyRefunded || returned_quantity > 0.0 {
+            if returned_quantity > 0.0 {
+                let kept_share = f64::from(quantity - returned_quantity) / f64::from(quantity);
+                event.value = event.value.map(|value| scale_amount(value, kept_share));
+                warnings.record("a purchase of only what was kept, because a part of the line was refunded");
+            } else if self.order.status == OrderStatus::PartlyRefunded {
                 warnings.record("a purchase, although a part of the order was refunded");
             }
             return Ok(());
@@ -461,6 +465,11 @@ impl OrderLineSource {
         }
         earlier_count
     }
+}
+
+/// Multiplies an amount of money. Without rounding, 6 times 2.55 would be 15.299999.
+fn scale_amount(amount: f32, factor: f64) -> f32 {
+    ((f64::from(amount) * factor * 1e4).round() / 1e4) as f32
 }
 
 impl ImportSource for OrderLineSource {

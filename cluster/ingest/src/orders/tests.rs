@@ -182,7 +182,7 @@ fn the_exports_of_other_systems_need_no_options() {
     let json = r#"{"order_id":1,"date":"2024-05-20","customer_id":3.0,"sku":"M1","qty":-1}"#;
     for (text, events, titles) in [
         (woocommerce, "kim purchase M1 10, kim return M1 5", "M1=Mug"),
-        (magento, "session:8 purchase 44 10, 3 return 44 5", "44=Mug"),
+        (magento, "session:8 purchase 44 5, 3 return 44 5", "44=Mug"),
         (olist, "session:o purchase p 5", ""),
         (superstore, "K-1 purchase F-1 1200.5", "F-1=Mug"),
         (german, "3 purchase M1 9", ""),

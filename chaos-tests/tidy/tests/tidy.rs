@@ -87,7 +87,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "types",
         ],
     ),
-    ("docent-database", &["client", "commands", "ingest", "proto", "runtime"]),
+    ("docent-database", &["client", "commands", "proto", "runtime"]),
     ("docent-kafka", &["api", "backup", "client", "commands", "ingest", "proto", "runtime", "types"]),
     (
         "docent",

@@ -11,7 +11,7 @@
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`inputs`] | opening files, standard input and web addresses |
 //! | [`sql`] | running queries over files and SQLite databases |
-//! | `temporary_file` | keeping data that arrives only once |
+//! | [`temporary_file`] | keeping data that arrives only once |
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
@@ -35,7 +35,7 @@ pub mod registry;
 pub mod report;
 pub mod sender;
 pub mod sql;
-mod temporary_file;
+pub mod temporary_file;
 pub mod undo;
 pub mod visitor_merges;
 pub mod whole_catalog;

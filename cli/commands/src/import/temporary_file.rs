@@ -14,18 +14,21 @@ use std::sync::Arc;
 const MAX_BYTES: u64 = 64 << 30;
 
 /// Writes a [`TemporaryFile`].
-pub(super) struct TemporaryFileWriter {
+#[derive(Debug)]
+pub struct TemporaryFileWriter {
     file: BufWriter<File>,
     size_bytes: u64,
 }
 
 impl TemporaryFileWriter {
-    pub(super) fn create() -> Result<TemporaryFileWriter> {
+    /// Creates an empty file in `TMPDIR`.
+    pub fn create() -> Result<TemporaryFileWriter> {
         let file = tempfile::tempfile().map_err(|error| write_error(&error))?;
         Ok(TemporaryFileWriter { file: BufWriter::new(file), size_bytes: 0 })
     }
 
-    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<()> {
+    /// Appends bytes. Fails if the disk is full, or the file exceeds 64 GiB.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<()> {
         self.size_bytes += bytes.len() as u64;
         if self.size_bytes > MAX_BYTES {
             let message = format!("a pipe, a download or a query's result may have at most {} GiB", MAX_BYTES >> 30);
@@ -35,7 +38,7 @@ impl TemporaryFileWriter {
     }
 
     /// Ends the writing. `modified_ms` becomes the time of events that have none.
-    pub(super) fn finish(self, modified_ms: i64) -> Result<TemporaryFile> {
+    pub fn finish(self, modified_ms: i64) -> Result<TemporaryFile> {
         let file = self.file.into_inner().map_err(|error| write_error(error.error()))?;
         Ok(TemporaryFile { file: Arc::new(file), size_bytes: self.size_bytes, modified_ms })
     }
@@ -48,7 +51,7 @@ fn write_error(error: &io::Error) -> CliError {
 
 /// A file system in which every path leads to the same file.
 #[derive(Clone, Debug)]
-pub(super) struct TemporaryFile {
+pub struct TemporaryFile {
     file: Arc<File>,
     size_bytes: u64,
     modified_ms: i64,
@@ -56,7 +59,7 @@ pub(super) struct TemporaryFile {
 
 impl TemporaryFile {
     /// Opens the file under a name, which appears in messages and whose ending tells JSON Lines from CSV.
-    pub(super) fn to_input(&self, name: &str) -> Result<InputFile> {
+    pub fn to_input(&self, name: &str) -> Result<InputFile> {
         Ok(InputFile::open_or_empty(&InputPath::new(Arc::new(self.clone()), name))?)
     }
 }

@@ -6,7 +6,7 @@
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
     CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_live_version,
-    expired_uploads, expired_versions, history_limit, is_job_finished, next_deletion_command,
+    expired_uploads, expired_versions, history_limit, is_job_finished, next_deletion_command, superseded_versions,
 };
 use crate::planner_policy::PlannerPolicy;
 use crate::{moves, serving_groups, splits};
@@ -90,6 +90,9 @@ fn plan_training(
             change: ModelUploadChange::RemoveExpired,
             now_ms: time.wall_ms,
         });
+    }
+    if !superseded_versions(collection).is_empty() {
+        due.push(CoordinatorCommand::RetireSupersededVersions);
     }
     let staged_max = policy.staged_models_max;
     let records_max = history_limit(state.metadata(), policy.model_records_max as usize) as u32;

@@ -250,6 +250,8 @@ pub enum CoordinatorCommand {
     /// Like `ChangeScenarios`, and keeps what it replaces. That command keeps nothing, because entries of 0.1.0 must
     /// have the same effect on a replica that replays them as on one that has applied them.
     EditScenarios { edit: ScenarioEdit, now_ms: i64 },
+    /// Retires the held-back versions that are older than the live one.
+    RetireSupersededVersions,
 }
 
 impl CoordinatorCommand {

@@ -70,6 +70,7 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::ActivateManually(version) => self.activate_manually(version),
             CoordinatorCommand::ChangeExperiment(change) => self.change_experiment(change),
             CoordinatorCommand::Rollback => self.rollback(),
+            CoordinatorCommand::RetireSupersededVersions => self.retire_superseded_versions(),
             CoordinatorCommand::RetireOldVersions { staged_max, records_max } => {
                 Ok(self.retire_old_versions(staged_max, records_max))
             }

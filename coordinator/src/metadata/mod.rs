@@ -62,7 +62,7 @@ pub(crate) use jobs::can_queue_job;
 pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
 pub use members::FIRST_NODE_ID;
 pub(crate) use model_uploads::expired_uploads;
-pub(crate) use models::expired_versions;
+pub(crate) use models::{expired_versions, superseded_versions};
 pub(crate) use placement::shards_on_node;
 pub(crate) use schedules::can_queue_scheduled_job;
 pub(crate) use splits::has_split;

@@ -11,6 +11,7 @@ use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{JobState, ModelActivation, ModelState, RegisteredModel, reloading_error};
 use docent_types::{Error, NodeId, ShardId};
+use std::collections::BTreeSet;
 
 impl CollectionEditor<'_> {
     /// Completes a job and assigns its model the next version. A retry of the same report returns the same version.
@@ -272,6 +273,17 @@ impl CollectionEditor<'_> {
         CommandEffect::Changed(CommandOutput::Done)
     }
 
+    pub(super) fn retire_superseded_versions(&mut self) -> ApplyResult {
+        let superseded = superseded_versions(&self.collection);
+        if superseded.is_empty() {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        for version in superseded {
+            self.model_mut(version)?.state = ModelState::Retired;
+        }
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
     pub(super) fn model(&self, version: u64) -> Result<&RegisteredModel, Error> {
         self.collection.models.get(&version).ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
@@ -300,7 +312,7 @@ enum RetentionClass {
     StudyTrial,
     /// The version was trained only to be evaluated, as by `docent evaluate`.
     Measurement,
-    /// The version was meant to be activated automatically, but was held back.
+    /// The version was meant to be activated automatically, but was held back or superseded.
     Automatic,
     /// The version is waiting for an operator to activate it.
     Manual,
@@ -323,18 +335,12 @@ impl RetentionClass {
 
 /// Returns the versions among `staged` that have `staged_max` newer ones of the same or a stronger [`RetentionClass`].
 /// Trials and scheduled jobs therefore never displace a version that is waiting for manual activation.
-///
-/// A version that was meant to go live by itself is also displaced by a newer live one. Nodes would otherwise keep it
-/// in memory for as long as no others are held back.
 fn displaced_versions(collection: &CollectionState, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();
     for model in staged.iter().rev().filter_map(|version| collection.models.get(version)) {
         let class = RetentionClass::for_model(model, collection);
-        let is_older_than_live = collection.live.is_some_and(|live| live.version > model.version);
-        let is_superseded = class == RetentionClass::Automatic && is_older_than_live;
-        let newer_count = newer_classes.iter().filter(|newer| **newer >= class).count();
-        if is_superseded || newer_count >= staged_max as usize {
+        if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
             displaced.push(model.version);
         }
         newer_classes.push(class);
@@ -342,8 +348,8 @@ fn displaced_versions(collection: &CollectionState, staged: &[u64], staged_max: 
     displaced
 }
 
-/// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
-pub(crate) fn expired_versions(collection: &CollectionState, staged_max: u32, records_max: u32) -> ExpiredVersions {
+/// Returns the versions that are needed, however old they are.
+fn protected_versions(collection: &CollectionState) -> BTreeSet<u64> {
     let mut protected = collection.experiment_versions();
     protected.extend(collection.live.and_then(|live| live.previous));
     protected.extend(needed_import_carriers(collection));
@@ -351,6 +357,30 @@ pub(crate) fn expired_versions(collection: &CollectionState, staged_max: u32, re
         // The experiments that need these versions have not been restored yet.
         protected.extend(collection.models.values().filter(|model| model.is_restored()).map(|model| model.version));
     }
+    protected
+}
+
+/// Returns the staged versions that were meant to go live by themselves, and are older than the live one. Nodes would
+/// otherwise keep them in memory for as long as no others are held back.
+pub(crate) fn superseded_versions(collection: &CollectionState) -> Vec<u64> {
+    let Some(live) = collection.live else { return Vec::new() };
+    let mut protected = protected_versions(collection);
+    // The winner of an ended experiment may still be rolled out.
+    for experiment in collection.experiments.values().filter(|experiment| experiment.rolled_out_arm().is_none()) {
+        protected.extend(experiment.arms.iter().filter_map(|arm| arm.version));
+    }
+    let mut superseded = Vec::new();
+    for (version, model) in collection.models.range(..live.version) {
+        if model.state == ModelState::Staged && model.activate && !protected.contains(version) {
+            superseded.push(*version);
+        }
+    }
+    superseded
+}
+
+/// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
+pub(crate) fn expired_versions(collection: &CollectionState, staged_max: u32, records_max: u32) -> ExpiredVersions {
+    let protected = protected_versions(collection);
     let mut staged = Vec::new();
     let mut to_remove = Vec::new();
     for model in collection.models.values().filter(|model| !protected.contains(&model.version)) {

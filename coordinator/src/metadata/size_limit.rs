@@ -77,6 +77,7 @@ impl CoordinatorCommand {
             | Self::ActivateManually(_)
             | Self::Rollback
             | Self::RetireOldVersions { .. }
+            | Self::RetireSupersededVersions
             | Self::Unstage { .. }
             | Self::SetNodeState { .. }
             | Self::BeginMove { .. }

@@ -168,10 +168,12 @@ fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&Attributable
         }
     }
     for refund in unmatched {
-        let latest = nearby_purchases(purchases, refund).iter_mut().rfind(|purchase| {
+        let eligible = nearby_purchases(purchases, refund).iter_mut().filter(|purchase| {
             let is_other_order = refund.order.is_explicit && !purchase.event.order.is_empty();
             purchase.is_open && purchase.event.timestamp_ms <= refund.timestamp_ms && !is_other_order
         });
+        // Of several maxima, this returns the last.
+        let latest = eligible.max_by_key(|purchase| purchase.event.item_id == refund.item_id);
         if let Some(purchase) = latest {
             purchase.refund(refund.refunded_amount());
         }
@@ -303,5 +305,8 @@ mod tests {
             ];
             assert_eq!(user_totals(events, WINDOW_MS).revenue, revenue, "{amount:?}");
         }
+        let without_order = AttributableEvent { order: OrderReference::default(), ..event(Refund, "small", None) };
+        let events = vec![event(Purchase, "small", Some(10.0)), event(Purchase, "large", Some(50.0)), without_order];
+        assert_eq!(user_totals(events, WINDOW_MS).revenue, 50.0);
     }
 }

@@ -3750,6 +3750,8 @@ export interface components {
       format: components["schemas"]["UploadFormat"];
       /** @description Whether the first line names the columns. */
       has_header: boolean;
+      /** @description Whether these options probably misread the file. That is a problem unless `confirm_reading` is set. */
+      is_doubtful?: boolean;
       /** @description The first 10 items as they would be stored. */
       items: components["schemas"]["Item"][];
       kind?: null | components["schemas"]["ImportKind"];
@@ -3889,7 +3891,7 @@ export interface components {
         [key: string]: components["schemas"]["AttributeValue"];
       };
       available_from?: null | components["schemas"]["Timestamp"];
-      /** @description Categories, at most 64 of 1 to 64 bytes. */
+      /** @description Categories, at most 64 of 1 to 256 bytes. */
       categories?: string[];
       /** @description Description, at most 16,384 bytes. */
       description?: string | null;
@@ -6146,6 +6148,11 @@ export interface components {
     UploadFormat: "csv" | "jsonl";
     /** @description How a file is read. The options correspond to the flags of `docent import`, and what they leave open is detected. */
     UploadOptions: {
+      /**
+       * @description Whether to import the file even if its reading is doubtful. Default: false.
+       * @default null
+       */
+      confirm_reading?: boolean | null;
       /**
        * @description Columns of a CSV file of events that are stored as their context.
        * @default []

@@ -1,7 +1,7 @@
 //! Checks whether the events of an upload find their items, by looking up a few of them.
 
 use super::ImportHandlers;
-use crate::items::ItemHandlers;
+use crate::listing::{ITEM_LISTING, PageReader};
 use docent_api::operations::Operation;
 use docent_gateway::data::items::read_item_states;
 use docent_gateway::routing::splits::retry_after_splits;
@@ -21,7 +21,8 @@ impl ImportHandlers<'_> {
         self.gateway.principal().check_roles(Operation::ListItems)?;
         let mut request = PageRequest::default();
         loop {
-            let page = ItemHandlers::new(self.gateway).list_items(request).await?;
+            let read = PageReader::new(self.gateway).read_page(ITEM_LISTING, request);
+            let page = self.gateway.admit(Operation::ListItems, read).await?;
             if !page.entries.is_empty() || page.next_cursor.is_none() {
                 return Ok(page.entries.into_iter().map(|state| state.item).collect());
             }

@@ -8,7 +8,8 @@ use docent_proto::v1::Event;
 
 const IMPRESSION: &str = "impression";
 /// Parts of the names of columns in which a yes means that the user passed the item over.
-pub(crate) const NEGATIVE_STEMS: &str = "skip ignor dismiss bounce dislik reject";
+pub(crate) const NEGATIVE_STEMS: &str = "skip ignor dismiss bounce dislik reject notclick noclick nonclick unclick \
+    notinterest uninterest notlike notrelevant irrelevant notwatch unwatch notopen unopen unread thumbsdown downvot";
 
 /// Returns true if `name` contains one of the `stems`, which spaces separate.
 pub(crate) fn has_stem(name: &str, stems: &str) -> bool {
@@ -33,7 +34,7 @@ pub(crate) fn apply_outcome(event: &mut Event, column: &str, cell: &str) -> Resu
     let Some(is_yes) = parse_outcome(cell).or(is_missing(cell).then_some(false)) else {
         return Err(RejectReason::for_field("outcome", format!("{:?} is neither yes nor no", shorten_quote(cell))));
     };
-    let has_acted = is_yes != has_stem(&column.to_lowercase(), NEGATIVE_STEMS);
+    let has_acted = is_yes != has_stem(&simplify(column), NEGATIVE_STEMS);
     if !has_acted {
         IMPRESSION.clone_into(&mut event.r#type);
         event.value = None;

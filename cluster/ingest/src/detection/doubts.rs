@@ -10,6 +10,7 @@ use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::messages::shorten_quote;
 use crate::outcome::{NEGATIVE_STEMS, has_stem, parse_outcome};
 use crate::plausibility::{AlternativeIds, DoubtfulReading, ReadingCorrection};
+use crate::table::simplify;
 use docent_types::schema::Schema;
 use std::collections::{BTreeSet, HashSet};
 
@@ -247,7 +248,7 @@ impl TableSample {
 
 /// Returns the type of the events whose user acted, by the name of the outcome's column.
 fn outcome_type(column: &str) -> &'static str {
-    let name = column.to_lowercase();
+    let name = simplify(column);
     let types = [(NEGATIVE_STEMS, "view"), ("purchas bought buy", "purchase"), ("like", "like"), ("watch", "watch")];
     types.into_iter().find(|(stems, _)| has_stem(&name, stems)).map_or("click", |(_, event_type)| event_type)
 }

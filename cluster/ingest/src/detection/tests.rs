@@ -184,6 +184,8 @@ fn a_row_whose_user_did_not_act_is_an_impression() {
         ("is_click", vec![], ["impression", "click"]),
         ("bought", vec![("outcome", "bought")], ["impression", "purchase"]),
         ("skipped", vec![("outcome", "skipped")], ["view", "impression"]),
+        ("not_clicked", vec![("outcome", "not_clicked")], ["view", "impression"]),
+        ("Not Interested", vec![("outcome", "Not Interested")], ["view", "impression"]),
     ] {
         let (rows, plan) = read_events(&log_with(column, &["0", "True"]), &map);
         assert_eq!([0, 1].map(|row| rows[row].record.as_ref().unwrap().r#type.as_str()), expected);

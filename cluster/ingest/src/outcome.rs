@@ -25,6 +25,8 @@ pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
         "click" | "clicked" | "accepted" | "opened" | "liked" | "positive" | "ja" | "oui" => Some(true),
         "noclick" | "notclicked" | "ignored" | "skipped" | "dismissed" | "rejected" | "shown" | "negative" | "nein"
         | "non" => Some(false),
+        "up" | "thumbsup" | "upvote" => Some(true),
+        "down" | "thumbsdown" | "downvote" => Some(false),
         _ => parse_flag(cell),
     }
 }

@@ -123,7 +123,9 @@ impl TableSample {
             return Some(self.doubt_column(column, "value", "is not used, but looks like a rating"));
         }
         let is_negative = has_stem(name, NEGATIVE_STEMS);
-        let has_misses = self.values(column).any(|cell| parse_outcome(cell) == Some(is_negative));
+        // Some logs mark only a yes, and leave the other cells empty.
+        let has_empty_misses = !is_negative && value_count < self.rows.len() && self.is_named_as_outcome(column);
+        let has_misses = has_empty_misses || self.values(column).any(|cell| parse_outcome(cell) == Some(is_negative));
         let is_unknown_flag =
             is_about_event && distinct_count == 2 && !name.starts_with("is") && !name.starts_with("has");
         if has_misses && self.has_outcomes(column) && (is_unknown_flag || self.is_named_as_outcome(column)) {

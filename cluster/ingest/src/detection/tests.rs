@@ -198,6 +198,7 @@ fn an_unused_column_is_doubted_only_if_it_looks_like_the_outcome() {
     for (columns, cells, flags) in [
         ("label", ["1", "-1"], "--map outcome=label --type click"),
         ("y", ["0", "1"], "--map outcome=y --type click"),
+        ("converted", ["TRUE", ""], "--map outcome=converted --type click"),
         ("thumbs", ["up", "down"], "--map outcome=thumbs --type click"),
         ("type,clicked", ["view,no", "view,yes"], "--map outcome=clicked --type click"),
         ("My Rating", ["1", "5"], "--map 'value=My Rating'"),

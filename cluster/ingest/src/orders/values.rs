@@ -14,7 +14,7 @@ pub(crate) enum OrderStatus {
     PartlyRefunded,
     /// Cancelled, refunded or returned.
     Returned,
-    /// A draft, or an order whose payment failed.
+    /// A draft, a deleted order, or an order whose payment failed.
     NeverPlaced,
 }
 
@@ -51,6 +51,8 @@ impl OrderStatus {
             "partiallyrefunded" | "partiallyreturned" => OrderStatus::PartlyRefunded,
             "failed" | "paymenterror" | "declined" | "expired" | "draft" | "checkoutdraft" | "trash" | "fraud"
             | "suspectedfraud" | "fehlgeschlagen" => OrderStatus::NeverPlaced,
+            "deleted" => OrderStatus::NeverPlaced,
+            other if other.starts_with("cancelledby") || other.starts_with("canceledby") => OrderStatus::Returned,
             _ => OrderStatus::Placed,
         }
     }
@@ -76,4 +78,17 @@ pub(super) fn parse_number(cell: &str) -> Option<f32> {
 /// Returns true for what shops write as the customer of an order without an account.
 pub(super) fn is_guest(customer: &str) -> bool {
     ["", "0", "0.0", "-1", "guest", "anonymous", "unknown"].iter().any(|marker| customer.eq_ignore_ascii_case(marker))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_that_someone_has_cancelled_or_deleted_is_no_purchase() {
+        assert_eq!(OrderStatus::parse("Cancelled by customer"), OrderStatus::Returned);
+        assert_eq!(OrderStatus::parse("CANCELED_BY_SELLER"), OrderStatus::Returned);
+        assert_eq!(OrderStatus::parse("deleted"), OrderStatus::NeverPlaced);
+        assert_eq!(OrderStatus::parse("cancellation_denied"), OrderStatus::Placed);
+    }
 }

@@ -18,7 +18,7 @@ mod stream;
 mod tests;
 mod values;
 
-pub use matcher::{CatalogMatcher, OrderEventSource, TitleSource};
+pub use matcher::{CatalogMatcher, OrderEventSource, TitleSource, is_described_by_catalog};
 pub(crate) use source::CurrentOrder;
 pub use source::OrderLineSource;
 pub(crate) use stream::OrderMessageReader;

@@ -12,6 +12,7 @@ use crate::page_stream::next_page;
 use docent_client::GrpcClient;
 use docent_ingest::feeds::FeedOptions;
 use docent_ingest::item_files::{ItemFile, ItemSource};
+use docent_ingest::orders::is_described_by_catalog;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
 use docent_ingest::warnings::ImportWarnings;
@@ -224,7 +225,7 @@ impl CatalogChanges {
         if !item.is_available(now_ms) {
             return;
         }
-        let counts = if item.has_content() { &mut self.counts.described } else { &mut self.counts.stubs };
+        let counts = if is_described_by_catalog(&item) { &mut self.counts.described } else { &mut self.counts.stubs };
         if is_listed {
             counts.listed += 1;
             return;

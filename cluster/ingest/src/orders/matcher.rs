@@ -144,12 +144,7 @@ impl CatalogMatcher {
     /// Compares one item of the catalog with the products.
     pub fn add_item(&mut self, item: &Item) {
         let item_id = item.item_id.as_str();
-        let is_titled_by_orders = item.attributes.get(TITLE_SOURCE).is_some_and(|source| source == FROM_ORDERS);
-        let is_described = if is_titled_by_orders {
-            item.attributes.len() > 1 || item.description.is_some()
-        } else {
-            item.has_content()
-        };
+        let is_described = is_described_by_catalog(item);
         self.has_catalog |= is_described;
 
         let mut keys = vec![ProductLookupKey::Id(item_id.to_owned()), ProductLookupKey::for_number(item_id)];
@@ -158,7 +153,7 @@ impl CatalogMatcher {
                 keys.push(ProductLookupKey::Sku(value.clone()));
             }
         }
-        if !is_titled_by_orders {
+        if !is_titled_by_orders(item) {
             keys.extend(item.title.as_deref().map(ProductLookupKey::for_title));
         }
         // A title would bring back an item that has left the catalog.
@@ -377,4 +372,16 @@ impl ImportSource for TitleSource {
     fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>> {
         Ok(self.rows.next())
     }
+}
+
+fn is_titled_by_orders(item: &Item) -> bool {
+    item.attributes.get(TITLE_SOURCE).is_some_and(|source| source == FROM_ORDERS)
+}
+
+/// Returns true if an item has more content than the title and the categories that an order's line gives it.
+pub fn is_described_by_catalog(item: &Item) -> bool {
+    if is_titled_by_orders(item) {
+        return item.attributes.len() > 1 || item.description.is_some();
+    }
+    item.has_content()
 }

@@ -292,3 +292,11 @@ fn a_joined_order_cancels_a_line_whose_own_row_is_untouched() {
         assert_eq!(event.context[REVISION_KEY], parse_date("2024-05-22").unwrap().to_string());
     }
 }
+
+#[test]
+fn items_that_only_orders_have_titled_do_not_count_as_the_catalog() {
+    let from_orders = FakeCluster::default().import(INVOICES).items;
+    assert!(!from_orders.is_empty());
+    assert!(!from_orders.iter().any(is_described_by_catalog));
+    assert!(FakeCluster::with_catalog().items.iter().all(is_described_by_catalog));
+}

@@ -141,7 +141,7 @@ impl CsvEventSource {
         })
     }
 
-    /// Makes the events of a record the pending ones.
+    /// Parses a record, and queues its events for the following calls of `next_row`.
     fn queue_events(&mut self, fields: &[String]) -> Result<(), RejectReason> {
         let row_event = self.parse_event(fields)?;
         let list_events = self.item_lists.read_events(&row_event, &self.columns, fields, &self.file)?;

@@ -19,7 +19,7 @@ pub struct TrafficSample {
     pub slot_count: u32,
     /// What an experiment counts by default. All users are in one arm.
     pub backend: ExperimentCounts,
-    /// What it counts if it trusts browsers.
+    /// What an experiment counts if it also trusts the events that browsers send.
     pub with_browsers: ExperimentCounts,
     /// The time of the first event that names a list, even before the period. It is `i64::MAX` without one.
     pub first_click_ms: i64,

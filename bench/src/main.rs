@@ -1,7 +1,7 @@
 //! `docent-bench`: measures real clusters of separate processes. Each subcommand is one benchmark.
 //!
 //! The benchmarks start the `docent` binary that lies beside this one. Their published results and the commands that
-//! produced them are in `docs/benchmarks.md`.
+//! produced them are in `docs/reference/benchmarks.md`.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 

@@ -1,4 +1,4 @@
-//! Tests that no credential learns or changes more than `docs/permissions.md` says through an operation that it may
+//! Tests that no credential learns or changes more than `docs/reference/permissions.md` says through an operation that it may
 //! call. `permissions.rs` tests which operations those are.
 
 use crate::browsers::{now_ms, sign_token};

@@ -21,7 +21,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// The pages whose commands are all accounted for here, in reading order.
-const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/benchmarks.md"];
+const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/reference/benchmarks.md"];
 /// The page with the chapter about several machines. `operations.rs` runs the rest of that page.
 const OPERATIONS: &str = "docs/operations.md";
 

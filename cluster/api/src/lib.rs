@@ -37,7 +37,7 @@
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
 //! | `route` | the description of one HTTP route |
-//! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
+//! | `document`, `reference` | the OpenAPI document and `docs/reference/api.md` |
 //! | `limits`, `patterns` | the limits of single fields and parameters in the OpenAPI document |
 //! | `field_combinations`, `training_combinations`, `conditions` | the fields and settings that go together |
 //! | `batch_entries` | the schemas of entries that have results of their own |

@@ -7,10 +7,10 @@
 //! - the gateway's HTTP router, and which routes accept a query string or `If-Match`;
 //! - the check of the caller's roles and collection, the audit log, and the `method` label of the request metrics;
 //! - what the credentials of browsers may call, and the routes that pages may call across origins (CORS);
-//! - the OpenAPI document ([`document`](crate::document())) and `docs/api.md` ([`reference_page`](crate::reference_page)).
+//! - the OpenAPI document ([`document`](crate::document())) and `docs/reference/api.md` ([`reference_page`](crate::reference_page)).
 //!
 //! To add an operation, add its entry to the table. The compiler then asks for a handler for each new route, and tests
-//! fail until every gRPC method is listed, `docs/api.md` is regenerated, and the operation has its row in the
+//! fail until every gRPC method is listed, `docs/reference/api.md` is regenerated, and the operation has its row in the
 //! permission matrix (`chaos-tests/tests/it/permissions.rs`).
 //!
 //! ```

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 /// A page of the ranker's examples.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ExamplePage {
-    /// Names of the features, which docs/ranking-features.md describes. They are the same on every page of a job.
+    /// Names of the features, which docs/reference/ranking-features.md describes. They are the same on every page of a job.
     pub feature_names: Vec<String>,
     /// The groups. A page may have none although more follow.
     pub groups: Vec<ExampleGroup>,

@@ -439,7 +439,7 @@ pub struct Explanation {
 /// One input of the ranker for a request and an item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Feature {
-    /// One of the names in docs/ranking-features.md.
+    /// One of the names in docs/reference/ranking-features.md.
     pub name: String,
     /// Value that the ranker read.
     pub value: f32,

@@ -1,4 +1,4 @@
-//! Renders the reference page `docs/api.md` from the table of operations.
+//! Renders the reference page `docs/reference/api.md` from the table of operations.
 
 use crate::operations::{GROUPS, Operation};
 use crate::route::{ResponseBody, RouteSpec};
@@ -11,11 +11,11 @@ const INTRODUCTION: &str = "\
 
 Every node serves these operations on its query port. An operation's name is the `method` label of the request metrics.
 The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and the gRPC methods by
-[`docent.v1`](../proto/docent/v1/docent.proto). See the [reference](reference.md) for limits and errors.
+[`docent.v1`](../../proto/docent/v1/docent.proto). See the [reference](../reference.md) for limits and errors.
 
-A caller's [API key](security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
+A caller's [API key](../security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
 the file of the audit log that records each call. A *browser credential* is a publishable key or a user token; pages may
-call those routes [from other origins](browsers.md). An operation acts in the request's [collection](collections.md).
+call those routes [from other origins](../browsers.md). An operation acts in the request's [collection](../collections.md).
 ";
 
 /// Renders all operations and their routes as Markdown.
@@ -90,12 +90,15 @@ mod tests {
 
     #[test]
     fn the_reference_page_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/api.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/api.md");
         let page = reference_page();
         if std::env::var("DOCENT_UPDATE_DOCS").is_ok_and(|value| value == "1") {
             std::fs::write(path, &page).unwrap();
         }
         let committed_page = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(committed_page == page, "docs/api.md is stale; run this test with DOCENT_UPDATE_DOCS=1 to rewrite it");
+        assert!(
+            committed_page == page,
+            "docs/reference/api.md is stale; run this test with DOCENT_UPDATE_DOCS=1 to rewrite it"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Generates the tables of plans and terms in docs/scoring.md.
+//! Generates the tables of plans and terms in docs/reference/scoring.md.
 
 use crate::plan::PLANS;
 
@@ -29,13 +29,13 @@ fn names(terms: &[(&str, &str)]) -> String {
 
 #[test]
 fn the_page_on_scoring_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/scoring.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/scoring.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (before, rest) = page.split_once(START_MARKER).unwrap();
     let (committed, after) = rest.split_once(END_MARKER).unwrap();
     if std::env::var("DOCENT_UPDATE_DOCS").is_ok_and(|value| value == "1") {
         std::fs::write(path, [before, START_MARKER, &tables(), END_MARKER, after].concat()).unwrap();
     } else {
-        assert!(committed == tables(), "docs/scoring.md is stale; run this test with DOCENT_UPDATE_DOCS=1");
+        assert!(committed == tables(), "docs/reference/scoring.md is stale; run this test with DOCENT_UPDATE_DOCS=1");
     }
 }

@@ -556,7 +556,7 @@ class ExamplePage(TypedDict):
     """A page of the ranker's examples."""
 
     feature_names: list[str]
-    """Names of the features, which docs/ranking-features.md describes. They are the same on every page of a job."""
+    """Names of the features, which docs/reference/ranking-features.md describes. They are the same on every page of a job."""
     groups: list[ExampleGroup]
     """The groups. A page may have none although more follow."""
     next_cursor: NotRequired[str | None]
@@ -710,7 +710,7 @@ class Feature(TypedDict):
     contribution: float
     """The feature's contribution to the score before boosts. The contributions add up to that score."""
     name: str
-    """One of the names in docs/ranking-features.md."""
+    """One of the names in docs/reference/ranking-features.md."""
     value: float
     """Value that the ranker read."""
 

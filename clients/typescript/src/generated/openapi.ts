@@ -3230,7 +3230,7 @@ export interface components {
     };
     /** @description A page of the ranker's examples. */
     ExamplePage: {
-      /** @description Names of the features, which docs/ranking-features.md describes. They are the same on every page of a job. */
+      /** @description Names of the features, which docs/reference/ranking-features.md describes. They are the same on every page of a job. */
       feature_names: string[];
       /** @description The groups. A page may have none although more follow. */
       groups: components["schemas"]["ExampleGroup"][];
@@ -3575,7 +3575,7 @@ export interface components {
        * @description The feature's contribution to the score before boosts. The contributions add up to that score.
        */
       contribution: number;
-      /** @description One of the names in docs/ranking-features.md. */
+      /** @description One of the names in docs/reference/ranking-features.md. */
       name: string;
       /**
        * Format: float

@@ -1,7 +1,7 @@
 //! The table of operations. [`crate::operations`] explains what is derived from it.
 //!
 //! An entry lists an operation's name, permission and gRPC methods, followed by its HTTP routes. Its doc comment and
-//! the texts of its routes are published in the OpenAPI document and in `docs/api.md`.
+//! the texts of its routes are published in the OpenAPI document and in `docs/reference/api.md`.
 //!
 //! A permission says whether the operation reads, writes or streams, which roles may use it besides `admin`, whether
 //! browsers may, whether it is audited, and whether it needs a key of the cluster.

@@ -11,7 +11,7 @@ export function useCaller(): Polled<Caller> {
   return usePolled(["caller"], (signal) => client.caller({ signal }));
 }
 
-/** Returns true if the viewer may use an operation of `docs/api.md`, such as `start_training`. */
+/** Returns true if the viewer may use an operation of `docs/reference/api.md`, such as `start_training`. */
 export function useIsAllowed(operation: string): boolean {
   return useCaller().data?.operations.includes(operation) ?? false;
 }

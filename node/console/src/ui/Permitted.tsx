@@ -7,7 +7,7 @@ import { Card } from "./Card";
 import { EmptyState } from "./States";
 
 interface PermittedProps {
-  /** The operation of `docs/api.md` that the children need. */
+  /** The operation of `docs/reference/api.md` that the children need. */
   operation: string;
   /** The roles that allow it, as in "train or operate". */
   roles: string;

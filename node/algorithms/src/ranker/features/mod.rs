@@ -1,4 +1,4 @@
-//! The features of the learned ranker, one file each. Their head comments become docs/ranking-features.md.
+//! The features of the learned ranker, one file each. Their head comments become docs/reference/ranking-features.md.
 //!
 //! Training and serving compute features with the same code. To add one, write a file like `content.rs`, declare its
 //! module below, and add a line to the list in `node/model/src/ranker/feature_list.rs`. Models that were trained

@@ -1,4 +1,4 @@
-//! Generates docs/ranking-features.md from the head comments of the features' files.
+//! Generates docs/reference/ranking-features.md from the head comments of the features' files.
 
 use super::built_in_names;
 
@@ -9,8 +9,8 @@ const INTRODUCTION: &str = "\
      DOCENT_UPDATE_DOCS=1 cargo test -p docent-algorithms the_feature_reference_is_up_to_date -->
 
 The ranker of a `hybrid` reads these features of each candidate. They have the same names in
-[explanations](recommending.md#inspect-a-score) and in [exported examples](own-models.md#the-rankers-examples). A
-feature that [the schema declares](recommending.md#features-of-your-own) is named `window.NAME`.
+[explanations](../recommending.md#inspect-a-score) and in [exported examples](../own-models.md#the-rankers-examples). A
+feature that [the schema declares](../recommending.md#features-of-your-own) is named `window.NAME`.
 
 Every value is a finite 32-bit float, and is 0 where a feature does not apply. Counts and durations are on the scale
 `ln(1 + x)`, and a *logarithmic scale* is the same for a multiple of x.
@@ -37,10 +37,13 @@ fn the_feature_reference_is_up_to_date() {
         let head_comment: String = source.lines().map_while(|line| line.strip_prefix("//!")).collect();
         page += &format!("| `{name}` |{head_comment} |\n");
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/ranking-features.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/ranking-features.md");
     if std::env::var("DOCENT_UPDATE_DOCS").is_ok_and(|value| value == "1") {
         std::fs::write(path, &page).unwrap();
     }
     let committed_page = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(committed_page == page, "docs/ranking-features.md is stale; run this test with DOCENT_UPDATE_DOCS=1");
+    assert!(
+        committed_page == page,
+        "docs/reference/ranking-features.md is stale; run this test with DOCENT_UPDATE_DOCS=1"
+    );
 }

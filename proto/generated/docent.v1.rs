@@ -3194,7 +3194,7 @@ pub struct ExportExamplesRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExamplePage {
-    /// The same on every page of a job; see docs/ranking-features.md.
+    /// The same on every page of a job; see docs/reference/ranking-features.md.
     #[prost(string, repeated, tag = "1")]
     pub feature_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A page may have no groups although more follow.

@@ -4,6 +4,9 @@
 //! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if memory still rises
 //! in the last ten minutes, if a node uses more memory than the reference documentation promises, if a request fails,
 //! or if an acknowledged event is lost.
+//!
+//! The load adds data throughout, so each job needs more memory than the last. Growth is therefore judged between
+//! jobs, and the limit on memory at all times (decision 0159).
 
 mod page_views;
 pub(crate) mod resource_usage;
@@ -15,22 +18,26 @@ use crate::soak::visitors::VisitorLoad;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use docent_chaos::client::NodeClient;
 use docent_chaos::gateway_pool::GatewayPool;
-use docent_chaos::jobs;
 use docent_chaos::load::LoadResult;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use resource_usage::{GrowthTrend, ResourceChart, ResourceUsage, UsageHistory};
 use serde_json::json;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// The timeout for one training job, allowing for a busy machine.
-const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 /// The length of a full run. In a shorter one, caches are still filling at the end, so memory need not be level.
 const FULL_RUN_MINUTES: f64 = 30.0;
 /// Memory is level if it rises by at most this many MiB a minute.
 const MAX_FINAL_MIB_PER_MINUTE: f64 = 1.0;
+/// The time after a job in which the nodes unload the previous version and return the job's memory to the kernel.
+const JOB_CLEANUP_TIME: Duration = Duration::from_secs(15);
+/// Limits that the load reaches in the first third of a run. With the defaults, the cache of users and the logs would
+/// grow to the end, which looks like a leak, and eviction and purging would hardly be tested.
+const LOWERED_LIMITS: [(&str, u64); 3] =
+    [("serving.user_cache_bytes", 8 << 20), ("raft.snapshot_entries", 5_000), ("raft.purge_margin_entries", 2_500)];
 
 /// Runs a soak test on a local cluster of three coordinators and three nodes.
 #[derive(Debug, clap::Args)]
@@ -59,9 +66,9 @@ pub(crate) struct SoakArgs {
     /// Number of items
     #[arg(long, default_value_t = 3_000)]
     items: usize,
-    /// Minutes from the start of one training job to that of the next
-    #[arg(long, default_value_t = 4.0)]
-    train_every: f64,
+    /// Minutes from the end of one training job to the start of the next
+    #[arg(long, default_value_t = 2.0)]
+    training_pause: f64,
     /// Limit on a node's resident memory in MiB, as documented in docs/reference.md
     #[arg(long, default_value_t = 640.0)]
     memory_max: f64,
@@ -78,11 +85,11 @@ pub(crate) struct SoakArgs {
 
 /// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
-    ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
+    ensure!(args.minutes > 0.0 && args.training_pause > 0.0, "--minutes and --training-pause must be above 0");
     ensure!(args.page_views > 0.0 && args.merges > 0.0, "--page-views and --merges must be above 0");
     let mut cluster = TestCluster::start(&TestClusterOptions {
         collection: args.collection.clone(),
-        node_settings: args.set.join("\n"),
+        node_settings: node_settings(&args.set),
         ..TestClusterOptions::default()
     })?;
     let gateways = GatewayPool::new(&cluster.addresses());
@@ -101,24 +108,25 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     page_views.put_items(&cluster.client(0))?;
     traffic.seed_histories(&cluster.client(0), 10)?;
     println!(
-        "{} minutes: {} page views/s, {} events/s, {} queries/s, {} merges/s, a training job every {} minutes; \
+        "{} minutes: {} page views/s, {} events/s, {} queries/s, {} merges/s, {} minutes between training jobs; \
          load average {}",
         args.minutes,
         args.page_views,
         args.events,
         args.queries,
         args.merges,
-        args.train_every,
+        args.training_pause,
         load_average()
     );
     let cpu_before = CpuUsage::measure(&cluster)?;
+    let is_training = AtomicBool::new(true);
     let (report, pages, visits, usage_history) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| traffic.run());
         let pages = scope.spawn(|| page_views.run(args.page_views));
         let visits = scope.spawn(|| visitors.run(args.merges));
         let (stop_sender, stop_receiver) = sync_channel::<()>(0);
-        let trainings = scope.spawn(|| train_periodically(&cluster, &args, stop_receiver));
-        let usage_history = sample_usage(&cluster, &traffic, &page_views, &args, stop_sender);
+        let trainings = scope.spawn(|| train_periodically(&cluster, &args, &is_training, stop_receiver));
+        let usage_history = sample_usage(&cluster, &traffic, &page_views, &args, &is_training, stop_sender);
         traffic.stop();
         visitors.stop();
         page_views.stop();
@@ -140,12 +148,14 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     problems.extend(pages.failures.first().map(|failure| format!("a page view failed: {failure}")));
     problems.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
     problems.extend(check_store_and_model(&cluster)?);
-    for chart in &charts {
+    let [memory, memory_between_jobs, descriptors, disk] = &charts;
+    for chart in [memory_between_jobs, descriptors, disk] {
         problems.extend(print_and_check_growth(chart));
     }
-    problems.extend(charts[0].limit_violations(args.memory_max));
+    println!("\n{}: at most {:.0}", memory.name, memory.peak());
+    problems.extend(memory.limit_violations(args.memory_max));
     if args.minutes >= FULL_RUN_MINUTES {
-        problems.extend(print_and_check_final_growth(&charts[0], args.train_every));
+        problems.extend(print_and_check_final_growth(memory_between_jobs));
     }
     println!("charts written to {}", args.out.display());
     cluster.wait_ready(Duration::from_secs(90))?;
@@ -156,6 +166,17 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         bail!("{}", problems.join("; "));
     }
     Ok(())
+}
+
+/// Returns the lines of the nodes' settings file: those given, and the lowered limits that they do not replace.
+fn node_settings(given: &[String]) -> String {
+    let mut lines = given.to_vec();
+    for (name, value) in LOWERED_LIMITS {
+        if !given.iter().any(|line| line.starts_with(name)) {
+            lines.push(format!("{name} = {value}"));
+        }
+    }
+    lines.join("\n")
 }
 
 /// Turns on the recommendation store, and declares the event types and the attribute that the load uses.
@@ -211,6 +232,7 @@ fn sample_usage(
     traffic: &TrafficGenerator<'_>,
     page_views: &PageViewLoad<'_>,
     args: &SoakArgs,
+    is_training: &AtomicBool,
     _stop_sender: SyncSender<()>,
 ) -> Result<UsageHistory> {
     let start = Instant::now();
@@ -218,29 +240,32 @@ fn sample_usage(
     let mut usage_history = UsageHistory::default();
     while start.elapsed() < length {
         let events = (traffic.acked_events().acked_count() + page_views.acked_count()) as u64;
-        usage_history.sample(cluster, start.elapsed().as_secs_f64(), events)?;
-        std::thread::sleep((length / 180).min(Duration::from_secs(10)));
+        usage_history.sample(cluster, start.elapsed().as_secs_f64(), events, is_training.load(Ordering::SeqCst))?;
+        std::thread::sleep((length / 360).min(Duration::from_secs(5)));
     }
     Ok(usage_history)
 }
 
-/// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
+/// Runs training jobs with pauses between them until the channel closes, and returns how many ran.
 fn train_periodically(
     cluster: &TestCluster,
     args: &SoakArgs,
+    is_training: &AtomicBool,
     stop_receiver: std::sync::mpsc::Receiver<()>,
 ) -> Result<usize> {
-    let client = cluster.client(0);
-    let interval = Duration::from_secs_f64(args.train_every * 60.0);
+    let pause = Duration::from_secs_f64(args.training_pause * 60.0);
     let mut job_count = 0;
     loop {
         let start = Instant::now();
         print_memory_of_first_node(cluster)?;
-        let id = jobs::start(&client, &json!({}))?;
-        let job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
-        println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
+        is_training.store(true, Ordering::SeqCst);
+        // A version that is held back stays loaded. On random events, chance would decide how many a node has.
+        cluster.run_cli(&["train", "--wait", "--force"])?;
         job_count += 1;
-        if stop_receiver.recv_timeout(interval.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
+        println!("job {job_count} took {:.0} s", start.elapsed().as_secs_f64());
+        std::thread::sleep(JOB_CLEANUP_TIME);
+        is_training.store(false, Ordering::SeqCst);
+        if stop_receiver.recv_timeout(pause.saturating_sub(JOB_CLEANUP_TIME)) != Err(RecvTimeoutError::Timeout) {
             return Ok(job_count);
         }
     }
@@ -259,11 +284,11 @@ fn print_memory_of_first_node(cluster: &TestCluster) -> Result<()> {
 }
 
 /// Prints how fast each member's memory rose at the end, and returns a violation for each where it was not level.
-fn print_and_check_final_growth(memory: &ResourceChart, minutes_between_jobs: f64) -> Vec<String> {
+fn print_and_check_final_growth(memory: &ResourceChart) -> Vec<String> {
     println!("\n{}: growth per minute in the last ten minutes", memory.name);
     let mut violations = Vec::new();
     for (member, curve) in &memory.curves {
-        let Some(growth) = resource_usage::final_growth_per_minute(curve, minutes_between_jobs * 60.0) else {
+        let Some(growth) = resource_usage::final_growth_per_minute(curve) else {
             violations.push(format!("{member}: too few samples in the last ten minutes"));
             continue;
         };
@@ -278,6 +303,9 @@ fn print_and_check_final_growth(memory: &ResourceChart, minutes_between_jobs: f6
 /// Prints each member's trend for one metric, and returns a violation for each that does not level off.
 fn print_and_check_growth(chart: &ResourceChart) -> Vec<String> {
     println!("\n{}: medians of four windows after the first third", chart.name);
+    if chart.curves.is_empty() {
+        return vec![format!("there are no samples of {}", chart.name)];
+    }
     let mut violations = Vec::new();
     for (member, curve) in &chart.curves {
         let Some(trend) = GrowthTrend::from_series(curve) else {

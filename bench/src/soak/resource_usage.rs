@@ -1,6 +1,7 @@
 //! Tracks each member's resident memory, open descriptors and disk usage over time, and checks that they level off.
 
 use anyhow::{Context, Result, anyhow};
+use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{MemberProcess, TestCluster};
 use plotters::prelude::*;
 use std::collections::BTreeSet;
@@ -29,6 +30,8 @@ const COLORS: [RGBColor; 6] = [
 pub(crate) struct ResourceUsage {
     /// Anonymous resident memory in MiB. Unlike file-backed pages, it cannot be dropped under memory pressure.
     pub(crate) memory_mib: f64,
+    /// The part of that memory in the store's write buffers, which fill and are flushed every few minutes.
+    pub(crate) write_buffers_mib: f64,
     /// Open file descriptors, without those of the store's current tables. These grow with the stored data, up to
     /// `store.files_max`.
     pub(crate) descriptors: f64,
@@ -40,15 +43,19 @@ impl ResourceUsage {
     /// Samples the current usage of `member`.
     ///
     /// # Errors
-    /// Fails if the member is not running or `/proc` cannot be read.
+    /// Fails if the member is not running or `/proc` or its metrics cannot be read.
     pub(crate) fn sample(member: &MemberProcess) -> Result<ResourceUsage> {
         let pid = member.pid().with_context(|| format!("{} is not running", member.name))?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         let kib: f64 = anonymous.context("/proc has no RssAnon")?.parse()?;
         let descriptors = count_descriptors(&format!("/proc/{pid}/fd"))? as f64;
+        let is_node = !member.query_addr.is_empty();
+        let write_buffer_bytes =
+            if is_node { NodeClient::new(&member.query_addr).metric("docent_store_memtable_bytes")? } else { 0.0 };
         Ok(ResourceUsage {
             memory_mib: kib / 1024.0,
+            write_buffers_mib: write_buffer_bytes / f64::from(1 << 20),
             descriptors,
             disk_mib: allocated_bytes(&member.data_dir) as f64 / f64::from(1 << 20),
         })
@@ -96,6 +103,12 @@ pub(crate) struct ResourceChart {
 }
 
 impl ResourceChart {
+    /// Returns the highest value of any member.
+    pub(crate) fn peak(&self) -> f64 {
+        let points = self.curves.iter().flat_map(|(_, curve)| curve);
+        points.map(|(_, value)| *value).fold(0.0, f64::max)
+    }
+
     /// Returns a violation for each member whose value ever exceeded `bound`.
     pub(crate) fn limit_violations(&self, bound: f64) -> Vec<String> {
         let mut violations = Vec::new();
@@ -120,6 +133,7 @@ struct UsageSample {
     at_s: f64,
     /// The number of events acknowledged by that time.
     events: u64,
+    is_training: bool,
     members: Vec<(String, ResourceUsage)>,
 }
 
@@ -127,20 +141,25 @@ impl UsageHistory {
     /// Samples the usage of every member. `events` is the number of events acknowledged so far.
     ///
     /// # Errors
-    /// Fails if a member is not running or `/proc` cannot be read.
-    pub(crate) fn sample(&mut self, cluster: &TestCluster, at_s: f64, events: u64) -> Result<()> {
+    /// Fails if a member is not running or `/proc` or its metrics cannot be read.
+    pub(crate) fn sample(&mut self, cluster: &TestCluster, at_s: f64, events: u64, is_training: bool) -> Result<()> {
         let members = cluster.coordinators.iter().chain(&cluster.nodes);
         let members =
             members.map(|member| Ok((member.name.clone(), ResourceUsage::sample(member)?))).collect::<Result<_>>()?;
-        self.samples.push(UsageSample { at_s, events, members });
+        self.samples.push(UsageSample { at_s, events, is_training, members });
         Ok(())
     }
 
     /// Returns one chart per metric. Disk usage is shown per event, because it is expected to grow with the number of
     /// stored events. The other metrics are absolute.
-    pub(crate) fn charts(&self) -> Vec<ResourceChart> {
-        vec![
+    pub(crate) fn charts(&self) -> [ResourceChart; 4] {
+        let mut between_jobs = self.clone();
+        between_jobs.samples.retain(|sample| !sample.is_training);
+        [
             self.chart("resident memory, MiB", |usage, _| usage.memory_mib),
+            between_jobs.chart("memory between jobs, without write buffers, MiB", |usage, _| {
+                usage.memory_mib - usage.write_buffers_mib
+            }),
             self.chart("open descriptors", |usage, _| usage.descriptors),
             self.chart("disk, KiB per event", |usage, events| usage.disk_mib * 1024.0 / events.max(1) as f64),
         ]
@@ -202,18 +221,19 @@ fn median_between(curve: &TimeSeries, start_s: f64, end_s: f64) -> Option<f64> {
     (values.len() >= 3).then(|| crate::cpu_usage::median(&values))
 }
 
-/// Returns a curve's growth per minute in its last ten minutes, or `None` if it has too few points there.
-///
-/// It compares the medians of a window at each end of that time. Where they fit, the windows are whole cycles of
-/// `cycle_s`, so that both have the same share of training. A fitted line would tilt towards the jobs' peaks.
-pub(crate) fn final_growth_per_minute(curve: &TimeSeries, cycle_s: f64) -> Option<f64> {
+/// Returns the slope per minute of the least-squares line through a curve's last ten minutes, or `None` if its points
+/// span less than half of that time.
+pub(crate) fn final_growth_per_minute(curve: &TimeSeries) -> Option<f64> {
     let (end_s, _) = *curve.last()?;
-    let start_s = end_s - FINAL_PERIOD_S;
-    let half_s = FINAL_PERIOD_S / 2.0;
-    let window_s = if cycle_s < half_s { half_s - half_s % cycle_s } else { half_s };
-    let early = median_between(curve, start_s, start_s + window_s)?;
-    let late = median_between(curve, end_s - window_s, end_s)?;
-    Some((late - early) * 60.0 / (FINAL_PERIOD_S - window_s))
+    let points = &curve[curve.partition_point(|(at_s, _)| *at_s < end_s - FINAL_PERIOD_S)..];
+    let (start_s, _) = *points.first()?;
+    if end_s - start_s < FINAL_PERIOD_S / 2.0 {
+        return None;
+    }
+    let mean_s = points.iter().map(|(at_s, _)| at_s).sum::<f64>() / points.len() as f64;
+    let covariance: f64 = points.iter().map(|(at_s, value)| (at_s - mean_s) * value).sum();
+    let variance: f64 = points.iter().map(|(at_s, _)| (at_s - mean_s).powi(2)).sum();
+    Some(60.0 * covariance / variance)
 }
 
 /// Renders the charts as an HTML page.
@@ -244,9 +264,9 @@ pub(crate) fn render_page(charts: &[ResourceChart]) -> Result<String> {
 fn draw(figure: &ResourceChart) -> Result<String> {
     let draw_error = |error: String| anyhow!("a chart cannot be drawn: {error}");
     let mut svg = String::new();
-    let points = || figure.curves.iter().flat_map(|(_, curve)| curve);
-    let seconds = points().map(|(at_s, _)| *at_s).fold(1.0, f64::max);
-    let top = points().map(|(_, value)| *value).fold(0.0, f64::max);
+    let points = figure.curves.iter().flat_map(|(_, curve)| curve);
+    let seconds = points.map(|(at_s, _)| *at_s).fold(1.0, f64::max);
+    let top = figure.peak();
     {
         let area = SVGBackend::with_string(&mut svg, CHART_SIZE).into_drawing_area();
         let mut builder = ChartBuilder::on(&area);
@@ -296,30 +316,32 @@ mod tests {
     }
 
     #[test]
-    fn final_growth_shows_a_slowed_rise_but_neither_the_warm_up_nor_training_jobs() {
+    fn final_growth_shows_a_slowed_rise_but_not_the_warm_up() {
         let growth = |mib_at_minute: fn(f64) -> f64| {
             let seconds = (0..=180_u32).map(|sample| f64::from(sample) * 10.0);
             let curve: TimeSeries = seconds.map(|at_s| (at_s, mib_at_minute(at_s / 60.0))).collect();
-            final_growth_per_minute(&curve, 240.0).unwrap()
+            final_growth_per_minute(&curve).unwrap().round()
         };
         assert_eq!(growth(|minute| 9.0 * minute.min(15.0) + 6.0 * minute), 6.0);
         assert_eq!(growth(|minute| 15.0 * minute.min(20.0)), 0.0);
-        assert_eq!(growth(|minute| if minute % 4.0 < 1.0 { 550.0 } else { 400.0 }), 0.0);
-        assert_eq!(final_growth_per_minute(&vec![(0.0, 1.0)], 240.0), None);
+        assert_eq!(final_growth_per_minute(&vec![(0.0, 1.0)]), None);
     }
 
     #[test]
     fn charts_show_disk_usage_per_event_and_name_their_members() {
-        let usage = |mib: f64| ResourceUsage { memory_mib: 100.0, descriptors: 50.0, disk_mib: mib };
+        let usage =
+            |mib: f64| ResourceUsage { memory_mib: 100.0, write_buffers_mib: 10.0, descriptors: 50.0, disk_mib: mib };
         let members = |at: u64| vec![("node-1".to_owned(), usage(at as f64))];
-        let sample = |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, members: members(at) };
+        let sample =
+            |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, is_training: at > 2, members: members(at) };
         let history = UsageHistory { samples: (1..=20).map(sample).collect() };
         let charts = history.charts();
         assert_eq!(charts[0].limit_violations(100.0), Vec::<String>::new());
         let above = charts[0].limit_violations(99.0);
         assert_eq!(above, ["node-1: resident memory, MiB reached 100; the limit is 99"]);
-        assert!(charts[2].curves[0].1.iter().all(|(_, value)| (value - 1.0).abs() < 1e-9));
+        assert_eq!(charts[1].curves[0].1, [(1.0, 90.0), (2.0, 90.0)]);
+        assert!(charts[3].curves[0].1.iter().all(|(_, value)| (value - 1.0).abs() < 1e-9));
         let page = render_page(&charts).unwrap();
-        assert!(page.contains("node-1") && page.matches("<svg").count() == 3);
+        assert!(page.contains("node-1") && page.matches("<svg").count() == 4);
     }
 }

@@ -3,6 +3,13 @@ SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
 
+# macOS has make 3.81, which ignores the two lines above. Only the recipes of these targets work without them.
+ifeq ($(filter oneshell,$(.FEATURES)),)
+ifneq ($(filter-out demo build,$(or $(MAKECMDGOALS),help)),)
+$(error make $(MAKE_VERSION) can run only `make demo` and `make build`. For other targets, `brew install make` and run `gmake`)
+endif
+endif
+
 # A parallel sub-make must not offer its job server to cargo, which could not use it and would warn.
 ifneq ($(MAKELEVEL),0)
 unexport MAKEFLAGS MFLAGS
@@ -54,11 +61,13 @@ help: ## List the targets
 	printf '\nOther targets:\n'
 	describe '[a-z0-9-]+' | grep -v $(foreach target,$(EVERYDAY_TARGETS),-e '^  $(target) ') | sort
 
-setup: ## Install missing system packages
-	@.ci/setup
+setup: ## Install the missing system packages of the build and the tests
+	@.ci/setup build test
 
 # Both programs in one cargo call: built separately, they would ask for different features of their dependencies.
-build: setup ## Build docent and the drill tool for production, with link-time optimisation: target/dist
+build: ## Build docent and the drill tool for production, with link-time optimisation: target/dist
+	@echo "docent: building for production, which takes several times as long as the build of 'make demo'."
+	.ci/setup build
 	cargo build --profile dist --locked -p docent -p docent-chaos --bin docent --bin docent-chaos
 
 .PHONY: setup-dist dist test-packages
@@ -80,7 +89,8 @@ programs: setup ## Build docent, the benchmarks and the chaos tools: target/rele
 
 # Without the features `kafka` and `database`, which take minutes to compile. zstd would inline even without optimisation.
 demo: ## Start six processes, import, train, recommend, kill a node. DATA=DIR for MovieLens, KEEP=1 to leave it running
-	@.ci/setup demo
+	@echo "docent: the first build takes about 5 minutes on two cores. Besides Rust, it needs only a C++ compiler and make."
+	.ci/setup demo
 	CFLAGS="$${CFLAGS:-} -DZSTD_NO_INLINE" cargo build --profile demo --locked -p docent --no-default-features --features faiss
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
@@ -108,7 +118,8 @@ test: TEST_THREADS ?= $(if $(HAS_NEXTEST),4,3)
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
 test test-long: export _RJEM_MALLOC_CONF := thp:never
 test: setup ## All tests but those of `make test-long`, clusters of real processes included. TEST_THREADS=N for a larger machine
-	@$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
+	@echo "docent: in a fresh clone, the build and the tests take 20 minutes or more on two cores."
+	$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
 	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
 	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
@@ -347,6 +358,7 @@ DENY_CHECKS ?= licenses bans sources advisories
 deny: ## Licences, sources and security advisories of all dependencies. Needs cargo-deny, and the network for advisories
 	cargo deny --locked check $(DENY_CHECKS)
 
-check: setup ## Lints and formatting
+check: ## Lints and formatting
+	@.ci/setup build
 	cargo fmt --all --check
 	MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" cargo clippy --locked --workspace --all-targets -- -D warnings

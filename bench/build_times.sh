@@ -11,7 +11,7 @@ git clone --quiet "$(git rev-parse --show-toplevel)" "$directory/clone"
 cd "$directory/clone"
 git checkout --quiet "$commit"
 # Downloads are not part of the times.
-.ci/setup web
+.ci/setup build test web
 cargo fetch --locked --quiet
 
 time_target() {

@@ -244,6 +244,22 @@ test-upgrade: test-binary ## Upgrade this tree under load to HEAD with a raised 
 	export DOCENT_PREVIOUS=$$(realpath "$${previous:-$$current}") DOCENT_NEXT=$$(realpath "$$next")
 	cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
 
+FIRST_RELEASE := 1164143ea8cc
+.PHONY: test-stopped-upgrade
+test-stopped-upgrade: test-binary ## Build 0.1.0, fill a cluster of it, stop all members, and start them from this tree. PREV_BINARY=PATH
+	previous="$(PREV_BINARY)"
+	[ -n "$$previous" ] || previous=$$(.ci/build-commit $(FIRST_RELEASE) target/previous)
+	python3 -B chaos-tests/fixtures/stopped_upgrade.py "$$previous" target/debug/docent
+
+.PHONY: record-release
+record-release: test-binary ## Write this version's fixtures, and freeze its layouts and its API
+	version=$$(.ci/version)
+	# Recording would hide a change that breaks the previous release, so the comparison with that comes first.
+	cargo test --locked $(TEST_PACKAGES) --test it --quiet released_
+	python3 -B chaos-tests/fixtures/write_fixtures.py target/debug/docent "chaos-tests/fixtures/$$version"
+	DOCENT_RECORD_RELEASE=1 cargo test --locked $(TEST_PACKAGES) --test it --quiet released_
+	cargo test --locked $(TEST_PACKAGES) --test cluster released_data::
+
 .PHONY: test-kafka
 test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
 	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1

@@ -1,4 +1,5 @@
-//! Tests that the data directories and a backup of 0.1.0 serve what they served then. `chaos-tests/fixtures` has them.
+//! Tests that the data directories and a backup of each release serve what they served then.
+//! `chaos-tests/fixtures` has them.
 
 use crate::support::{eventually, must};
 use docent_chaos::disk_faults::files_with_suffix;
@@ -11,18 +12,26 @@ use std::time::{Duration, Instant};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-fn fixture_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/0.1.0").join(name)
+fn fixture_dir(release: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(release);
+    assert!(dir.is_dir(), "release {release} has no fixtures; `make record-release` writes them");
+    dir
 }
 
-fn read_json_lines(name: &str) -> Vec<Value> {
-    let text = std::fs::read_to_string(fixture_path(name)).unwrap();
+fn read_json_lines(file: &Path) -> Vec<Value> {
+    let text = std::fs::read_to_string(file).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn unpack(archive: &str, dir: &Path) {
-    let status = Command::new("tar").arg("-xzf").arg(fixture_path(archive)).current_dir(dir).status().unwrap();
-    assert!(status.success(), "cannot unpack {archive}");
+/// Unpacks the archives in `fixtures` whose names start with `prefix` into `dir`.
+fn unpack(fixtures: &Path, prefix: &str, dir: &Path) {
+    let mut archives = files_with_suffix(fixtures, ".tar.gz").unwrap();
+    archives.retain(|path| path.file_name().unwrap().to_string_lossy().starts_with(prefix));
+    assert!(!archives.is_empty(), "{} has no {prefix} archive", fixtures.display());
+    for archive in archives {
+        let status = Command::new("tar").arg("-xzf").arg(&archive).current_dir(dir).status().unwrap();
+        assert!(status.success(), "cannot unpack {}", archive.display());
+    }
 }
 
 /// Returns the options of the cluster that wrote the fixtures.
@@ -39,7 +48,7 @@ fn fixture_options() -> TestClusterOptions {
 }
 
 /// Asserts that each recorded request gets the same items with the same scores.
-fn assert_same_lists(cluster: &TestCluster, file: &str, stage: &str) {
+fn assert_same_lists(cluster: &TestCluster, file: &Path, stage: &str) {
     let client = cluster.client(0);
     let start = Instant::now();
     for recorded in read_json_lines(file) {
@@ -80,30 +89,29 @@ fn assert_includes(actual: &Value, expected: &Value, location: &str) {
     }
 }
 
-fn assert_same_responses(cluster: &TestCluster, file: &str, stage: &str) {
+fn assert_same_responses(cluster: &TestCluster, file: &Path, stage: &str) {
     for recorded in read_json_lines(file) {
         let path = recorded["path"].as_str().unwrap();
         assert_includes(&must(cluster.client(0).get(path)), &recorded["response"], &format!("{stage}: {path}"));
     }
 }
 
-fn assert_serves_as_recorded(cluster: &TestCluster, stage: &str) {
-    assert_same_lists(cluster, "lists.jsonl", stage);
-    assert_same_lists(cluster, "previews.jsonl", stage);
-    assert_same_responses(cluster, "records.jsonl", stage);
-    assert_same_responses(cluster, "metadata.jsonl", stage);
+fn assert_serves_as_recorded(cluster: &TestCluster, fixtures: &Path, stage: &str) {
+    assert_same_lists(cluster, &fixtures.join("lists.jsonl"), stage);
+    assert_same_lists(cluster, &fixtures.join("previews.jsonl"), stage);
+    assert_same_responses(cluster, &fixtures.join("records.jsonl"), stage);
+    assert_same_responses(cluster, &fixtures.join("metadata.jsonl"), stage);
 }
 
-#[test]
-fn the_data_directories_of_the_first_release_serve_the_same_also_after_a_restart() {
+fn assert_data_directories_serve_the_same(release: &str) {
+    let fixtures = fixture_dir(release);
     let options = TestClusterOptions { node_settings: "raft.snapshot_entries = 1".to_owned(), ..fixture_options() };
     let mut cluster = TestCluster::create(&options).unwrap();
-    for archive in ["coordinator.tar.gz", "node.tar.gz", "node-parts.tar.gz"] {
-        unpack(archive, cluster.dir());
-    }
+    unpack(&fixtures, "coordinator", cluster.dir());
+    unpack(&fixtures, "node", cluster.dir());
     cluster.members().try_for_each(MemberProcess::start).unwrap();
     cluster.wait_ready(WAIT_TIMEOUT).unwrap();
-    assert_serves_as_recorded(&cluster, "upgraded");
+    assert_serves_as_recorded(&cluster, &fixtures, "upgraded");
 
     let snapshot_dir = cluster.nodes[0].data_dir.join("snapshots");
     let snapshots = || files_with_suffix(&snapshot_dir, ".snap").unwrap_or_default();
@@ -116,15 +124,38 @@ fn the_data_directories_of_the_first_release_serve_the_same_also_after_a_restart
     assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("nothing to finalize"));
 
     cluster.kill_all_and_restart().unwrap();
-    assert_serves_as_recorded(&cluster, "restarted");
+    assert_serves_as_recorded(&cluster, &fixtures, "restarted");
+}
+
+/// `backups` has the folder of each collection's backup.
+fn assert_backups_serve_the_same(release: &str, backups: &[&str]) {
+    let fixtures = fixture_dir(release);
+    let cluster = TestCluster::start(&fixture_options()).unwrap();
+    unpack(&fixtures, "backup", cluster.dir());
+    for folder in backups {
+        let backup = cluster.dir().join(folder);
+        cluster.run_cli(&["backup", "restore", backup.to_str().unwrap(), "--with-api-keys"]).unwrap();
+    }
+    assert_same_lists(&cluster, &fixtures.join("lists.jsonl"), "restored");
+    assert_same_responses(&cluster, &fixtures.join("records.jsonl"), "restored");
+}
+
+#[test]
+fn the_data_directories_of_the_first_release_serve_the_same_also_after_a_restart() {
+    assert_data_directories_serve_the_same("0.1.0");
 }
 
 #[test]
 fn a_backup_of_the_first_release_is_restored_and_serves_the_same() {
-    let cluster = TestCluster::start(&fixture_options()).unwrap();
-    unpack("backup.tar.gz", cluster.dir());
-    let backup = cluster.dir().join("backups/release");
-    cluster.run_cli(&["backup", "restore", backup.to_str().unwrap(), "--with-api-keys"]).unwrap();
-    assert_same_lists(&cluster, "lists.jsonl", "restored");
-    assert_same_responses(&cluster, "records.jsonl", "restored");
+    assert_backups_serve_the_same("0.1.0", &["backups/release"]);
+}
+
+#[test]
+fn the_data_directories_of_the_second_release_serve_the_same_also_after_a_restart() {
+    assert_data_directories_serve_the_same("0.2.0");
+}
+
+#[test]
+fn a_backup_of_the_second_release_is_restored_and_serves_the_same() {
+    assert_backups_serve_the_same("0.2.0", &["backups/release", "backups/collections/outlet/release"]);
 }

@@ -251,6 +251,10 @@ test-stopped-upgrade: test-binary ## Build 0.1.0, fill a cluster of it, stop all
 	[ -n "$$previous" ] || previous=$$(.ci/build-commit $(FIRST_RELEASE) target/previous)
 	python3 -B chaos-tests/fixtures/stopped_upgrade.py "$$previous" target/debug/docent
 
+.PHONY: release-check
+release-check: ## Every check of a release, for hours; resumes from docs/reference/release-checks.md. CHECKS="chaos soak", ARGS=--help
+	@python3 -B .ci/release_check.py $(ARGS) $(CHECKS)
+
 .PHONY: record-release
 record-release: test-binary ## Write this version's fixtures, and freeze its layouts and its API
 	version=$$(.ci/version)

@@ -137,7 +137,11 @@ test-tools: setup-web clients/typescript/$(NPM_PACKAGES) node/console/e2e/$(NPM_
 	.ci/grpcio target/grpcio
 	.ci/python-client test target/python-client >/dev/null
 
-setup-web: # Only the targets below need Node.js and Chromium.
+.PHONY: setup-node
+setup-node:
+	@.ci/setup node
+
+setup-web: setup-node # Only the targets below need Node.js and Chromium.
 	@.ci/setup web
 
 # Builds target/debug/docent with the features that the tests unify, so that nothing is built twice.
@@ -147,8 +151,18 @@ test-binary: setup
 test-binary-kafka: setup
 	$(QUICK_BUILD) cargo test --locked --workspace --tests --no-run --quiet
 
-%/$(NPM_PACKAGES): %/package-lock.json | setup-web
+%/$(NPM_PACKAGES): %/package-lock.json | setup-node
 	(cd $* && $(NPM_INSTALL))
+
+node/console/e2e/$(NPM_PACKAGES): | setup-web
+
+.PHONY: dist-clients
+dist-clients: clients/typescript/$(NPM_PACKAGES) ## The Python client's wheel and the TypeScript client's archive: target/clients
+	rm -rf target/clients
+	mkdir -p target/clients
+	[ -d target/flit/flit_core ] || .ci/pip target/flit "$$(grep ^flit_core clients/python/requirements-test.txt)"
+	PYTHONPATH=target/flit python3 -m flit_core.wheel --outdir target/clients clients/python
+	(cd clients/typescript && npm pack --loglevel=error --pack-destination "$(CURDIR)/target/clients")
 
 typescript-examples: clients/typescript/$(NPM_PACKAGES) ## Pack the TypeScript client, install it into its examples, and compile those with tsc --strict
 	(cd clients/typescript && npm run install-examples)
@@ -161,7 +175,7 @@ test-web: test-console test-typescript test-console-code ## A part of `make test
 test-console: node/console/e2e/$(NPM_PACKAGES) typescript-examples test-binary
 	(cd node/console/e2e && npm test)
 
-test-typescript: typescript-examples test-binary
+test-typescript: setup-web typescript-examples test-binary
 	(cd clients/typescript && npm test)
 	cargo test --locked $(TEST_PACKAGES) --test cluster -- --ignored typescript_client::a_restart
 
@@ -372,6 +386,18 @@ check-intervals: setup ## Compare the fixed-horizon interval of experiments with
 	[ -d target/tea-tasting/tea_tasting ] || .ci/pip target/tea-tasting tea-tasting==1.14.0
 	cargo build --locked -p docent-types --example compare_means
 	PYTHONPATH=target/tea-tasting python3 bench/baselines/welch_interval.py target/debug/examples/compare_means
+
+.PHONY: check-workflows
+check-workflows: ## Lint the workflows and the scripts of .ci, and test release-check. Needs actionlint and shellcheck, or micromamba
+	@export PATH="$(CURDIR)/target/linters/bin:$$PATH"
+	if ! hash actionlint shellcheck 2>/dev/null; then
+	  echo "docent: installing actionlint and shellcheck from conda-forge into target/linters, with micromamba"
+	  micromamba create --yes --quiet --prefix "$(CURDIR)/target/linters" --channel conda-forge actionlint=1.7.12 shellcheck=0.11.0
+	fi
+	actionlint .github/workflows/*.yml
+	git grep --files-with-matches '^#!/usr/bin/env bash' .ci | xargs shellcheck
+	.ci/version >/dev/null
+	python3 -B .ci/test_release_check.py
 
 DENY_CHECKS ?= licenses bans sources advisories
 .PHONY: deny

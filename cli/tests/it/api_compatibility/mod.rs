@@ -1,7 +1,7 @@
 //! Checks that the public API has only grown since the last release (see CONTRIBUTING.md).
 //!
 //! `released_grpc.txt` and `released_http.txt` list every element of the released API on a line of its own. Only a
-//! release rewrites them, with `DOCENT_RECORD_RELEASE=1 cargo test -p docent --test it released_`.
+//! release rewrites them, with `make record-release`.
 //!
 //! | module | contents |
 //! |---|---|

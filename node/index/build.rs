@@ -16,6 +16,7 @@ mod faiss {
     use std::{env, fs};
 
     const SHIM: &str = "src/hnsw/shim.cpp";
+    const INCLUDE_DIR: &str = "src/hnsw/include";
 
     /// A package that depends on `faiss-sys` alone, in the version that the workspace pins.
     const PROBE: &str = r#"
@@ -27,19 +28,18 @@ mod faiss {
 
     pub(super) fn compile() -> Result<(), Box<dyn Error>> {
         println!("cargo::rerun-if-changed={SHIM}");
+        println!("cargo::rerun-if-changed={INCLUDE_DIR}");
         let mut build = cc::Build::new();
-        build.cpp(true).std("c++17").file(SHIM).include(sources()?).opt_level(3).warnings(false);
+        build.cpp(true).std("c++17").file(SHIM).include(INCLUDE_DIR).include(sources()?).opt_level(3).warnings(false);
         build.define("NDEBUG", None).define("FINTEGER", "int");
         // Drops unreachable code before it is optimised. With compilers other than GCC, the linker drops it instead.
         build.flag_if_supported("-fwhole-program");
         if env::var("CARGO_CFG_TARGET_ARCH")? == "x86_64" {
-            // faiss picks its SIMD code at compile time and would use SSE2 otherwise; v3 is AVX2.
+            // faiss picks its SIMD code at compile time and would use SSE2 otherwise; v3 is AVX2. Callers check
+            // `can_run_faiss` first. On Arm it uses NEON without a flag.
             build.flag("-march=x86-64-v3");
         }
         build.try_compile("docent_faiss")?;
-        // faiss calls OpenMP's lock functions. Without `-fopenmp` it starts no threads, so the same rows give the same
-        // graph.
-        println!("cargo::rustc-link-lib=gomp");
         Ok(())
     }
 

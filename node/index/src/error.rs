@@ -34,6 +34,8 @@ pub enum IndexError {
     InvalidSetting { name: &'static str, value: f64, range: &'static str },
     #[error("this CPU does not support {kernel}; use another kernel")]
     KernelMissing { kernel: &'static str },
+    #[error("the search engine hnsw needs a processor with AVX2 (x86-64-v3); choose \"auto\" or \"exact\"")]
+    ProcessorUnsupported,
     #[error("the search engine {engine} is not in this build; build with feature \"faiss\" or choose \"exact\"")]
     EngineMissing { engine: &'static str },
     #[error(

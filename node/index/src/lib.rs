@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`items`] | [`ItemIndex`] and [`NeighbourIndex`]: items by id, searchable while they change |
 //! | [`segment`] | [`VectorSegment`], the trait that search engines implement |
-//! | [`exact`] | the exact engine: a quantized AVX2 scan, then exact scores for the remaining rows |
+//! | [`exact`] | the exact engine: a quantized SIMD scan, then exact scores for the remaining rows |
 //! | `hnsw` | the approximate engine (feature `faiss`), with a recall floor |
 //! | [`ivf`] | [`IvfIndex`]: inverted lists of 4-bit codes, read by faiss's fast scan, and an engine on them |
 //! | [`score`] | the definition of a score and of a valid vector |
@@ -19,6 +19,7 @@
 //! | [`limits`] | the largest dimension, vector component and item id |
 //! | [`error`] | errors from building or searching an index |
 //! | `ids`, `sample` | the packed item ids of a segment, and reproducible random numbers |
+//! | `processor` | whether this processor can run faiss |
 //! | `conformance` | the test suite that every engine must pass (feature `testing`) |
 
 pub mod bitmap;
@@ -33,6 +34,8 @@ mod ids;
 pub mod items;
 pub mod ivf;
 pub mod limits;
+#[cfg(feature = "faiss")]
+mod processor;
 mod sample;
 pub mod score;
 pub mod segment;

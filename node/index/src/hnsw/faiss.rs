@@ -10,6 +10,7 @@ use std::ptr::{self, NonNull};
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
+use crate::processor::can_run_faiss;
 use crate::segment::MAX_SEGMENT_ROWS;
 use crate::settings::HnswSettings;
 
@@ -74,6 +75,10 @@ impl FaissGraph {
     /// Builds the graph from `rows`, which holds `dim` values for each of at least one row.
     pub(super) fn build(settings: &HnswSettings, dim: usize, rows: &[f32]) -> Result<Self, IndexError> {
         settings.validate()?;
+        // Every other call needs a graph, so this check covers them too.
+        if !can_run_faiss() {
+            return Err(IndexError::ProcessorUnsupported);
+        }
         let len = rows.len() / dim.max(1);
         let (Ok(dim_c), 1..=MAX_SEGMENT_ROWS) = (c_int::try_from(dim), len) else {
             return Err(IndexError::TooManyRows { rows: len, id_bytes: 0 });

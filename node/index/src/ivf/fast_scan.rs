@@ -1,8 +1,11 @@
 //! A safe wrapper of faiss's 4-bit fast scan, which looks up the codes of 32 rows with one instruction (André,
 //! Kermarrec and Le Scouarnec, *Accelerated nearest neighbor search with Quick ADC*, 2017).
 //!
-//! Without faiss or AVX2, a plain loop computes the same sums, so results do not depend on the node.
+//! Where faiss cannot run, a plain loop computes the same sums, so results do not depend on the node.
 #![allow(unsafe_code, reason = "this module calls faiss, and each block has a SAFETY comment")]
+
+#[cfg(feature = "faiss")]
+use crate::processor::can_run_faiss;
 
 /// The number of rows that are scanned together.
 pub(super) const BLOCK_ROWS: usize = 32;
@@ -27,16 +30,6 @@ unsafe extern "C" {
         tables: *const AlignedBytes,
         sums: *mut QuantizedBlockScores,
     );
-}
-
-/// Returns true if the processor has the instructions for which faiss was compiled.
-#[cfg(feature = "faiss")]
-fn can_run_faiss() -> bool {
-    #[cfg(target_arch = "x86_64")]
-    if !(is_x86_feature_detected!("avx2") && is_x86_feature_detected!("bmi2") && is_x86_feature_detected!("fma")) {
-        return false;
-    }
-    true
 }
 
 /// The 4-bit codes of some rows, padded to whole blocks.

@@ -2,6 +2,8 @@
 //! crosses lanes.
 
 use super::quantized_rows::{BlockCodes, BlockStats, QuantizedQuery};
+#[cfg(target_arch = "aarch64")]
+use std::arch::aarch64::*;
 #[cfg(target_arch = "x86_64")]
 use std::arch::x86_64::*;
 
@@ -16,18 +18,21 @@ pub(super) type BlockValues = [f32; LANES];
 pub enum ScanKernel {
     /// Prunes rows with a quantized scan before scoring the remaining ones.
     Avx2,
+    /// The same scan on 64-bit Arm.
+    Neon,
     /// Scores every allowed row, without a quantized scan.
     Portable,
 }
 
 impl ScanKernel {
     /// All kernels, fastest first.
-    pub const ALL: [Self; 2] = [Self::Avx2, Self::Portable];
+    pub const ALL: [Self; 3] = [Self::Avx2, Self::Neon, Self::Portable];
 
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Avx2 => "avx2",
+            Self::Neon => "neon",
             Self::Portable => "portable",
         }
     }
@@ -40,6 +45,7 @@ impl ScanKernel {
             Self::Avx2 => is_x86_feature_detected!("avx2"),
             #[cfg(not(target_arch = "x86_64"))]
             Self::Avx2 => false,
+            Self::Neon => cfg!(target_arch = "aarch64"),
             Self::Portable => true,
         }
     }
@@ -78,10 +84,7 @@ impl DetectedKernel {
     ///
     /// `codes` holds the block's codes and `block_stats` starts with its statistics. The data that follows them, in
     /// `next_codes` and `block_stats`, is prefetched.
-    #[cfg_attr(
-        target_arch = "x86_64",
-        allow(unsafe_code, reason = "calls of functions compiled for a detected instruction set")
-    )]
+    #[allow(unsafe_code, reason = "calls of functions compiled for a detected instruction set")]
     pub(super) fn bounds(
         self,
         query: &QuantizedQuery,
@@ -95,6 +98,9 @@ impl DetectedKernel {
             // SAFETY: `bounds_avx2` requires only AVX2, and a `DetectedKernel` holds `Avx2` only if it was detected.
             #[cfg(target_arch = "x86_64")]
             ScanKernel::Avx2 => unsafe { bounds_avx2(query, codes, next_codes, block_stats, threshold, bounds) },
+            // SAFETY: `bounds_neon` requires only NEON, which is part of the target.
+            #[cfg(target_arch = "aarch64")]
+            ScanKernel::Neon => unsafe { bounds_neon(query, codes, next_codes, block_stats, threshold, bounds) },
             _ => {
                 *bounds = [[f32::NEG_INFINITY; LANES], [f32::INFINITY; LANES]];
                 u64::MAX
@@ -107,22 +113,26 @@ impl DetectedKernel {
 ///
 /// A search is mostly waiting for memory. Prefetching everything that its next step reads lets those waits overlap.
 #[inline]
-#[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
+#[allow(unsafe_code, reason = "there is no safe function for prefetching")]
 pub fn prefetch<T: ?Sized>(value: &T) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        const CACHE_LINE_BYTES: usize = 64;
-        let start = std::ptr::from_ref(value).cast::<i8>();
-        let misalignment = start.addr() % CACHE_LINE_BYTES;
-        let mut offset = 0;
-        while offset < misalignment + size_of_val(value).min(512) {
-            // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
-            unsafe { _mm_prefetch::<_MM_HINT_T0>(start.wrapping_add(offset)) };
-            offset += CACHE_LINE_BYTES;
+    const CACHE_LINE_BYTES: usize = 64;
+    let start = std::ptr::from_ref(value).cast::<i8>();
+    let misalignment = start.addr() % CACHE_LINE_BYTES;
+    let mut offset = 0;
+    while offset < misalignment + size_of_val(value).min(512) {
+        let address = start.wrapping_add(offset);
+        // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
+        #[cfg(target_arch = "x86_64")]
+        unsafe {
+            _mm_prefetch::<_MM_HINT_T0>(address);
         }
+        // SAFETY: The same holds on Arm, where the intrinsic is not stable.
+        #[cfg(target_arch = "aarch64")]
+        unsafe {
+            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+        }
+        offset += CACHE_LINE_BYTES;
     }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = value;
 }
 
 /// A margin of 2^-100 that is added to every bound, because smaller `f32` products may underflow to 0.
@@ -204,6 +214,76 @@ fn bounds_avx2(
         // The mask has one bit for each of the 8 lanes, so the cast to `u8` loses nothing.
         let register_mask = _mm256_movemask_ps(_mm256_cmp_ps::<_CMP_GE_OQ>(upper, threshold)) as u8;
         candidate_mask |= u64::from(register_mask) << lane;
+    }
+    candidate_mask
+}
+
+/// Computes the same bounds as `bounds_avx2`. It avoids the dot product instructions, which Armv8.0 lacks.
+#[cfg(target_arch = "aarch64")]
+#[target_feature(enable = "neon")]
+#[allow(unsafe_code, reason = "vector loads and stores through pointers")]
+fn bounds_neon(
+    query: &QuantizedQuery,
+    codes: &[BlockCodes],
+    next_codes: &[BlockCodes],
+    block_stats: &[BlockStats],
+    threshold: f32,
+    bounds: &mut [BlockValues; 2],
+) -> u64 {
+    const WIDTH: usize = 4;
+    const REGISTERS: usize = LANES / WIDTH;
+
+    if let Some(next_stats) = block_stats.get(1) {
+        prefetch(next_stats);
+    }
+    let stats = &block_stats[0];
+
+    // NEON multiplies only bytes of the same signedness. Flipping the top bit subtracts the zero point from a row's
+    // code, so the sums need no correction.
+    let top_bit = vdupq_n_s8(i8::MIN);
+    let mut sums = [vdupq_n_s32(0); REGISTERS];
+    for (group, (group_codes, query_codes)) in codes.iter().zip(&query.codes).enumerate() {
+        let query_group = vreinterpretq_s8_s32(vdupq_n_s32(*query_codes));
+        if let Some(next_group) = next_codes.get(group) {
+            prefetch(next_group);
+        }
+        for (register, sum) in sums.iter_mut().enumerate() {
+            // SAFETY: The unaligned load reads the 16 bytes of the 4 rows from `register * WIDTH` on, which lie within
+            // the array's 64 rows.
+            let row_codes = unsafe { vld1q_s8(group_codes.as_ptr().add(register * WIDTH).cast()) };
+            let signed_codes = veorq_s8(row_codes, top_bit);
+            let first_products = vmull_s8(vget_low_s8(signed_codes), vget_low_s8(query_group));
+            let last_products = vmull_high_s8(signed_codes, query_group);
+            *sum = vpadalq_s16(*sum, vpaddq_s16(first_products, last_products));
+        }
+    }
+
+    // Turn each dot product into an estimate of the score and a margin around it.
+    // SAFETY: The load reads the four numbers of the array.
+    let lane_bits = unsafe { vld1q_u32([1, 2, 4, 8].as_ptr()) };
+    let mut candidate_mask = 0;
+    for (register, sum) in sums.into_iter().enumerate() {
+        let lane = register * WIDTH;
+        // SAFETY: Each unaligned load reads 4 floats from `lane` on, which lie within its array of 64.
+        let (steps, errors, norms) = unsafe {
+            (
+                vld1q_f32(stats.step.as_ptr().add(lane)),
+                vld1q_f32(stats.error.as_ptr().add(lane)),
+                vld1q_f32(stats.norm.as_ptr().add(lane)),
+            )
+        };
+        let estimate = vmulq_f32(vcvtq_f32_s32(sum), vmulq_n_f32(steps, query.step));
+        let margin = vaddq_f32(vmulq_n_f32(errors, query.norm), vmulq_n_f32(norms, query.error));
+        let margin = vaddq_f32(margin, vdupq_n_f32(BOUND_EPSILON));
+        let lower = vsubq_f32(estimate, margin);
+        let upper = vaddq_f32(estimate, margin);
+        // SAFETY: Each unaligned store writes 4 floats from `lane` on, which lie within its array of 64.
+        unsafe {
+            vst1q_f32(bounds[0].as_mut_ptr().add(lane), lower);
+            vst1q_f32(bounds[1].as_mut_ptr().add(lane), upper);
+        }
+        let is_candidate = vcgeq_f32(upper, vdupq_n_f32(threshold));
+        candidate_mask |= u64::from(vaddvq_u32(vandq_u32(is_candidate, lane_bits))) << lane;
     }
     candidate_mask
 }

@@ -74,6 +74,7 @@ pub(super) struct QuantizedQuery {
     /// The codes, four signed bytes in each value, in little-endian order.
     pub(super) codes: Vec<i32>,
     /// Correction that cancels the [`ZERO_POINT`] offset in a dot product.
+    #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only AVX2 multiplies unsigned codes"))]
     pub(super) zero_point_correction: i32,
     pub(super) step: f32,
     /// The norm of the query, |q|.

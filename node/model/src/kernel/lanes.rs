@@ -8,16 +8,21 @@ pub(super) const LANES: usize = 16;
 
 /// Hints that `words` will be read soon.
 #[inline(always)]
-#[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
+#[allow(unsafe_code, reason = "there is no safe function for prefetching")]
 pub(crate) fn prefetch<W>(words: &[W]) {
-    #[cfg(target_arch = "x86_64")]
     for line in words.chunks(64 / size_of::<W>()) {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        let address = line.as_ptr().cast::<i8>();
         // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
+        #[cfg(target_arch = "x86_64")]
+        unsafe {
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address);
+        }
+        // SAFETY: The same holds on Arm, where the intrinsic is not stable.
+        #[cfg(target_arch = "aarch64")]
+        unsafe {
+            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+        }
     }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = words;
 }
 
 /// The vector operations of one instruction set. A value of an implementing type proves that the CPU supports it.

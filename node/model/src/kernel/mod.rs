@@ -7,8 +7,8 @@
 //! exact.
 //!
 //! The loops are generic over `lanes::InstructionSet`. One implementation uses plain arrays, which the compiler turns
-//! into AVX2, and the other uses AVX-512 intrinsics. AVX-512 saves 10 % of CPU time when refining rows of 64 to 256
-//! dimensions, which is memory-bound, and 10 to 33 % on the other products (decision 0017).
+//! into AVX2, and the others use NEON or AVX-512 intrinsics. AVX-512 saves 10 % of CPU time when refining rows of 64 to
+//! 256 dimensions, which is memory-bound, and 10 to 33 % on the other products (decision 0017).
 #[cfg(target_arch = "x86_64")]
 mod avx512;
 mod conjugate_gradient;
@@ -17,6 +17,8 @@ mod factor_table;
 mod gemm;
 mod generic;
 mod lanes;
+#[cfg(target_arch = "aarch64")]
+mod neon;
 mod positive_group;
 mod tile;
 pub(crate) mod trees;
@@ -36,6 +38,8 @@ pub struct TrainingKernel(Isa);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Isa {
     Portable,
+    #[cfg(target_arch = "aarch64")]
+    Neon,
     #[cfg(target_arch = "x86_64")]
     Avx2,
     #[cfg(target_arch = "x86_64")]
@@ -57,6 +61,8 @@ impl TrainingKernel {
     #[must_use]
     pub fn available() -> Vec<Self> {
         let mut kernels = vec![Self(Isa::Portable)];
+        #[cfg(target_arch = "aarch64")]
+        kernels.push(Self(Isa::Neon));
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
             kernels.push(Self(Isa::Avx2));
@@ -70,6 +76,8 @@ impl TrainingKernel {
     pub fn name(self) -> &'static str {
         match self.0 {
             Isa::Portable => "portable",
+            #[cfg(target_arch = "aarch64")]
+            Isa::Neon => "neon",
             #[cfg(target_arch = "x86_64")]
             Isa::Avx2 => "avx2",
             #[cfg(target_arch = "x86_64")]
@@ -91,8 +99,8 @@ mod entry_points {
 /// Compiles each listed function of [`entry_points`] once for each instruction set, and adds a method to
 /// [`TrainingKernel`] that dispatches to the right one.
 ///
-/// The optional `[A, B]` gives the register tile's size as `rows` or `rows x vectors`. A applies to the portable and
-/// AVX2 code, and B to AVX-512, which has twice as many registers of twice the width.
+/// The optional `[A, B]` gives the register tile's size as `rows` or `rows x vectors`. A applies to the portable, NEON
+/// and AVX2 code, and B to AVX-512, whose registers hold four times as many values.
 macro_rules! dispatched {
     ($($(#[$doc:meta])* $([$($low:literal)x+, $($high:literal)x+])? fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         #[cfg(target_arch = "x86_64")]
@@ -119,6 +127,8 @@ macro_rules! dispatched {
             pub(crate) fn $name(self, $($arg: $type),*) $(-> $result)? {
                 match self.0 {
                     Isa::Portable => entry_points::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*),
+                    #[cfg(target_arch = "aarch64")]
+                    Isa::Neon => entry_points::$name::<_ $($(, $low)+)?>(neon::Neon, $($arg),*),
                     // SAFETY: Only `available` creates `Isa::Avx2`, and only after it has detected avx2 and fma.
                     #[cfg(target_arch = "x86_64")]
                     Isa::Avx2 => unsafe { for_avx2::$name($($arg),*) },

@@ -1,12 +1,12 @@
-//! Evaluates the ranker's trees for eight candidates at once.
+//! Evaluates the ranker's trees for several candidates at once: eight with AVX2, and four with NEON.
 //!
 //! Instead of following each candidate's path, it tests all splits of a tree and selects values from the leaves
 //! upwards. Trees are added in their order, so a score has the same bits as with [`RegressionTree::add_to`].
+#![allow(unsafe_code, reason = "calls of code for a detected instruction set, and vector loads and stores")]
 
-use crate::ranker::{FeatureVector, RegressionTree};
+use crate::ranker::{FEATURE_COUNT, FeatureVector, RegressionTree};
 
 /// Adds the values of all trees to the scores. There must be one score for each candidate.
-#[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "calls code for an instruction set that was detected"))]
 pub(crate) fn add_tree_values(trees: &[RegressionTree], candidates: &[FeatureVector], scores: &mut [f32]) {
     #[cfg(target_arch = "x86_64")]
     if !trees.is_empty() && is_x86_feature_detected!("avx2") {
@@ -14,13 +14,39 @@ pub(crate) fn add_tree_values(trees: &[RegressionTree], candidates: &[FeatureVec
         unsafe { avx2::add_tree_values(trees, candidates, scores) };
         return;
     }
+    #[cfg(target_arch = "aarch64")]
+    if !trees.is_empty() {
+        // SAFETY: The function requires only NEON, which is part of the target.
+        unsafe { neon::add_tree_values(trees, candidates, scores) };
+        return;
+    }
     for tree in trees {
         tree.add_to(scores, candidates);
     }
 }
 
+/// Calls `add_values` for each group of `LANES` candidates, with one column for each feature and with their scores.
+#[inline(always)]
+fn for_each_group<const LANES: usize>(
+    candidates: &[FeatureVector],
+    scores: &mut [f32],
+    add_values: impl Fn(&[[f32; LANES]; FEATURE_COUNT], &mut [f32; LANES]),
+) {
+    let mut columns = [[0.0; LANES]; FEATURE_COUNT];
+    for (group, scores) in candidates.chunks(LANES).zip(scores.chunks_mut(LANES)) {
+        for (lane, features) in group.iter().enumerate() {
+            for (column, value) in columns.iter_mut().zip(features) {
+                column[lane] = *value;
+            }
+        }
+        let mut padded_scores = [0.0; LANES];
+        padded_scores[..scores.len()].copy_from_slice(scores);
+        add_values(&columns, &mut padded_scores);
+        scores.copy_from_slice(&padded_scores[..scores.len()]);
+    }
+}
+
 #[cfg(target_arch = "x86_64")]
-#[allow(unsafe_code, reason = "vector loads and stores through pointers")]
 mod avx2 {
     use crate::ranker::{FEATURE_COUNT, FeatureVector, RegressionTree, SPLITS_PER_TREE};
     use std::arch::x86_64::*;
@@ -29,23 +55,14 @@ mod avx2 {
 
     #[target_feature(enable = "avx2")]
     pub(super) fn add_tree_values(trees: &[RegressionTree], candidates: &[FeatureVector], scores: &mut [f32]) {
-        let mut columns = [[0.0; LANES]; FEATURE_COUNT];
-        for (group, scores) in candidates.chunks(LANES).zip(scores.chunks_mut(LANES)) {
-            for (lane, features) in group.iter().enumerate() {
-                for (column, value) in columns.iter_mut().zip(features) {
-                    column[lane] = *value;
-                }
-            }
-            let mut padded_scores = [0.0; LANES];
-            padded_scores[..scores.len()].copy_from_slice(scores);
-            let mut sums = load(&padded_scores);
+        super::for_each_group::<LANES>(candidates, scores, |columns, group_scores| {
+            let mut sums = load(group_scores);
             for tree in trees {
-                sums = _mm256_add_ps(sums, leaf_values(tree, &columns));
+                sums = _mm256_add_ps(sums, leaf_values(tree, columns));
             }
             // SAFETY: The unaligned store writes the eight floats of the array.
-            unsafe { _mm256_storeu_ps(padded_scores.as_mut_ptr(), sums) };
-            scores.copy_from_slice(&padded_scores[..scores.len()]);
-        }
+            unsafe { _mm256_storeu_ps(group_scores.as_mut_ptr(), sums) };
+        });
     }
 
     #[inline]
@@ -69,6 +86,48 @@ mod avx2 {
     fn load(values: &[f32; LANES]) -> __m256 {
         // SAFETY: The unaligned load reads the eight floats of the array.
         unsafe { _mm256_loadu_ps(values.as_ptr()) }
+    }
+}
+
+#[cfg(target_arch = "aarch64")]
+mod neon {
+    use crate::ranker::{FEATURE_COUNT, FeatureVector, RegressionTree, SPLITS_PER_TREE};
+    use std::arch::aarch64::*;
+
+    const LANES: usize = 4;
+
+    #[target_feature(enable = "neon")]
+    pub(super) fn add_tree_values(trees: &[RegressionTree], candidates: &[FeatureVector], scores: &mut [f32]) {
+        super::for_each_group::<LANES>(candidates, scores, |columns, group_scores| {
+            let mut sums = load(group_scores);
+            for tree in trees {
+                sums = vaddq_f32(sums, leaf_values(tree, columns));
+            }
+            // SAFETY: The unaligned store writes the four floats of the array.
+            unsafe { vst1q_f32(group_scores.as_mut_ptr(), sums) };
+        });
+    }
+
+    #[inline]
+    #[target_feature(enable = "neon")]
+    fn leaf_values(tree: &RegressionTree, columns: &[[f32; LANES]; FEATURE_COUNT]) -> float32x4_t {
+        let mut values = [vdupq_n_f32(0.0); 2 * SPLITS_PER_TREE + 1];
+        for (value, leaf) in values[SPLITS_PER_TREE..].iter_mut().zip(&tree.values[SPLITS_PER_TREE..]) {
+            *value = vdupq_n_f32(*leaf);
+        }
+        for node in (0..SPLITS_PER_TREE).rev() {
+            let (feature, threshold) = tree.splits[node];
+            let goes_right = vcgeq_f32(load(&columns[usize::from(feature)]), vdupq_n_f32(threshold));
+            values[node] = vbslq_f32(goes_right, values[2 * node + 2], values[2 * node + 1]);
+        }
+        values[0]
+    }
+
+    #[inline]
+    #[target_feature(enable = "neon")]
+    fn load(values: &[f32; LANES]) -> float32x4_t {
+        // SAFETY: The unaligned load reads the four floats of the array.
+        unsafe { vld1q_f32(values.as_ptr()) }
     }
 }
 

@@ -5,10 +5,6 @@ use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
 use std::num::NonZeroUsize;
-use thread_priority::ThreadPriority;
-use thread_priority::unix::{
-    NormalThreadSchedulePolicy, ThreadSchedulePolicy, set_thread_priority_and_policy, thread_native_id,
-};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A niceness that selects `SCHED_IDLE` (see sched(7)): the thread runs only when its processor is otherwise idle, and
@@ -54,18 +50,10 @@ impl BlockingExecutor {
     /// # Errors
     /// Fails if the operating system rejects the change.
     pub fn lower_priority(self, niceness: u8) -> io::Result<()> {
-        if self == BlockingExecutor::Inline {
+        if self == BlockingExecutor::Inline || niceness == 0 {
             return Ok(());
         }
-        match niceness {
-            0 => Ok(()),
-            1..NICENESS_IDLE => Ok(rustix::process::nice(niceness.into()).map(drop)?),
-            _ => {
-                let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
-                set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy)
-                    .map_err(|error| io::Error::other(format!("cannot set SCHED_IDLE: {error}")))
-            }
-        }
+        lower_thread_priority(niceness)
     }
 
     /// Returns the number of threads that can compute in parallel, which is at least 1.
@@ -76,6 +64,28 @@ impl BlockingExecutor {
             BlockingExecutor::Inline => 1,
         }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn lower_thread_priority(niceness: u8) -> io::Result<()> {
+    use thread_priority::ThreadPriority;
+    use thread_priority::unix::{
+        NormalThreadSchedulePolicy, ThreadSchedulePolicy, set_thread_priority_and_policy, thread_native_id,
+    };
+
+    if niceness < NICENESS_IDLE {
+        rustix::process::nice(niceness.into())?;
+        return Ok(());
+    }
+    let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
+    set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy)
+        .map_err(|error| io::Error::other(format!("cannot set SCHED_IDLE: {error}")))
+}
+
+/// Gives the thread the lowest priority. Outside Linux, nice(2) would slow down the whole process, queries included.
+#[cfg(not(target_os = "linux"))]
+fn lower_thread_priority(_niceness: u8) -> io::Result<()> {
+    thread_priority::set_current_thread_priority(thread_priority::ThreadPriority::Min).map_err(io::Error::other)
 }
 
 /// Runs `work` on the calling thread. If `is_long` is true and the runtime is multi-threaded, it first moves this

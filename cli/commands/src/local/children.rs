@@ -1,6 +1,6 @@
 //! The processes of a local cluster, which run this executable as `docent coordinator` and `docent node`.
 //!
-//! No process outlives its parent. Each child asks the kernel to terminate it when the parent dies for any reason (see
+//! No process outlives its parent. Each child arranges to be terminated when the parent dies for any reason (see
 //! [`exit_with_parent`]), and children are killed when their handle is dropped.
 
 use crate::error::{CliError, Result};
@@ -31,13 +31,32 @@ const TAIL_BYTES: u64 = 16 << 10;
 /// ends, so the parent must start its children from its main thread.
 pub fn exit_with_parent() -> Result<()> {
     let Ok(parent) = std::env::var(PARENT_PID_ENV) else { return Ok(()) };
-    if let Err(error) = nix::sys::prctl::set_pdeathsig(Signal::SIGTERM) {
+    if let Err(error) = request_signal_at_parent_exit() {
         return Err(CliError::failed(format!("cannot watch the parent process {parent}: {error}")));
     }
     // The parent may have died before the request above took effect.
     if parent.parse() != Ok(Pid::parent().as_raw()) {
         return Err(CliError::failed(format!("the parent process {parent} has already exited")));
     }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn request_signal_at_parent_exit() -> std::io::Result<()> {
+    Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)
+}
+
+/// Only Linux sends such a signal. Elsewhere a thread notices that the process has been given a new parent.
+#[cfg(not(target_os = "linux"))]
+fn request_signal_at_parent_exit() -> std::io::Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(200);
+    let parent = Pid::parent();
+    std::thread::Builder::new().name("parent-watcher".to_owned()).spawn(move || {
+        while Pid::parent() == parent {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        kill(Pid::this(), Signal::SIGTERM).expect("a process may always signal itself");
+    })?;
     Ok(())
 }
 

@@ -89,10 +89,14 @@ impl Disk for RealDisk {
         }
     }
 
+    #[allow(clippy::useless_conversion, reason = "block counts have 32 bits on macOS")]
     fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
         let stat = nix::sys::statvfs::statvfs(dir)?;
         let block_bytes = stat.fragment_size();
-        Ok(DiskSpace { total_bytes: stat.blocks() * block_bytes, free_bytes: stat.blocks_available() * block_bytes })
+        Ok(DiskSpace {
+            total_bytes: u64::from(stat.blocks()) * block_bytes,
+            free_bytes: u64::from(stat.blocks_available()) * block_bytes,
+        })
     }
 }
 
@@ -134,7 +138,8 @@ impl DiskFile for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
-    /// Uses `posix_fallocate`, which on most file systems allocates the space without writing to it.
+    /// Uses `posix_fallocate`, which on most file systems allocates the space without writing to it. macOS lacks it.
+    #[cfg(target_os = "linux")]
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         let length = i64::try_from(bytes).map_err(io::Error::other)?;
         Ok(nix::fcntl::posix_fallocate(&self.0, 0, length)?)

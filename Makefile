@@ -19,6 +19,14 @@ DATA ?=
 KEEP ?=
 # A directory with docent and docent-chaos, which `make dist` then packs instead of building them.
 BINARIES ?=
+# The architecture of `make build`, `make dist` and `make image`. On amd64, ARCH=arm64 cross-compiles (decision 0156).
+HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
+ARCH ?= $(HOST_ARCH)
+ARM_TARGET := aarch64-unknown-linux-gnu
+ARM_CARGO := CARGO_BUILD_TARGET=$(ARM_TARGET) .ci/cross $(ARM_TARGET) cargo
+# Empty for a native build. Make reports the error only for the targets that use this variable.
+CROSS_ARCH = $(if $(filter-out $(HOST_ARCH) arm64,$(ARCH)),$(error ARCH is $(ARCH), but this machine builds only for: $(sort $(HOST_ARCH) arm64)),$(filter-out $(HOST_ARCH),$(ARCH)))
+DIST_DIR = $(or $(CARGO_TARGET_DIR),target)/$(if $(CROSS_ARCH),$(ARM_TARGET)/)dist
 # The build that `make sabotage` uses. `dev` shares most of its dependencies with `make test`.
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
@@ -67,16 +75,33 @@ setup: ## Install the missing system packages of the build and the tests
 # Both programs in one cargo call: built separately, they would ask for different features of their dependencies.
 build: ## Build docent and the drill tool for production, with link-time optimisation: target/dist
 	@echo "docent: building for production, which takes several times as long as the build of 'make demo'."
-	.ci/setup build
-	cargo build --profile dist --locked -p docent -p docent-chaos --bin docent --bin docent-chaos
+	.ci/setup build $(CROSS_ARCH)
+	$(if $(CROSS_ARCH),$(ARM_CARGO),cargo) build --profile dist --locked -p docent -p docent-chaos --bin docent --bin docent-chaos
 
 .PHONY: setup-dist dist test-packages
 setup-dist:
-	@.ci/setup dist
+	@.ci/setup dist $(CROSS_ARCH)
 
 # The tools are installed first, so that sudo asks for its password before the long build.
-dist: setup-dist $(if $(BINARIES),,build) ## The Debian package, the tarball and their checksums: target/packages. BINARIES=DIR packs another build
-	cluster/deploy/packages/build "$(or $(BINARIES),$(or $(CARGO_TARGET_DIR),target)/dist)" target/packages
+dist: setup-dist $(if $(BINARIES),,build) ## The Debian package, the tarball and their checksums: target/packages. ARCH=arm64; BINARIES=DIR packs another build
+	cluster/deploy/packages/build $(ARCH) "$(or $(BINARIES),$(DIST_DIR))" target/packages
+
+IMAGE ?= docent
+.PHONY: image test-arm check-macos
+# The programs for another architecture are compiled outside the container, in which the compiler would be emulated.
+image: $(if $(BINARIES),,$(if $(filter-out $(HOST_ARCH),$(ARCH)),build)) ## The container image, with Docker, Podman or Buildah. IMAGE=NAME:TAG, ARCH=arm64, BINARIES=DIR, ARGS for the engine
+	cluster/deploy/container/build $(ARCH) "$(IMAGE)" "$(or $(BINARIES),$(if $(CROSS_ARCH),$(DIST_DIR)))" $(ARGS)
+
+test-arm: $(if $(DOCENT_BINARY),,test-binary) ## On x86, with qemu: the Arm packages, equal models, a mixed cluster, x86 without AVX2. ARM_BINARIES=DIR, DOCENT_BINARY=PATH, ARGS="-k NAME"
+	$(MAKE) --no-print-directory dist ARCH=arm64 BINARIES="$(ARM_BINARIES)"
+	$(ARM_CARGO) test --locked -p docent-index -p docent-model --features docent-index/faiss --lib
+	python3 -B chaos-tests/processors/test_processors.py --verbose $(ARGS)
+
+# Linking and the Kafka connector would need Apple's frameworks and an OpenSSL for macOS.
+check-macos: ## Compile the C and C++ code and lint the Rust code of docent for Apple silicon, without Kafka. It links and runs nothing
+	@.ci/setup build
+	.ci/cross aarch64-apple-darwin cargo-zigbuild clippy --target aarch64-apple-darwin --profile demo --locked \
+	  -p docent --no-default-features --features faiss,database -- -D warnings
 
 test-packages: dist ## Install the packages into minimal Debian systems and run a cluster under systemd; needs root or sudo. BINARIES=DIR
 	@.ci/setup test-packages

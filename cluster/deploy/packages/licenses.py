@@ -1,9 +1,9 @@
 """Writes the copyright file of the packages, and the license texts of everything that is linked into the binaries.
 
-Usage: licenses.py OUTPUT_DIR
+Usage: licenses.py OUTPUT_DIR [RUST_TARGET]
 
-The crates are those that Cargo resolves for `docent` and `docent-chaos` on this machine. Their license files are taken
-from every depth of their sources, which covers the C and C++ libraries that they bundle.
+The crates are those that Cargo resolves for `docent` and `docent-chaos` on the target, by default this machine. Their
+license files are taken from every depth of their sources, which covers the C and C++ libraries that they bundle.
 """
 
 import json
@@ -69,15 +69,15 @@ def output_of(*command: str) -> str:
     return subprocess.run(command, cwd=WORKSPACE, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def linked_crates() -> list[Crate]:
+def linked_crates(target: str) -> list[Crate]:
     """Returns the third-party crates in the binaries. Exits if one of them declares no license."""
     # `cargo metadata` alone would include the features and dependencies that only tests and other programs ask for.
     selection = ["--package=docent", "--package=docent-chaos", "--edges=normal,no-proc-macro"]
-    tree = output_of("cargo", "tree", "--locked", "--prefix=none", *selection)
+    tree = output_of("cargo", "tree", "--locked", "--prefix=none", f"--target={target}", *selection)
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
 
-    host = re.search(r"^host: (\S+)$", output_of("rustc", "-vV"), re.MULTILINE)[1]
-    metadata = json.loads(output_of("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host}"))
+    platform = f"--filter-platform={target}"
+    metadata = json.loads(output_of("cargo", "metadata", "--locked", "--format-version=1", platform))
 
     crates = []
     for package in metadata["packages"]:
@@ -127,12 +127,13 @@ def copy_standard_library_notices(output_dir: Path) -> None:
 
 
 def main() -> None:
-    if len(sys.argv) != 2:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     output_dir = Path(sys.argv[1])
     output_dir.mkdir(parents=True, exist_ok=True)
 
-    crates = linked_crates()
+    target = sys.argv[2] if len(sys.argv) == 3 else output_of("rustc", "--print=host-tuple").strip()
+    crates = linked_crates(target)
     console_licenses = CONSOLE_LICENSES.read_text(encoding="utf-8")
     console_libraries = [Component(*fields) for fields in CONSOLE_LIBRARY_HEADING.findall(console_licenses)]
     rust_version = output_of("rustc", "--version").split()[1]

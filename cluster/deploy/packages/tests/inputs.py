@@ -1,6 +1,7 @@
 """What the tests are given: the packages, and the code blocks of the documents."""
 
 import os
+import platform
 import re
 import shutil
 import tarfile
@@ -10,8 +11,9 @@ import systems
 
 WORKSPACE = Path(__file__).resolve().parents[4]
 PACKAGE_DIR = Path(os.environ["DOCENT_PACKAGES"])
-[DEB] = PACKAGE_DIR.glob("docent_*.deb")
-[TARBALL] = PACKAGE_DIR.glob("docent-*.tar.gz")
+ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
+[DEB] = PACKAGE_DIR.glob(f"docent_*_{ARCHITECTURE}.deb")
+[TARBALL] = PACKAGE_DIR.glob(f"docent-*-{platform.machine()}.tar.gz")
 CHECKSUMS = PACKAGE_DIR / "SHA256SUMS"
 
 

@@ -206,7 +206,8 @@ class ProcessorTest(unittest.TestCase):
         shown = cluster.recommend(user, node, is_shown=True)
         event = {"user_id": user, "item_id": shown["items"][2]["id"], "recommendation_id": shown["recommendation_id"]}
         events = [event | {"type": "click"}, event | {"type": "purchase", "value": 19.99}]
-        self.assertEqual(cluster.call("POST", "/v1/events", {"events": events}, node)["accepted"], len(events))
+        results = cluster.call("POST", "/v1/events", {"events": events}, node)["results"]
+        self.assertEqual([result["outcome"] for result in results], ["accepted", "accepted"], results)
 
 
 if __name__ == "__main__":

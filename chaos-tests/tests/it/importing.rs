@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/importing.md` on small files in the formats of public datasets, and on files that
+//! Runs the commands of `docs/importing.md`, and imports small files in the formats of public datasets and files that
 //! reproduce common import problems.
 //!
 //! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-const DOCUMENT: &str = "docs/importing.md";
+const DOCUMENT: &str = "docs/reference/import-formats.md";
 
 /// Input files, the commands to run on them, the expected output, and an event that must be stored afterwards.
 struct ImportCase {
@@ -380,6 +380,23 @@ fn an_import_can_be_undone_by_its_number() {
     assert!(imports[0]["undone_ms"].is_null() && imports[1]["undone_ms"].is_i64(), "{listed}");
     let error = run(&cluster, dir.path(), "unknown", "! docent imports undo 3");
     assert!(error.contains("there is no import 3"), "{error}");
+}
+
+#[test]
+fn the_guide_imports_updates_and_undoes() {
+    let cluster = start_cluster();
+    let dir = tempfile::tempdir().unwrap();
+    let run_block = |name: &str| run(&cluster, dir.path(), name, &code_block("docs/importing.md", name).unwrap());
+    run_block("files");
+    for (name, expected) in [
+        ("dry-run", "user ada, item tent, purchase 120"),
+        ("import", r#""item_id":"pegs","type":"purchase","value":12.0"#),
+        ("update", r#""in_stock": "false""#),
+        ("undo", r#""in_stock": "true""#),
+    ] {
+        let printed = run_block(name);
+        assert!(printed.contains(expected), "block {name} must print {expected}:\n{printed}");
+    }
 }
 
 #[test]

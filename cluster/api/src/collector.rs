@@ -153,7 +153,7 @@ unused_reasons! {
         "send them as Segment's specification describes";
     OverLimit, "over_limit", Request,
         "messages, products or traits exceed a limit",
-        "send smaller messages and batches; docs/collector.md lists the limits";
+        "send smaller messages and batches; docs/reference/event-collection.md lists the limits";
     UnsupportedCall, "unsupported_call", Request,
         "calls are not track, identify or alias",
         "if they are about an item, send a track call such as Product Viewed as well";
@@ -171,7 +171,7 @@ unused_reasons! {
         "send product_id or products, or set `item` in the schema's `[collector]` table";
     InvalidEvent, "invalid_event", Request,
         "events have an invalid field",
-        "correct the field; docs/reference.md has the limits of events, and docs/browsers.md those for browsers";
+        "correct the field; see the limits in docs/reference.md, and for browsers docs/reference/event-collection.md";
     InvalidProperty, "invalid_property", Request,
         "properties cannot be read, so their events lack them",
         "send numbers for amounts, positions from 1, and ids of at most 256 bytes";
@@ -278,11 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_has_the_same_name_in_json_in_metrics_and_in_the_guide() {
-        let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/collector.md")).unwrap();
+    fn a_reason_has_the_same_name_in_json_in_metrics_and_in_the_reference() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/event-collection.md");
+        let reference = std::fs::read_to_string(path).unwrap();
         for reason in UnusedReason::ALL {
             assert_eq!(json!(reason), reason.name());
-            assert!(guide.contains(&format!("`{}`", reason.name())), "docs/collector.md lacks {}", reason.name());
+            assert!(reference.contains(&format!("`{}`", reason.name())), "{path} lacks {}", reason.name());
         }
     }
 }

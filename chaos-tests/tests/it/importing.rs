@@ -388,6 +388,14 @@ fn the_guide_imports_updates_and_undoes() {
     let dir = tempfile::tempdir().unwrap();
     let run_block = |name: &str| run(&cluster, dir.path(), name, &code_block("docs/importing.md", name).unwrap());
     run_block("files");
+    std::fs::write(dir.path().join("views.csv"), "user_id,item_id\nada,tent\n").unwrap();
+    for (file, warning) in [("orders.csv", "the catalog has 0 of 3"), ("views.csv", "0 of 1 sampled event")] {
+        let alone = run(&cluster, dir.path(), "alone", &format!("docent import {file} --dry-run"));
+        assert!(alone.contains(warning), "{alone}");
+        let both = run(&cluster, dir.path(), "both", &format!("docent import products.csv {file} --dry-run"));
+        assert!(both.contains("the real import will look up the items"), "{both}");
+        assert!(!both.contains(warning) && !both.contains("import it first"), "{both}");
+    }
     for (name, expected) in [
         ("dry-run", "user ada, item tent, purchase 120"),
         ("import", r#""item_id":"pegs","type":"purchase","value":12.0"#),

@@ -2,7 +2,7 @@
 
 use crate::error::Result;
 use crate::import::catalog_probe;
-use crate::import::report::ImportReport;
+use crate::import::report::{ITEMS_NOT_LOOKED_UP, ImportReport};
 use crate::output;
 use docent_backup::schema;
 use docent_client::ClusterClient;
@@ -42,7 +42,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     }
     // This comes before a scale is declared, so that a misread file leaves no trace in the schema.
     let events: Vec<&Event> = source.preview_records().collect();
-    let (notes, doubts) = check_events(&events, plan, cluster).await;
+    let (notes, doubts) = check_events(&events, plan, cluster, report.has_unsent_items).await;
     for note in &notes {
         source.add_plan_note(note);
     }
@@ -78,6 +78,7 @@ async fn check_events(
     events: &[&Event],
     plan: Option<&ReadingPlan>,
     cluster: &ClusterClient,
+    has_unsent_items: bool,
 ) -> (Vec<String>, Vec<DoubtfulReading>) {
     let mut doubts = Vec::from_iter(plan.and_then(|plan| plan.doubt.clone()));
     if events.is_empty() {
@@ -95,6 +96,10 @@ async fn check_events(
     if let Some(plan) = plan
         && !schema.users_are_items
     {
+        if has_unsent_items {
+            notes.push(ITEMS_NOT_LOOKED_UP.to_owned());
+            return (notes, doubts);
+        }
         match catalog_probe::run(cluster, &CatalogProbe::new(events, plan)).await {
             Ok(check) => {
                 notes.push(check.note);

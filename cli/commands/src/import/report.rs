@@ -17,6 +17,10 @@ use std::time::Duration;
 /// The maximum number of rejected lines that are printed. The `--rejects` file gets all of them.
 const MAX_PRINTED_REJECTIONS: u64 = 20;
 
+/// What is reported in place of a comparison with a catalog that lacks the items of the same command.
+pub(crate) const ITEMS_NOT_LOOKED_UP: &str =
+    "the real import will look up the items in the catalog, after it has stored those of this command";
+
 /// One source's part of the summary.
 #[derive(Clone, Debug)]
 pub struct SourceSummary {
@@ -61,6 +65,8 @@ pub struct ImportReport {
     is_dry_run: bool,
     is_undo: bool,
     import_number: Option<u32>,
+    /// Whether a dry run has read items, which a real import would have added to the catalog by now.
+    pub(crate) has_unsent_items: bool,
     /// The user's command, if a doubtful reading is to stop the import.
     pub(crate) command_line: Option<ImportCommandLine>,
 }
@@ -87,6 +93,7 @@ impl ImportReport {
             is_dry_run,
             is_undo: false,
             import_number: None,
+            has_unsent_items: false,
             command_line: None,
         })
     }

@@ -80,6 +80,7 @@ pub(super) async fn import(
         }
         import_entities("items", source, &read_options.entity.timestamp_parser, target, options, report).await?;
     }
+    report.has_unsent_items = target.is_dry_run;
     if let Some(changes) = catalog_changes {
         let imported_rows = report.sources()[earlier_source_count..].iter().map(|source| source.counts.total()).sum();
         changes.hide_missing(imported_rows, target, options, report).await?;

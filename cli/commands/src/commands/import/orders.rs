@@ -3,7 +3,7 @@
 use super::files::import_events;
 use crate::error::{CliError, Result};
 use crate::import::pipeline::{self, PipelineOptions};
-use crate::import::report::ImportReport;
+use crate::import::report::{ITEMS_NOT_LOOKED_UP, ImportReport};
 use crate::import::sender::ImportTarget;
 use crate::output::{self, ProgressReporter};
 use crate::page_stream::next_page;
@@ -36,6 +36,10 @@ pub(super) async fn import(
         Ok(()) if target.is_undo => {
             let note = format!("{name}: --undo removes only events; `docent imports undo NUMBER` also reverts titles");
             report.add_plan_notes(vec![note]);
+        }
+        Ok(()) if report.has_unsent_items => {
+            report.add_plan_notes(vec![format!("{name}: {ITEMS_NOT_LOOKED_UP}")]);
+            matcher = CatalogMatcher::default();
         }
         Ok(()) => {
             report.add_plan_notes(matcher.plan_notes().iter().map(|note| format!("{name}: {note}")).collect());

@@ -250,7 +250,7 @@ const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
         name: "what an import added can be taken back",
         files: &[("stars.csv", b"user_id,item_id,stars\nfq1,fm1,1\nfq2,fm1,5\n")],
         commands: "docent import csv stars.csv --type view; docent import csv stars.csv --type view --undo; docent import csv stars.csv --type view --undo; docent import csv stars.csv",
-        expected_output: &["deleted ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
+        expected_output: &["undone ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
         event: ExpectedEvent { user: "fq2", item: "fm1", kind: "rating", value: Some(5.0), time_ms: 0 },
     },
     ImportCase {
@@ -404,6 +404,9 @@ fn the_guide_imports_updates_and_undoes() {
     ] {
         let printed = run_block(name);
         assert!(printed.contains(expected), "block {name} must print {expected}:\n{printed}");
+        if name == "undo" {
+            assert!(printed.contains("┆ undone") && !printed.contains("┆ deleted"), "{printed}");
+        }
     }
 }
 

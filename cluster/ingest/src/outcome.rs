@@ -4,6 +4,7 @@ use crate::cells::parse_flag;
 use crate::messages::shorten_quote;
 use crate::row::RejectReason;
 use crate::table::{is_missing, simplify};
+use crate::time::parse_date;
 use docent_proto::v1::Event;
 
 const IMPRESSION: &str = "impression";
@@ -33,7 +34,9 @@ pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
 
 /// Makes an impression of an event whose user did not act, according to its `cell` in `column`. An empty cell is a no.
 pub(crate) fn apply_outcome(event: &mut Event, column: &str, cell: &str) -> Result<(), RejectReason> {
-    let Some(is_yes) = parse_outcome(cell).or(is_missing(cell).then_some(false)) else {
+    // The time of an action is a yes, except for the zero time that some programs write in place of nothing.
+    let outcome = parse_outcome(cell).or(is_missing(cell).then_some(false));
+    let Some(is_yes) = outcome.or_else(|| parse_date(cell).ok().map(|time_ms| time_ms > 0)) else {
         return Err(RejectReason::for_field("outcome", format!("{:?} is neither yes nor no", shorten_quote(cell))));
     };
     let has_acted = is_yes != has_stem(&simplify(column), NEGATIVE_STEMS);

@@ -1,5 +1,6 @@
 //! Finds the format of dates such as `12/1/2010 8:26`, which no single value reveals.
 
+use super::names;
 use super::plan::ReadingPlan;
 use super::sample::TableSample;
 use crate::table::TableReader;
@@ -7,6 +8,8 @@ use crate::time;
 
 /// The rows that are searched for a day above 12. A file that is sorted by time may begin with twelve days without one.
 const MAX_SEARCHED_ROWS: usize = 1_000_000;
+/// The start of 1990.
+const MIN_PLAUSIBLE_TIME_MS: i64 = 631_152_000_000;
 /// What may follow the date. Spreadsheets leave out the time at midnight, so one column can have several of these.
 const TIME_FORMATS: [&str; 6] = [" %H:%M", " %H:%M:%S", "", " %I:%M %p", " %I:%M:%S %p", ", %I:%M:%S %p"];
 /// The formats of dates that cannot be misread.
@@ -44,6 +47,14 @@ fn fits(date_format: &str, cell: &str) -> bool {
     with_times(date_format).iter().any(|format| time::parse_with_format(format, cell).is_some())
 }
 
+/// Returns true for a date, or for a number that is too large to be a position or a duration.
+fn is_time(cell: &str) -> bool {
+    match time::parse(cell, time::TimestampUnit::Auto) {
+        Ok(time_ms) => time_ms >= MIN_PLAUSIBLE_TIME_MS,
+        Err(_) => !date_formats(cell).is_empty(),
+    }
+}
+
 impl TableSample {
     /// Returns true if every sampled row has a date in the column. Numbers do not count, because ids look the same.
     pub(super) fn has_only_dates(&self, column: usize) -> bool {
@@ -51,6 +62,14 @@ impl TableSample {
             cell.parse::<f64>().is_err() && (time::parse_date(cell).is_ok() || !date_formats(cell).is_empty())
         });
         !self.rows.is_empty() && dates.count() == self.rows.len()
+    }
+
+    /// Returns the columns such as `clicked_at` that begin with a time, unless they are kept as context.
+    pub(super) fn action_time_columns(&self) -> Vec<usize> {
+        let mut columns = self.named(names::ACTION_TIME);
+        columns.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
+        columns.retain(|column| self.values(*column).next().is_some_and(is_time));
+        columns
     }
 
     /// Adds the format of a column's dates to the plan, unless they need none. It never guesses between day and month.

@@ -80,10 +80,14 @@ impl TableSample {
         {
             return Some(self.doubt_column(column, "outcome", "is read as a value, but says whether the user clicked"));
         }
+        let is_explained = self.has_types(defaults) || self.has_field(&EVENT_FIELDS, "value");
+        if !is_explained && let Some(column) = self.find_action_time_with_gaps() {
+            let finding = "is often empty, which seems to say that the user passed the item over";
+            return Some(self.doubt_column(column, "outcome", finding));
+        }
         if self.unused_columns(plan).is_empty() {
             return None;
         }
-        let is_explained = self.has_types(defaults) || self.has_field(&EVENT_FIELDS, "value");
         let extended = self.read_extended();
         let sample = extended.as_ref().unwrap_or(self);
         let mut unused = sample.unused_columns(plan);
@@ -94,6 +98,12 @@ impl TableSample {
         }
         unused.sort_by_key(|column| !sample.is_named_as_outcome(*column));
         unused.into_iter().find_map(|column| sample.check_unused_column(plan, column))
+    }
+
+    /// Returns the fullest column such as `clicked_at` if over a tenth of it is empty. Fewer gaps may be lost times.
+    fn find_action_time_with_gaps(&self) -> Option<usize> {
+        let column = self.action_time_columns().into_iter().max_by_key(|column| self.values(*column).count())?;
+        (10 * self.values(column).count() < 9 * self.rows.len()).then_some(column)
     }
 
     fn is_named_as_outcome(&self, column: usize) -> bool {

@@ -37,6 +37,9 @@ pub(super) const TIME: &str = "orderdate orderdatetime invoicedate orderpurchase
     orderedat ordercreatedat transactiondate transactiondt saledate salesdate bestelldatum timestamp createdat \
     datecreated eventtime datetime date datum dateadded dateadd reviewdate ratedat viewedat watchedat paidat \
     soldat placedat playedat listenedat scrobbledat uts";
+/// The times at which a user acted. A log of what was shown leaves them empty if the user did not.
+pub(super) const ACTION_TIME: &str = "clickedat clickat clickedon clicktimestamp clickdate tappedat watchedat \
+    watchedon viewedat viewedon playedat listenedat openedat readat visitedat likedat savedat boughtat convertedat";
 /// Parts of the names of dates that are not the time of an event.
 pub(super) const OTHER_DATES: &str = "birth dob signup regist join since releas publi expir cancel refund return due";
 

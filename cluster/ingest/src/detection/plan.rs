@@ -440,6 +440,12 @@ impl TableSample {
             if plan.column_of("timestamp").is_none() {
                 self.choose_time_by_values(plan);
             }
+            // This column may also be the outcome, so it need not be available.
+            if plan.column_of("timestamp").is_none()
+                && let Some(&column) = self.action_time_columns().first()
+            {
+                plan.map.push(("timestamp".to_owned(), self.names[column].clone()));
+            }
         }
         let column = match plan.column_of("timestamp") {
             Some(name) => self.index_of(name),

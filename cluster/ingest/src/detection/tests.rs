@@ -194,6 +194,29 @@ fn a_row_whose_user_did_not_act_is_an_impression() {
 }
 
 #[test]
+fn the_time_of_an_action_is_the_timestamp_and_its_gaps_are_doubted() {
+    for (column, event_type) in [("clicked_at", "click"), ("watched_at", "watch")] {
+        for time in ["1714564800", "2024-05-01T12:00:00Z"] {
+            let (rows, plan) = read_events(&log_with(column, &[time]), &[]);
+            assert_eq!(rows[0].record.as_ref().unwrap().timestamp_ms, Some(1_714_564_800_000));
+            assert_eq!(plan.doubt, None);
+
+            let with_gaps = log_with(column, &[time, ""]);
+            assert_eq!(suggested_flags(&with_gaps), format!("--map outcome={column} --type {event_type}"));
+            let (rows, plan) = read_events(&with_gaps, &[("outcome", column)]);
+            assert_eq!(
+                [0, 1].map(|row| rows[row].record.as_ref().unwrap().r#type.as_str()),
+                [event_type, "impression"]
+            );
+            assert_eq!(rows[0].record.as_ref().unwrap().timestamp_ms, Some(1_714_564_800_000));
+            assert_eq!(plan.doubt, None);
+        }
+    }
+    let (_, positions) = read_events(&log_with("clicked_at", &["1", "3"]), &[]);
+    assert_eq!(positions.column_of("timestamp"), None);
+}
+
+#[test]
 fn an_unused_column_is_doubted_only_if_it_looks_like_the_outcome() {
     for (columns, cells, flags) in [
         ("label", ["1", "-1"], "--map outcome=label --type click"),

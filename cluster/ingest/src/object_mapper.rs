@@ -377,10 +377,13 @@ impl ObjectMapper {
         export_keys: &[&str],
     ) -> Result<MappedObject, RejectReason> {
         let mut fields: JsonObject = export_keys.iter().filter_map(|key| unmapped.remove_entry(*key)).collect();
-        let mut source_keys = Vec::new();
+        let mut source_keys: Vec<(String, String)> = Vec::new();
         let mut attributes = Vec::new();
         for (field, key) in &self.map {
-            if let Some(value) = nested::take(&mut unmapped, key) {
+            // One key may fill several fields, and the first of them has taken its value.
+            let earlier = source_keys.iter().find(|(_, source_key)| source_key == key);
+            let taken = earlier.and_then(|(earlier_field, _)| fields.get(earlier_field)).cloned();
+            if let Some(value) = taken.or_else(|| nested::take(&mut unmapped, key)) {
                 if let Some(name) = columns::mapped_attribute(field, synonyms_by_field) {
                     attributes.push((name.to_owned(), value));
                     continue;
@@ -623,6 +626,14 @@ mod tests {
         assert_eq!(event.item_id, "x");
         assert!(!is_rating);
         assert_eq!(read_event(&mapper, b"{}").unwrap_err().field.as_deref(), Some("user_id"));
+    }
+
+    #[test]
+    fn one_key_may_fill_two_fields() {
+        let mapper = mapper_with(&[("outcome", "clicked_at"), ("timestamp", "clicked_at")]);
+        let (event, _) = read_event(&mapper, br#"{"user_id":"u","item_id":"i","clicked_at":1600000000}"#).unwrap();
+        assert_eq!(event.timestamp_ms, Some(1_600_000_000_000));
+        assert_ne!(event.r#type, "impression");
     }
 
     #[test]

@@ -63,8 +63,9 @@ def make_directory(*parts):
 
 
 def guide_block(name):
-    """Returns the code block of docs/kubernetes.md that follows `<!-- test: NAME -->`."""
+    """Returns the code block of the guide or its reference page that follows `<!-- test: NAME -->`."""
     guide = (REPOSITORY / "docs/kubernetes.md").read_text()
+    guide += (REPOSITORY / "docs/reference/containers.md").read_text()
     match = re.search(rf"<!-- test: {re.escape(name)} -->\n```\w+\n(.*?)```", guide, re.DOTALL)
     if not match:
         raise LookupError(f"the guide has no block {name}")

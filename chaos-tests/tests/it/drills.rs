@@ -19,6 +19,7 @@ use std::process::{Command, Output};
 use std::sync::atomic::AtomicBool;
 
 const DOCUMENT: &str = "docs/drills.md";
+const REFERENCE: &str = "docs/reference/drill-scenarios.md";
 
 fn run_chaos(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_docent-chaos")).args(arguments).output().unwrap()
@@ -140,17 +141,19 @@ fn the_scenario_list_names_the_backends_of_each_scenario() {
 }
 
 #[test]
-fn the_example_files_of_the_guide_parse_and_it_mentions_every_fault() {
-    let names: Vec<String> = code_blocks(DOCUMENT).unwrap().into_iter().map(|block| block.name).collect();
+fn the_example_files_of_the_guide_parse_and_the_reference_mentions_every_fault() {
+    let mut blocks = code_blocks(DOCUMENT).unwrap();
+    blocks.extend(code_blocks(REFERENCE).unwrap());
+    let names: Vec<String> = blocks.into_iter().map(|block| block.name).collect();
     assert_eq!(names, ["cluster.toml", "dry", "drill", "check", "scenario.toml", "skip"]);
     let cluster = ClusterFile::parse(&code_block(DOCUMENT, "cluster.toml").unwrap()).unwrap();
     assert_eq!(cluster.members.len(), 4);
-    let scenario = ChaosScenario::from_toml(&code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
+    let scenario = ChaosScenario::from_toml(&code_block(REFERENCE, "scenario.toml").unwrap()).unwrap();
     assert_eq!(scenario.steps.len(), 2);
-    // The guide must mention every kind of fault.
-    let guide = std::fs::read_to_string(docent_chaos::docs::workspace_root().join(DOCUMENT)).unwrap();
+    // The reference must mention every kind of fault.
+    let reference = std::fs::read_to_string(docent_chaos::docs::workspace_root().join(REFERENCE)).unwrap();
     for kind in docent_checker::FaultKind::ALL {
-        assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not mention {kind}");
+        assert!(reference.contains(&format!("`{kind}")), "{REFERENCE} does not mention {kind}");
     }
 }
 
@@ -221,7 +224,7 @@ fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
     let report = dir.path().join("report.json");
     let text = cluster_file_text(&test_cluster, dir.path()).unwrap();
     std::fs::write(&cluster, &text).unwrap();
-    std::fs::write(&scenario, code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
+    std::fs::write(&scenario, code_block(REFERENCE, "scenario.toml").unwrap()).unwrap();
     let file = cluster.to_str().unwrap();
     let plan = scenario.to_str().unwrap();
     let run = |flags: &[&str]| run_chaos(&[&["run", "--scenario", plan, "--cluster", file], flags].concat());

@@ -1,4 +1,4 @@
-//! Checks what `docs/operations.md` says that clients and operators see while two of three nodes are down.
+//! Checks what `docs/reference/failures.md` says that clients and operators see while two of three nodes are down.
 
 use crate::support::{eventually, must};
 use docent_chaos::client::{NodeClient, item_ids};

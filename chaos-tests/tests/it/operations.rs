@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DOCUMENT: &str = "docs/operations.md";
-/// The code blocks of the chapter about installing on several machines, which `readme.rs` and `client_tls.rs` run.
+/// The blocks about installation, which `readme.rs` and `client_tls.rs` run. All but the last are in the reference.
 const INSTALLATION: &[&str] =
     &["secret", "coordinator.toml", "node.toml", "machines", "connect", "first-call", "own-certificate"];
 /// The blocks that are run, in order, and what each must print.
@@ -31,16 +31,17 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 fn every_command_of_the_operations_guide_is_run() {
-    let blocks = code_blocks(DOCUMENT).unwrap();
+    let mut blocks = code_blocks("docs/reference/deployment.md").unwrap();
+    blocks.extend(code_blocks(DOCUMENT).unwrap());
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).collect();
     assert_eq!(run, INSTALLATION.iter().copied().chain(GUIDE_STEPS.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
 }
 
 #[test]
-fn every_alert_that_the_operations_guide_names_exists() {
-    let guide = std::fs::read_to_string(workspace_root().join(DOCUMENT)).unwrap();
+fn every_alert_that_the_table_of_failures_names_exists() {
+    let page = std::fs::read_to_string(workspace_root().join("docs/reference/failures.md")).unwrap();
     let rules = std::fs::read_to_string(workspace_root().join("cluster/deploy/monitoring/alerts.yml")).unwrap();
-    let words = guide.split(|character: char| !character.is_ascii_alphanumeric());
+    let words = page.split(|character: char| !character.is_ascii_alphanumeric());
     let alerts: Vec<&str> = words.filter(|word| word.starts_with("Docent") && *word != "Docent").collect();
     assert!(!alerts.is_empty());
     for alert in alerts {

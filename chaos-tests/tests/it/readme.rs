@@ -2,7 +2,7 @@
 //! or listed with the reason for skipping it.
 //!
 //! A code block is named by a comment before it: `<!-- test: NAME -->`. The tutorial's blocks run in order in one
-//! directory, against the README's `docent up`. The operations guide's chapter about several machines runs with one
+//! directory, against the README's `docent up`. The reference's installation on several machines runs with one
 //! loopback address per machine.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 
 /// The pages whose commands are all accounted for here, in reading order.
 const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/reference/benchmarks.md"];
-/// The page with the chapter about several machines. `operations.rs` runs the rest of that page.
-const OPERATIONS: &str = "docs/operations.md";
+/// The page that installs a cluster on several machines by hand.
+const DEPLOYMENT: &str = "docs/reference/deployment.md";
 
 /// The tutorial's blocks after `up`, in order, with the texts that each must print. Consecutive whitespace counts as
 /// one space.
@@ -365,8 +365,8 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let shell = ReaderShell::new(None).unwrap();
     let dir = shell.dir.path();
-    shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(OPERATIONS, "secret").unwrap()).unwrap();
-    let commands = docs::code_block(OPERATIONS, "machines").unwrap();
+    shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(DEPLOYMENT, "secret").unwrap()).unwrap();
+    let commands = docs::code_block(DEPLOYMENT, "machines").unwrap();
     let [coordinator, node] = commands.lines().collect::<Vec<_>>()[..] else {
         panic!("expected two commands: {commands}")
     };
@@ -380,7 +380,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
         for file in ["coordinator.toml", "node.toml"] {
             std::fs::write(
                 etc.join(file),
-                adapt_to_machine(&docs::code_block(OPERATIONS, file).unwrap(), machine, dir),
+                adapt_to_machine(&docs::code_block(DEPLOYMENT, file).unwrap(), machine, dir),
             )
             .unwrap();
         }
@@ -393,7 +393,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
         );
     }
     let run_block = |name| {
-        let script = adapt_to_machine(&docs::code_block(OPERATIONS, name).unwrap(), 1, dir);
+        let script = adapt_to_machine(&docs::code_block(DEPLOYMENT, name).unwrap(), 1, dir);
         shell.run(&["bash", "-euo", "pipefail", "-c"], &script).unwrap()
     };
     let printed = run_block("connect");

@@ -49,7 +49,7 @@ pub fn install_tracer(tracer: BoxedTracer) {
     TRACER.get_or_init(|| tracer);
 }
 
-/// Everything that a span can say about its work. `docs/tracing.md` lists the keys.
+/// Everything that a span can say about its work. `docs/reference/telemetry.md` lists the keys.
 #[derive(Clone, Debug)]
 pub enum Attribute {
     /// The name of an operation of the public API, or of a request between members.

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint};
 
-const ROLES: [&str; 8] = ["ingest", "query", "catalog", "train", "operate", "metrics", "personal-data", "admin"];
+const ROLES: [&str; 9] =
+    ["ingest", "query", "catalog", "train", "operate", "metrics", "reasons", "personal-data", "admin"];
 const BROWSER_CREDENTIALS: [&str; 2] = ["publishable", "token"];
 
 /// Each row has an HTTP route or a gRPC method, and the roles and browser credentials that may call it besides `admin`.
@@ -103,9 +104,9 @@ const MATRIX: &str = "
     GET /v1/onboarding                             | query publishable token
     GET /v1/popular                                | query publishable token
     GET /v1/trending                               | query publishable token
-    GET /v1/explain/{user}/{item}                  | personal-data
-    POST /v1/explain                               | personal-data
-    POST /v1/recommend:preview                     | catalog train operate
+    GET /v1/explain/{user}/{item}                  | personal-data reasons
+    POST /v1/explain                               | personal-data reasons
+    POST /v1/recommend:preview                     | catalog train operate reasons
     Recommend                                      | query publishable token
     RecommendBatch                                 | query publishable token
     RecommendRows                                  | query publishable token
@@ -115,7 +116,7 @@ const MATRIX: &str = "
     Onboarding                                     | query publishable token
     Popular                                        | query publishable token
     Trending                                       | query publishable token
-    Explain                                        | personal-data
+    Explain                                        | personal-data reasons
 
     GET /v1/items/{id}/users                       | personal-data
     POST /v1/items/{id}/users:check                | personal-data

@@ -16,7 +16,8 @@ pub struct CreateKeyRequest {
     /// and only the others have origins, scenarios, attributes and event types.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`.
+    /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `reasons`, `personal-data` and
+    /// `admin`.
     #[serde(default)]
     pub roles: Vec<String>,
     /// A label for listings and the audit log, of characters from `a-z`, `0-9`, `-` and `_`. Default: the roles.

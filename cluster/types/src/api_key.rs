@@ -3,7 +3,7 @@
 use crate::codec::FieldSince34;
 use crate::event::validate_name;
 use crate::experiment::DEFAULT_REFUND_TYPES;
-use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES};
+use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES, MAX_NAME_BYTES};
 use crate::rules::validate_list;
 use crate::schedule::check_name;
 use crate::schema::{MAX_TYPES, Schema};
@@ -50,11 +50,13 @@ pub enum Role {
     PersonalData,
     /// Has all other roles, and manages keys.
     Admin,
+    /// Previews a user's lists and reads their reasons, which name items of the user's history. It changes nothing.
+    Reasons,
 }
 
 impl Role {
     /// All roles. Their positions are the bits of a stored [`RoleSet`], so a new role must come last.
-    pub const ALL: [Role; 8] = [
+    pub const ALL: [Role; 9] = [
         Role::Ingest,
         Role::Query,
         Role::Catalog,
@@ -63,6 +65,7 @@ impl Role {
         Role::Metrics,
         Role::PersonalData,
         Role::Admin,
+        Role::Reasons,
     ];
 
     /// Returns the name that the API and the command line use.
@@ -76,6 +79,7 @@ impl Role {
             Role::Metrics => "metrics",
             Role::PersonalData => "personal-data",
             Role::Admin => "admin",
+            Role::Reasons => "reasons",
         }
     }
 
@@ -259,10 +263,11 @@ impl ApiKeySpec {
         if self.expires_in_ms.is_some_and(|ms| !(MIN_LIFETIME_MS..=MAX_LIFETIME_MS).contains(&ms)) {
             return Err(Error::invalid("expires_in", "a key's lifetime must be from one second to 3,660 days"));
         }
-        let default_name = match self.kind {
+        let mut default_name = match self.kind {
             ApiKeyKind::Secret => self.roles.names().join("-"),
             kind => kind.name().to_owned(),
         };
+        default_name.truncate(MAX_NAME_BYTES);
         let key = ApiKey {
             id,
             name: self.name.unwrap_or(default_name),
@@ -397,6 +402,12 @@ impl ApiKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_roles_keep_their_meaning() {
+        assert_eq!(RoleSet(0b1100_0000).names(), ["personal-data", "admin"]);
+        assert!(!RoleSet(0b0111_1111).grants(Role::Reasons));
+    }
 
     #[test]
     fn only_admin_grants_other_roles() {

@@ -51,7 +51,9 @@ use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
 };
 use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
-use docent_types::api_key::Role::{self, Admin, Catalog, Ingest, Metrics, Operate, PersonalData, Query, Train};
+use docent_types::api_key::Role::{
+    self, Admin, Catalog, Ingest, Metrics, Operate, PersonalData, Query, Reasons, Train,
+};
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, DEFAULT_PAGE_LIMIT};
 use docent_types::request_options::OptionScope;
 
@@ -524,7 +526,7 @@ operations! {
         /// Explains why an item is or is not recommended to a user.
         Explain {
             name: "explain",
-            permission: read(&[PersonalData]).audit_personal(),
+            permission: read(&[PersonalData, Reasons]).audit_personal(),
             rpcs: ["Explain"],
             Explain: get("/v1/explain/{user}/{item}", "explain")
                 .summary("Explain why an item is or is not in a list")
@@ -542,7 +544,7 @@ operations! {
         /// Computes a list with a chosen model version. The list is not stored, and takes no part in experiments.
         PreviewRecommendations {
             name: "preview_recommendations",
-            permission: read(&[Catalog, Train, Operate]).audit_personal(),
+            permission: read(&[Catalog, Train, Operate, Reasons]).audit_personal(),
             rpcs: [],
             PreviewRecommendations: post("/v1/recommend:preview", "preview_recommendations")
                 .summary("Preview a list, also from a version that is not live")
@@ -554,12 +556,12 @@ operations! {
         /// Lets a preview name a user or a model version.
         PreviewUserOrVersion {
             name: "preview_user_or_version",
-            permission: read(&[Train, Operate]).audit_personal(),
+            permission: read(&[Train, Operate, Reasons]).audit_personal(),
             rpcs: [],
         }
         /// Adds reasons to a user's recommendations, for a request that sets `explain`. They name items from the user's
         /// history. A request that sets `features` needs it too.
-        GetReasons { name: "get_reasons", permission: read(&[PersonalData]).audit_personal(), rpcs: [], }
+        GetReasons { name: "get_reasons", permission: read(&[PersonalData, Reasons]).audit_personal(), rpcs: [], }
         /// Lists the items that are most similar to an item.
         Similar {
             name: "similar",

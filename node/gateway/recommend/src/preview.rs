@@ -17,7 +17,7 @@ impl<'a> RecommendHandlers<'a> {
     ///
     /// # Errors
     /// Those of [`RecommendHandlers::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not
-    /// loaded; `PermissionDenied` for a user or a version without the role `train` or `operate`.
+    /// loaded; `PermissionDenied` for a user or a version without the role `train`, `operate` or `reasons`.
     pub fn preview(self, request: RecommendRequest, version: Option<u64>) -> BoxFuture<'a, Result<RecommendResponse>> {
         Box::pin(async move {
             self.authorize_reasons(&request)?;

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 /// The roles that may name a user by a plain id. Any other could link the id to its pseudonymous exports.
-const ROLES_WITH_PLAIN_IDS: [Role; 3] = [Role::Ingest, Role::Query, Role::PersonalData];
+const ROLES_WITH_PLAIN_IDS: [Role; 4] = [Role::Ingest, Role::Query, Role::Reasons, Role::PersonalData];
 
 /// The identity and roles of a caller. The query port creates one for each request.
 pub struct Principal {
@@ -150,8 +150,8 @@ impl Principal {
         if may_use_plain_ids || named.is_empty() || parse_exported(named).is_some() {
             return Ok(());
         }
-        let message = "naming a user by a plain id needs the role query, ingest or personal-data; send a pseudonym \
-                       from `docent export users` instead";
+        let message = "naming a user by a plain id needs the role query, ingest, reasons or personal-data; send a \
+                       pseudonym from `docent export users` instead";
         Err(permission_denied("user_id", message))
     }
 

@@ -122,6 +122,14 @@ async fn an_idle_stream_ends_when_its_key_is_revoked() {
 }
 
 #[tokio::test]
+async fn the_role_for_reasons_neither_erases_nor_exports() {
+    let port = PortWithKey::new(ListenScope::Network, &[Role::Query, Role::Reasons]);
+    assert_eq!(port.status_with_key("GET /v1/users/ann/recommendations?explain=true", "").await, 200);
+    assert_eq!(port.status_with_key("DELETE /v1/users/ann", "").await, 403);
+    assert_eq!(port.status_with_key("GET /v1/users/ann/export", "").await, 403);
+}
+
+#[tokio::test]
 async fn reasons_and_consent_need_the_role_for_personal_data_wherever_they_appear() {
     let shop = PortWithKey::new(ListenScope::Network, &[Role::Query, Role::Ingest]);
     let trusted = PortWithKey::new(ListenScope::Network, &[Role::Query, Role::PersonalData]);

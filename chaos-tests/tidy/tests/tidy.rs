@@ -180,6 +180,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("turmoil", &["docent-sim"]),
     ("stateright", &["docent-checker"]),
     ("aes-siv", &["docent-security"]),
+    ("jsonwebtoken", &["docent-security"]),
     ("p256", &["docent-security"]),
     ("rcgen", &["docent-security"]),
     ("prost", &["docent-types", "docent-proto"]),

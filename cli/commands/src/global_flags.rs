@@ -10,6 +10,7 @@ use crate::profiles::{ClusterProfile, ProfileFile};
 use clap::Args;
 use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient, CollectionName};
 use docent_security::api_key::{API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX};
+use docent_security::oidc::{MAX_PROVIDER_TOKEN_BYTES, is_provider_token};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,7 +26,7 @@ const PROFILE_VARIABLE: &str = "DOCENT_PROFILE";
 /// The first node of `docent up`.
 const DEFAULT_NODE: &str = "127.0.0.1:7501";
 /// No more than this is read, so that a path to a large file or a device fails quickly.
-const MAX_KEY_FILE_BYTES: u64 = 4 << 10;
+const MAX_KEY_FILE_BYTES: u64 = 2 * MAX_PROVIDER_TOKEN_BYTES as u64;
 
 /// Flags of every command that talks to a cluster.
 #[derive(Clone, Debug, Args)]
@@ -166,9 +167,10 @@ pub(crate) fn read_ca_file(path: &Path) -> Result<String> {
     }
 }
 
-/// Returns the text of the key in a file, after checking that it is one.
+/// Returns the text of the key or OpenID Connect token in a file, after checking that it is one.
 pub(crate) fn read_key_file(path: &Path) -> Result<String> {
-    if path.to_string_lossy().starts_with(API_KEY_PREFIX) && !path.exists() {
+    let argument = path.to_string_lossy();
+    if (argument.starts_with(API_KEY_PREFIX) || is_provider_token(&argument)) && !path.exists() {
         let error = CliError::usage("--key-file takes the path of a file, but was given a key");
         return Err(error.with_hint(format!("write the key to a file, or set {KEY_VARIABLE}")));
     }
@@ -181,9 +183,11 @@ pub(crate) fn read_key_file(path: &Path) -> Result<String> {
     let is_api_key =
         [API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX].iter().any(|prefix| text.trim_start().starts_with(prefix));
     match text.parse::<ClientKey>() {
-        Ok(_) if is_api_key => Ok(text.trim().to_owned()),
-        _ => Err(CliError::usage(format!("key file {} does not hold an API key", path.display()))
-            .with_hint("it must hold the one line that `docent keys create` or `docent keys bootstrap` prints")),
+        Ok(_) if is_api_key || is_provider_token(text.trim()) => Ok(text.trim().to_owned()),
+        _ => {
+            Err(CliError::usage(format!("key file {} does not hold an API key or a provider's token", path.display()))
+                .with_hint("it must hold the one line that `docent keys create` or `docent keys bootstrap` prints"))
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-/// No key is longer, so a longer text is the content of some other file.
-const MAX_KEY_BYTES: usize = 1_024;
+/// The longest credential, which is the token of an OpenID Connect provider.
+const MAX_KEY_BYTES: usize = 32 << 10;
 
 /// How a [`ClusterClient`](crate::ClusterClient) calls its nodes.
 ///

@@ -184,7 +184,11 @@ pub struct Caller {
     /// The key that the caller presented, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<CallerKey>,
+    /// The person whose OpenID Connect token the caller presented, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub person: Option<CallerPerson>,
     /// The only collection that the caller's key reaches. Absent for a key of the cluster, and without a key.
+    /// For a person, it is the collection whose roles this request uses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collection: Option<String>,
     /// Names of the caller's roles. `admin` includes all others.
@@ -200,4 +204,15 @@ pub struct Caller {
 pub struct CallerKey {
     pub id: String,
     pub name: String,
+}
+
+/// A person who has signed in with OpenID Connect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CallerPerson {
+    /// The provider's permanent id of the person.
+    pub subject: String,
+    /// The email address or user name, or else the subject.
+    pub name: String,
+    /// The collections in which the person has roles besides those for the cluster.
+    pub collections: Vec<String>,
 }

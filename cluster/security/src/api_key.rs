@@ -6,6 +6,7 @@
 //!
 //! A publishable key differs only in its prefix, `docent_pk_`. Each kind of key is valid only with its own prefix.
 
+use crate::oidc::{Person, WRONG_PROVIDER_SIGNATURE, is_provider_token};
 use crate::secret_file::{SECRET_BYTES, SecretBytes};
 use crate::user_token::{SIGNING_KEY_PREFIX, WRONG_SIGNATURE};
 use docent_runtime::entropy;
@@ -94,10 +95,11 @@ fn key_prefix(kind: ApiKeyKind) -> &'static str {
 }
 
 /// Returns the kind of key with which the value of an `Authorization` header will be verified, judging only by its
-/// form. That of a user token, which is recognized by its dots, is `Signing`.
+/// form. That of a user token, which is recognized by its dots, is `Signing`. The token of an OpenID Connect provider
+/// counts as `Secret`, because it has roles.
 pub fn presented_kind(authorization: &[u8]) -> Option<ApiKeyKind> {
     let text = bearer_token(authorization)?;
-    if text.starts_with(API_KEY_PREFIX) {
+    if text.starts_with(API_KEY_PREFIX) || is_provider_token(text) {
         Some(ApiKeyKind::Secret)
     } else if text.starts_with(PUBLISHABLE_KEY_PREFIX) {
         Some(ApiKeyKind::Publishable)
@@ -123,6 +125,16 @@ pub enum KeyRejection {
     InvalidToken(&'static str),
     /// This key has signed the user token, but the token has expired.
     ExpiredToken(Arc<ApiKey>),
+    /// The header holds a token of an OpenID Connect provider with this defect.
+    InvalidProviderToken(&'static str),
+    /// The provider does not publish the key that the token names.
+    UnknownProviderKey,
+    /// The token cannot be judged, because this node lacks the provider's current keys.
+    ProviderUnavailable,
+    /// The provider has signed the token, but it has expired.
+    ExpiredProviderToken(Arc<Person>),
+    /// The token is valid, but gives no role, for this cause.
+    NoRoles(Arc<Person>, &'static str),
 }
 
 impl KeyRejection {
@@ -134,14 +146,32 @@ impl KeyRejection {
             KeyRejection::Unknown => "unknown_key",
             KeyRejection::Expired(_) => "expired_key",
             KeyRejection::Revoked(_) => "revoked_key",
-            KeyRejection::InvalidToken(_) => "invalid_token",
-            KeyRejection::ExpiredToken(_) => "expired_token",
+            KeyRejection::InvalidToken(_)
+            | KeyRejection::InvalidProviderToken(_)
+            | KeyRejection::UnknownProviderKey => "invalid_token",
+            KeyRejection::ExpiredToken(_) | KeyRejection::ExpiredProviderToken(_) => "expired_token",
+            KeyRejection::ProviderUnavailable => "provider_unavailable",
+            KeyRejection::NoRoles(..) => "no_roles",
         }
     }
 
     /// Returns true if the cause may be that a key has not reached this member's copy of the metadata yet.
     pub fn may_be_new_key(&self) -> bool {
         *self == KeyRejection::Unknown || *self == WRONG_SIGNATURE
+    }
+
+    /// Returns true if fetching the provider's keys may help. A provider can also replace a key and keep its id.
+    pub fn may_be_new_provider_key(&self) -> bool {
+        matches!(self, KeyRejection::UnknownProviderKey | KeyRejection::ProviderUnavailable)
+            || *self == WRONG_PROVIDER_SIGNATURE
+    }
+
+    /// Returns the person, if the provider has signed the caller's token.
+    pub fn person(&self) -> Option<&Arc<Person>> {
+        match self {
+            KeyRejection::ExpiredProviderToken(person) | KeyRejection::NoRoles(person, _) => Some(person),
+            _ => None,
+        }
     }
 
     /// Returns the key, if the caller has proved that it holds it.
@@ -155,6 +185,11 @@ impl KeyRejection {
 
 impl From<KeyRejection> for Error {
     fn from(rejection: KeyRejection) -> Error {
+        let kind = match rejection {
+            KeyRejection::ProviderUnavailable => ErrorKind::Unavailable,
+            KeyRejection::NoRoles(..) => ErrorKind::PermissionDenied,
+            _ => ErrorKind::Unauthenticated,
+        };
         let message = match rejection {
             KeyRejection::Missing => "this request needs an API key; send it as `Authorization: Bearer KEY`".to_owned(),
             KeyRejection::Malformed => {
@@ -167,8 +202,21 @@ impl From<KeyRejection> for Error {
             KeyRejection::Revoked(key) => format!("API key {} ({}) was revoked; use a new one", key.id, key.name),
             KeyRejection::InvalidToken(defect) => format!("the user token is invalid: {defect}"),
             KeyRejection::ExpiredToken(_) => "the user token has expired; get a new one".to_owned(),
+            KeyRejection::InvalidProviderToken(defect) => format!("the OpenID Connect token is invalid: {defect}"),
+            KeyRejection::UnknownProviderKey => {
+                "the OpenID Connect provider does not publish the key of this token; sign in again".to_owned()
+            }
+            KeyRejection::ProviderUnavailable => {
+                "this node cannot get the keys of the OpenID Connect provider; try again, or use an API key".to_owned()
+            }
+            KeyRejection::ExpiredProviderToken(person) => {
+                format!("the token of {} has expired; sign in again", person.name)
+            }
+            KeyRejection::NoRoles(person, cause) => {
+                format!("the account {} has no role in this cluster: {cause}; ask an administrator", person.name)
+            }
         };
-        Error::new(ErrorKind::Unauthenticated, message)
+        Error::new(kind, message)
     }
 }
 

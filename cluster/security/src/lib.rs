@@ -28,6 +28,7 @@ pub mod data_key;
 pub mod erasure_list;
 mod join_token;
 pub mod member_tls;
+pub mod oidc;
 pub mod pseudonym;
 pub mod secret_file;
 pub mod server_tls;

@@ -26,7 +26,7 @@ pub const MAX_TOKEN_LIFETIME_MS: i64 = 24 * 3_600 * 1_000;
 /// The longest token.
 pub const MAX_TOKEN_BYTES: usize = 4_096;
 /// How far the signer's clock may be ahead of a node's.
-const CLOCK_SKEW_MS: i64 = 60_000;
+pub(crate) const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// One rejection covers both causes, so that a stranger cannot tell which key ids exist.
 pub(crate) const WRONG_SIGNATURE: KeyRejection =
@@ -199,12 +199,12 @@ fn read_claims(encoded: &str, now_ms: i64) -> Result<UserToken, &'static str> {
     Ok(UserToken { user_id: claims.sub, scenarios: claims.scenarios, expires_ms })
 }
 
-fn decode_json<T: DeserializeOwned>(encoded: &str) -> Option<T> {
+pub(crate) fn decode_json<T: DeserializeOwned>(encoded: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
 }
 
 /// Converts seconds to milliseconds. The cast saturates.
-fn to_milliseconds(seconds: f64) -> i64 {
+pub(crate) fn to_milliseconds(seconds: f64) -> i64 {
     (seconds * 1_000.0) as i64
 }
 

@@ -123,6 +123,21 @@ impl RoleSet {
         self.0 & (role.bit() | Role::Admin.bit()) != 0
     }
 
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the roles that are in either set.
+    #[must_use]
+    pub fn union(self, other: RoleSet) -> RoleSet {
+        RoleSet(self.0 | other.0)
+    }
+
+    /// Returns a role of the set that manages the cluster, and so cannot be given for a collection.
+    pub fn cluster_role(self) -> Option<Role> {
+        [Role::Operate, Role::Metrics].into_iter().find(|role| self.0 & role.bit() != 0)
+    }
+
     /// Returns the names of the roles in the set.
     pub fn names(self) -> Vec<String> {
         let members = Role::ALL.into_iter().filter(|role| self.0 & role.bit() != 0);
@@ -356,7 +371,7 @@ impl ApiKey {
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
-        let has_roles = self.roles != RoleSet::default();
+        let has_roles = !self.roles.is_empty();
         if self.kind == ApiKeyKind::Secret {
             if !has_roles {
                 return Err(Error::invalid("roles", "a key needs at least one role"));

@@ -12,6 +12,7 @@ pub use writer::{AuditSettings, AuditWriter};
 use crate::rate_limiter::RateLimiter;
 use docent_api::operations::{AuditCategory, Operation};
 use docent_runtime::Clock;
+use docent_security::oidc::Person;
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::{CollectionName, NodeId};
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ const REFUSAL_BURST: u32 = 10_000;
 pub struct AuditRecord {
     /// The caller's key, if it has proved that it holds one.
     pub key: Option<Arc<ApiKey>>,
+    /// The caller, if the OpenID Connect provider has signed its token.
+    pub person: Option<Arc<Person>>,
     /// The collection of the call. It is `None` for a call about the cluster, and while `default` is the only one.
     pub collection: Option<CollectionName>,
     /// `None` for an unknown path or method.
@@ -51,6 +54,10 @@ struct AuditLogLine<'a> {
     node: u64,
     key_id: Option<String>,
     key_name: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    person: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collection: Option<&'a str>,
     operation: Option<&'static str>,
@@ -122,6 +129,8 @@ impl AuditLog {
                 node: self.node.0,
                 key_id: record.key.as_ref().map(|key| key.id.to_string()),
                 key_name: record.key.as_ref().map(|key| key.name.as_str()),
+                person: record.person.as_ref().map(|person| person.name.as_str()),
+                subject: record.person.as_ref().map(|person| person.subject.as_str()),
                 operation: record.operation.map(Operation::name),
                 collection: record.collection.as_ref().map(CollectionName::as_str),
                 result: record.result,

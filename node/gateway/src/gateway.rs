@@ -168,7 +168,12 @@ impl Gateway {
         let settings = Arc::new(settings);
         let id_generator = IdGenerator::new(&*clock);
         let inner = GatewayInner {
-            authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone(), &data_key)),
+            authenticator: Arc::new(KeyAuthenticator::new(
+                cluster_metadata.clone(),
+                clock.clone(),
+                &data_key,
+                &settings.oidc,
+            )),
             audit_log: Arc::new(AuditLog::new(local_node_id, clock.clone())),
             contexts: Mutex::default(),
             router: ShardRouter {

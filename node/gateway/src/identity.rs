@@ -2,5 +2,7 @@
 
 pub mod authenticator;
 pub mod browser;
+pub mod person;
 pub mod principal;
+pub mod provider;
 pub mod pseudonyms;

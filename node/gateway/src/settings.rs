@@ -1,9 +1,12 @@
 //! The gateway's settings: the `[gateway]` table of a node.
 
+pub mod oidc;
+
 use docent_api::NodeLimits;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use http::Uri;
+use oidc::OidcSettings;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -93,6 +96,8 @@ pub struct GatewaySettings {
     /// Origins from which the web console may load item pictures, such as `https://cdn.example`. Their servers learn
     /// which items a viewer looks at. By default the console loads nothing from other origins.
     pub console_image_origins: Vec<String>,
+    /// [Single sign-on](../single-sign-on.md) with OpenID Connect. Give all nodes the same settings.
+    pub oidc: OidcSettings,
 }
 
 impl Default for GatewaySettings {
@@ -128,6 +133,7 @@ impl Default for GatewaySettings {
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
             console_image_origins: Vec::new(),
+            oidc: OidcSettings::default(),
         }
     }
 }
@@ -139,8 +145,13 @@ impl GatewaySettings {
         NodeLimits {
             default_deadline_ms: self.deadline_ms_default,
             max_deadline_ms: self.deadline_ms_max,
-            are_keys_required: self.require_keys,
+            are_keys_required: self.requires_keys_on_loopback(),
         }
+    }
+
+    /// Returns true if even a loopback port needs a credential. Signing in would otherwise only take rights away.
+    pub fn requires_keys_on_loopback(&self) -> bool {
+        self.require_keys || self.oidc.issuer.is_some()
     }
 
     /// Returns true if a port with these settings speaks TLS. `is_loopback` says whether its address is a loopback one.
@@ -175,6 +186,7 @@ impl GatewaySettings {
             let message = "gateway.tls is false, so gateway.tls_certificate_file would be ignored; remove one of them";
             return Err(Error::invalid("gateway.tls", message));
         }
+        self.oidc.validate()?;
         for origin in &self.console_image_origins {
             validate_origin("gateway.console_image_origins", origin)?;
         }

@@ -137,6 +137,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_model_trained_timestamp_seconds", Gauge, "Unix time at which the live model's training finished."),
     ("docent_models_staged", Gauge, "Number of model versions that this node has loaded and can serve."),
     ("docent_node_leaderless_replicas", Gauge, "Replicas on this node that have lost contact with a leader."),
+    ("docent_oidc_provider_up", Gauge, "1 if the last fetch of the OpenID Connect provider's keys succeeded, else 0."),
     ("docent_popularity_counts_total", Counter, "Recomputations of a user shard's popularity counts from all events."),
     ("docent_popularity_updates_total", Counter, "Updates of a user shard's popularity counts from its changed users."),
     ("docent_purge_number", Gauge, "Number of the last purge that this node has finished, or 0."),

@@ -126,8 +126,7 @@ impl<'a> KeyHandlers<'a> {
 
 /// Refuses the roles that manage the cluster, for a key of a collection.
 fn refuse_cluster_roles(spec: &ApiKeySpec) -> Result<()> {
-    let cluster_roles = [Role::Operate, Role::Metrics].map(Role::name);
-    let Some(role) = spec.roles.names().into_iter().find(|name| cluster_roles.contains(&name.as_str())) else {
+    let Some(role) = spec.roles.cluster_role().map(Role::name) else {
         return Ok(());
     };
     let message = format!("the role {role} is only for keys of the cluster; the role admin manages a collection");

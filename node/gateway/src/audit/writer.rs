@@ -233,6 +233,7 @@ mod tests {
     fn record() -> AuditRecord {
         AuditRecord {
             key: None,
+            person: None,
             collection: None,
             operation: Some(Operation::RevokeKey),
             result: "ok",

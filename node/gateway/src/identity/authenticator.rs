@@ -1,13 +1,17 @@
 //! Checks keys and tokens against this node's copy of the cluster metadata, and tracks their rate limits and last uses.
 //!
 //! Nothing here calls a coordinator, and nothing is cached: a key stops working as soon as the copy says so.
+//! Tokens of an OpenID Connect provider are passed on to [`IdentityProvider`].
 
 use super::principal::Principal;
+use super::provider::IdentityProvider;
 use crate::rate_limiter::RequestRateLimiter;
+use crate::settings::oidc::OidcSettings;
 use docent_api::operations::Operation;
 use docent_runtime::{Clock, Deadline};
 use docent_security::api_key::{self, KeyRejection};
 use docent_security::data_key::DataKey;
+use docent_security::oidc::is_provider_token;
 use docent_security::user_token::{self, SigningRootKey, UserToken};
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind};
 use docent_types::metadata::ClusterMetadata;
@@ -28,6 +32,7 @@ pub struct KeyAuthenticator {
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     clock: Arc<dyn Clock>,
     signing_root_key: SigningRootKey,
+    provider: Option<Arc<IdentityProvider>>,
     /// Only authenticated keys have an entry, so strangers cannot make it grow.
     usage: Mutex<BTreeMap<ApiKeyId, KeyUsage>>,
     /// The monotonic time from which a request may wait for a new key again.
@@ -46,9 +51,11 @@ impl KeyAuthenticator {
         cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         clock: Arc<dyn Clock>,
         data_key: &DataKey,
+        oidc: &OidcSettings,
     ) -> KeyAuthenticator {
         KeyAuthenticator {
             cluster_metadata,
+            provider: IdentityProvider::new(oidc, clock.clone()).map(Arc::new),
             clock,
             signing_root_key: SigningRootKey::new(data_key),
             usage: Mutex::default(),
@@ -56,8 +63,18 @@ impl KeyAuthenticator {
         }
     }
 
+    /// Returns the OpenID Connect provider, if single sign-on is on.
+    pub fn provider(&self) -> Option<&Arc<IdentityProvider>> {
+        self.provider.as_ref()
+    }
+
     /// Returns the caller whom the value of an `Authorization` header proves.
     pub fn authenticate(self: &Arc<Self>, authorization: Option<&[u8]>) -> Result<Principal, KeyRejection> {
+        if let Some(token) = authorization.and_then(api_key::bearer_token).filter(|text| is_provider_token(text)) {
+            let defect = "this node has no gateway.oidc.issuer, and the alg of a user token must be HS256";
+            let provider = self.provider().ok_or(KeyRejection::InvalidProviderToken(defect))?;
+            return Ok(Principal::for_person(provider.authenticate(token)?, provider.clone()));
+        }
         let metadata = self.cluster_metadata.borrow();
         let now_ms = self.clock.now_ms();
         if authorization.and_then(api_key::presented_kind) == Some(ApiKeyKind::Signing) {
@@ -84,6 +101,20 @@ impl KeyAuthenticator {
                 *self.waits_resume_at.lock() = self.clock.monotonic() + NEW_KEY_WAIT_PAUSE;
                 return result;
             }
+        }
+    }
+
+    /// Like [`KeyAuthenticator::authenticate`], but first waits for the provider's keys to be fetched again.
+    pub async fn wait_for_provider_key(
+        self: &Arc<Self>,
+        authorization: Option<&[u8]>,
+    ) -> Result<Principal, KeyRejection> {
+        let Some(provider) = self.provider() else { return self.authenticate(authorization) };
+        let has_current_keys = provider.wait_for_fetch().await;
+        match self.authenticate(authorization) {
+            // The token may be valid, so its holder should try again instead of discarding it.
+            Err(KeyRejection::UnknownProviderKey) if !has_current_keys => Err(KeyRejection::ProviderUnavailable),
+            result => result,
         }
     }
 

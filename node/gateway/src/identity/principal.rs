@@ -2,10 +2,14 @@
 
 use super::authenticator::KeyAuthenticator;
 use super::browser::{check_browser_limit, permission_denied};
+use super::person::choose_collection;
+use super::provider::IdentityProvider;
 use docent_api::operations::Operation;
 use docent_security::api_key::KeyRejection;
+use docent_security::oidc::Person;
 use docent_security::user_token::UserToken;
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, Role, RoleSet, VISITOR_ID_PREFIX};
+use docent_types::collection::CollectionMap;
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::pseudonym::parse_exported;
 use docent_types::{CollectionId, CollectionName, Error, ErrorKind, Result};
@@ -36,6 +40,13 @@ enum Credential {
     ApiKey(Arc<ApiKey>, Arc<KeyAuthenticator>),
     /// The caller presented a token that this key has signed.
     UserToken(Arc<ApiKey>, UserToken, Arc<KeyAuthenticator>),
+    /// The caller presented a token of the OpenID Connect provider.
+    Person {
+        person: Arc<Person>,
+        provider: Arc<IdentityProvider>,
+        /// The collection to which the request is confined, because it uses the person's roles there.
+        collection: Option<CollectionId>,
+    },
 }
 
 impl Principal {
@@ -71,9 +82,50 @@ impl Principal {
         Principal { credential: Credential::UserToken(signing_key, token, authenticator), ..principal }
     }
 
+    /// Creates the caller whom `provider` has identified, with only their roles for the cluster.
+    pub(crate) fn for_person(person: Arc<Person>, provider: Arc<IdentityProvider>) -> Principal {
+        let principal = Principal::new(person.cluster_roles);
+        Principal { credential: Credential::Person { person, provider, collection: None }, ..principal }
+    }
+
+    /// Adds a person's roles in the request's collection, if they have any, and confines the request to it.
+    ///
+    /// # Errors
+    /// `PermissionDenied` without a role there; `NotFound` if it does not exist; `Invalid` if it must be named.
+    pub fn apply_collection_roles(
+        &mut self,
+        collections: &CollectionMap,
+        named: Option<&CollectionName>,
+        operation: Operation,
+    ) -> Result<()> {
+        if let Credential::Person { person, collection, .. } = &mut self.credential
+            && let Some(name) = choose_collection(person, collections, named, operation)?
+        {
+            *collection = Some(collections.require_named(&name)?.id);
+            self.roles = person.cluster_roles.union(person.collection_roles[&name]);
+        }
+        Ok(())
+    }
+
+    /// Returns the person whose token the caller presented.
+    pub fn person(&self) -> Option<&Arc<Person>> {
+        match &self.credential {
+            Credential::Person { person, .. } => Some(person),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the caller presented a key or a token of any kind.
+    pub fn has_credential(&self) -> bool {
+        !matches!(self.credential, Credential::None)
+    }
+
     /// Returns the only collection that the caller reaches, or `None` if it may name any. A browser never chooses, so a
     /// publishable or signing key that was created without a collection reaches only `default`.
     pub fn own_collection(&self) -> Option<CollectionId> {
+        if let Credential::Person { collection, .. } = self.credential {
+            return collection;
+        }
         self.key()?.collection.or(self.is_browser().then_some(CollectionId::DEFAULT))
     }
 
@@ -158,7 +210,7 @@ impl Principal {
     /// Returns the key that the caller presented, or that signed its token.
     pub fn key(&self) -> Option<&Arc<ApiKey>> {
         match &self.credential {
-            Credential::None => None,
+            Credential::None | Credential::Person { .. } => None,
             Credential::ApiKey(key, _) | Credential::UserToken(key, ..) => Some(key),
         }
     }
@@ -183,12 +235,16 @@ impl Principal {
             Credential::None => Ok(()),
             Credential::ApiKey(key, authenticator) => authenticator.check_still_active(key),
             Credential::UserToken(key, token, authenticator) => authenticator.check_token_still_valid(key, token),
+            Credential::Person { person, provider, .. } => provider.check_still_valid(person),
         }
     }
 
     /// Checks that the caller has one of the roles that the table of operations lists for `operation`, or that the
     /// table opens it to browsers. No role lets the key of a collection manage the cluster.
     pub fn check_roles(&self, operation: Operation) -> Result<()> {
+        if let Some(person) = self.person() {
+            return self.check_roles_of_person(person, operation);
+        }
         let permission = operation.permission();
         if permission.needs_cluster_key() && self.own_collection().is_some() && !self.is_browser() {
             let message =
@@ -214,6 +270,22 @@ impl Principal {
             permission.describe_roles(),
             self.roles.names().join(", ")
         );
+        Err(Error::new(ErrorKind::PermissionDenied, message))
+    }
+
+    fn check_roles_of_person(&self, person: &Person, operation: Operation) -> Result<()> {
+        let permission = operation.permission();
+        let (roles, place) = if permission.needs_cluster_key() {
+            (person.cluster_roles, "for the cluster")
+        } else {
+            (self.roles, "in this collection")
+        };
+        if permission.allows(roles) {
+            return Ok(());
+        }
+        let held = if roles.is_empty() { "none".to_owned() } else { format!("only: {}", roles.names().join(", ")) };
+        let needed = permission.describe_roles();
+        let message = format!("{} needs {needed} {place}, but {} has {held}", operation.name(), person.name);
         Err(Error::new(ErrorKind::PermissionDenied, message))
     }
 

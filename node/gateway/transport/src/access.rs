@@ -26,8 +26,9 @@ use docent_gateway::identity::principal::{Principal, closed_to_browsers_error};
 use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
 use docent_security::api_key::KeyRejection;
+use docent_security::oidc::Person;
 use docent_types::api_key::{ApiKey, RoleSet};
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{CollectionId, CollectionName, Error, ErrorKind, Result};
 use hyper::body::Frame;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -66,18 +67,35 @@ struct Refusal {
     result: &'static str,
     /// The caller's key, if it has proved that it holds one.
     key: Option<Arc<ApiKey>>,
+    person: Option<Arc<Person>>,
+    /// The collection of the caller's key, or the one to which a person's request is confined.
+    collection: Option<CollectionId>,
 }
 
 impl Refusal {
     /// Refuses a caller who has been authenticated.
     fn new(principal: &Principal, error: Error) -> Refusal {
-        Refusal { result: error.kind.name(), error, key: principal.key().cloned() }
+        Refusal {
+            result: error.kind.name(),
+            error,
+            key: principal.key().cloned(),
+            person: principal.person().cloned(),
+            collection: principal.key().map_or(principal.own_collection(), |key| key.collection),
+        }
     }
 
     /// Writes the audit record, which names the collection that `gateway` has selected. Returns the error.
     fn record(self, gateway: &Gateway, operation: Option<Operation>, peer: Option<SocketAddr>) -> Error {
         let collection = (!gateway.is_cluster_wide()).then(|| gateway.collection_label().cloned()).flatten();
-        let record = AuditRecord { key: self.key, collection, operation, result: self.result, peer, target_key: None };
+        let record = AuditRecord {
+            key: self.key,
+            person: self.person,
+            collection,
+            operation,
+            result: self.result,
+            peer,
+            target_key: None,
+        };
         gateway.audit_log().record(AuditCategory::Refusals, record);
         self.error
     }
@@ -85,7 +103,13 @@ impl Refusal {
 
 impl From<KeyRejection> for Refusal {
     fn from(rejection: KeyRejection) -> Refusal {
-        Refusal { result: rejection.name(), key: rejection.key().cloned(), error: rejection.into() }
+        Refusal {
+            result: rejection.name(),
+            key: rejection.key().cloned(),
+            person: rejection.person().cloned(),
+            collection: rejection.key().and_then(|key| key.collection),
+            error: rejection.into(),
+        }
     }
 }
 
@@ -130,7 +154,7 @@ impl AccessPolicy {
     async fn admit_caller(&self, request: &mut Request, operation: Option<Operation>) -> Result<Gateway, Refusal> {
         let named = take_collection_name(request);
         let headers = request.headers();
-        let caller = self.gateway.for_request(self.identify_caller(headers, operation).await?);
+        let caller = self.gateway.for_request(self.identify_caller(headers, &named, operation).await?);
         let Some(operation) = operation.filter(|operation| acts_in_collection(*operation)) else { return Ok(caller) };
         let selected = async {
             let selected = caller.clone().select_collection(named?.as_ref()).await?;
@@ -146,7 +170,7 @@ impl AccessPolicy {
 
     /// Audits and counts a refusal, under the collection of its key if that has one. Returns its error.
     fn record_refusal(&self, refusal: Refusal, operation: Option<Operation>, peer: Option<SocketAddr>) -> Error {
-        let own_collection = refusal.key.as_ref().and_then(|key| self.gateway.in_collection(key.collection?).ok());
+        let own_collection = refusal.collection.and_then(|id| self.gateway.in_collection(id).ok());
         let error = refusal.record(own_collection.as_ref().unwrap_or(&self.gateway), operation, peer);
         match (operation, own_collection) {
             (Some(operation), Some(gateway)) => gateway.count_refusal(operation, &error),
@@ -157,7 +181,12 @@ impl AccessPolicy {
     }
 
     /// Identifies the caller, and checks its origin, rate limit and roles.
-    async fn identify_caller(&self, headers: &HeaderMap, operation: Option<Operation>) -> Result<Principal, Refusal> {
+    async fn identify_caller(
+        &self,
+        headers: &HeaderMap,
+        named: &Result<Option<CollectionName>>,
+        operation: Option<Operation>,
+    ) -> Result<Principal, Refusal> {
         let authenticator = self.gateway.authenticator();
         let is_public = operation.is_some_and(|operation| operation.permission().roles.is_none());
         let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
@@ -166,8 +195,10 @@ impl AccessPolicy {
         if !is_public && authenticated.as_ref().is_err_and(KeyRejection::may_be_new_key) {
             // The future is boxed, so that it does not enlarge that of every other request.
             authenticated = Box::pin(authenticator.wait_for_new_key(authorization)).await;
+        } else if !is_public && authenticated.as_ref().is_err_and(KeyRejection::may_be_new_provider_key) {
+            authenticated = Box::pin(authenticator.wait_for_provider_key(authorization)).await;
         }
-        let principal = match authenticated {
+        let mut principal = match authenticated {
             Ok(principal) => principal,
             Err(KeyRejection::Missing) if !self.are_keys_required => Principal::new(self.gateway.principal().roles),
             // A health check must not fail because the key of its client has expired.
@@ -187,7 +218,16 @@ impl AccessPolicy {
         if let Some(key) = principal.key()
             && let Err(error) = authenticator.record_request(key, operation)
         {
-            return Err(Refusal { error, result: "rate_limited", key: Some(key.clone()) });
+            return Err(Refusal { result: "rate_limited", ..Refusal::new(&principal, error) });
+        }
+        if principal.person().is_some()
+            && let Some(operation) = operation
+        {
+            let named = named.clone().map_err(|error| Refusal::new(&principal, error))?;
+            let metadata = self.gateway.newest_metadata();
+            if let Err(error) = principal.apply_collection_roles(&metadata.collections, named.as_ref(), operation) {
+                return Err(Refusal::new(&principal, error));
+            }
         }
         if let Some(operation) = operation
             && let Err(error) = principal.check_roles(operation)
@@ -266,7 +306,7 @@ pub(crate) async fn control_access(
     call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
     drop(call);
 
-    let can_lose_access = caller.principal().key().is_some() || !caller.collection_id().is_default();
+    let can_lose_access = caller.principal().has_credential() || !caller.collection_id().is_default();
     if is_stream && can_lose_access && is_grpc(response.headers()) {
         let mut idle_checks = tokio::time::interval(IDLE_STREAM_CHECK_INTERVAL);
         idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -326,6 +366,7 @@ impl Drop for AuditedCall<'_> {
         let selected_collection = self.caller.collection_label().filter(|_| operation.is_some_and(acts_in_collection));
         let record = AuditRecord {
             key: principal.key().cloned(),
+            person: principal.person().cloned(),
             collection: principal.audited_collection().or(selected_collection).cloned(),
             operation,
             result,

@@ -2,19 +2,24 @@
 //!
 //! The files hold no data, so they need no key. The console reads and changes the cluster only through the public API,
 //! with its viewer's key. It shows text that anybody may have written, such as item titles, so its content security
-//! policy allows no inline code and no connection to another origin.
+//! policy allows no inline code and no connection to another origin than that of the OpenID Connect provider.
 
 use crate::gzip::accepts_gzip;
-use axum::Router;
+use crate::http::error::HttpError;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
 use docent_gateway::Gateway;
+use docent_gateway::settings::oidc::secure_origin;
 use docent_runtime::threads::block_in_place_if;
+use docent_security::api_key::KeyRejection;
+use docent_types::Error;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use std::collections::BTreeMap;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::{Arc, OnceLock};
 
@@ -38,24 +43,54 @@ const PROTECTIVE_HEADERS: [(&str, &str); 5] = [
 
 /// Adds a route for each of the console's files. No layer that `router` already has applies to them.
 pub fn add_routes(mut router: Router, gateway: &Gateway, files: &ConsoleFiles) -> Router {
-    let policy = content_security_policy(&gateway.settings().console_image_origins);
     for (path, contents) in files {
-        let file = Arc::new(StaticFile::new(path, contents, policy.clone()));
+        let file = Arc::new(StaticFile::new(path, contents));
+        let gateway = gateway.clone();
         let url_path = if *path == "index.html" { "/".to_owned() } else { format!("/{path}") };
-        router = router.route(&url_path, get(move |headers: HeaderMap| async move { file.respond(&headers) }));
+        router =
+            router.route(&url_path, get(move |headers: HeaderMap| async move { file.respond(&gateway, &headers) }));
     }
-    router
+    let gateway = gateway.clone();
+    router.route("/sign-in.json", get(move || describe_sign_in(gateway)))
 }
 
-fn content_security_policy(image_origins: &[String]) -> HeaderValue {
+/// Tells the console how people sign in. The response is `null` if single sign-on is off.
+async fn describe_sign_in(gateway: Gateway) -> Response {
+    let headers = [(header::CACHE_CONTROL, "no-store")];
+    let Some(provider) = gateway.authenticator().provider() else { return (headers, Json(())).into_response() };
+    if provider.documents().is_none() {
+        provider.wait_for_fetch().await;
+    }
+    let Some(documents) = provider.documents() else {
+        return HttpError::from(Error::from(KeyRejection::ProviderUnavailable)).into_response();
+    };
+    let settings = &gateway.settings().oidc;
+    let body = json!({ "client_id": settings.client_id, "scopes": settings.scopes, "provider": documents.metadata });
+    (headers, Json(body)).into_response()
+}
+
+/// Returns the origins that the console calls. The provider's endpoints need not be on the origin of its issuer.
+fn connect_sources(gateway: &Gateway) -> String {
+    let mut urls = vec![&gateway.settings().oidc.issuer];
+    let documents = gateway.authenticator().provider().and_then(|provider| provider.documents());
+    if let Some(documents) = &documents {
+        urls.extend([&documents.metadata.token_endpoint, &documents.metadata.revocation_endpoint]);
+    }
+    let mut sources = BTreeSet::from(["'self'".to_owned()]);
+    sources.extend(urls.into_iter().flatten().filter_map(|url| secure_origin(url)));
+    Vec::from_iter(sources).join(" ")
+}
+
+fn content_security_policy(gateway: &Gateway) -> HeaderValue {
     let mut image_sources = vec!["'self'", "data:"];
-    image_sources.extend(image_origins.iter().map(String::as_str));
+    image_sources.extend(gateway.settings().console_image_origins.iter().map(String::as_str));
     let policy = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; connect-src 'self'; img-src {}; \
+        "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; connect-src {}; img-src {}; \
          manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        connect_sources(gateway),
         image_sources.join(" ")
     );
-    HeaderValue::try_from(policy).expect("the origins were validated with the settings")
+    HeaderValue::try_from(policy).expect("the origins were validated")
 }
 
 /// One file with the headers of its responses.
@@ -69,7 +104,7 @@ struct StaticFile {
 }
 
 impl StaticFile {
-    fn new(path: &str, contents: &'static [u8], content_security_policy: HeaderValue) -> StaticFile {
+    fn new(path: &str, contents: &'static [u8]) -> StaticFile {
         let entity_tag = format!("\"{}\"", &blake3::hash(contents).to_hex()[..32]);
         let is_hashed = path.starts_with(HASHED_FILES_FOLDER);
         let cache_control = if is_hashed { "public, max-age=31536000, immutable" } else { "no-cache" };
@@ -79,7 +114,6 @@ impl StaticFile {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cache_control));
         headers.insert(header::ETAG, format!("W/{entity_tag}").try_into().expect("the tag is ASCII"));
         headers.insert(header::VARY, header::ACCEPT_ENCODING.into());
-        headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy);
         for (name, value) in PROTECTIVE_HEADERS {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
@@ -92,8 +126,9 @@ impl StaticFile {
         StaticFile { contents, compressed: OnceLock::new(), entity_tag, headers }
     }
 
-    fn respond(&self, request_headers: &HeaderMap) -> Response {
+    fn respond(&self, gateway: &Gateway, request_headers: &HeaderMap) -> Response {
         let mut headers = self.headers.clone();
+        headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy(gateway));
         let cached_tags = request_headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
         if cached_tags.is_some_and(|tags| tags.contains(&self.entity_tag)) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();

@@ -38,6 +38,7 @@ mod health;
 pub mod http;
 mod in_process;
 pub mod origin;
+mod provider_client;
 mod reflection;
 mod request_count;
 mod request_span;

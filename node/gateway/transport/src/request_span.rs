@@ -36,11 +36,12 @@ fn is_traced(operation: Operation) -> bool {
     !is_public && operation != Operation::GetMetrics
 }
 
-/// Trusts a caller with a secret key. On a port that needs no key, it trusts every caller but a web page.
+/// Trusts a caller with roles. On a port that needs no key, it trusts every caller but a web page.
 fn client_trust(principal: &Principal, headers: &HeaderMap) -> ClientTrust {
-    let is_browser = match principal.key() {
-        Some(_) => principal.is_browser(),
-        None => headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site"),
+    let is_browser = if principal.has_credential() {
+        principal.is_browser()
+    } else {
+        headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site")
     };
     if is_browser { ClientTrust::Untrusted } else { ClientTrust::Trusted }
 }

@@ -9,6 +9,7 @@ use crate::cors::{self, CorsPolicy};
 use crate::groups::HandlerGroups;
 use crate::grpc::error_kind_header::add_error_kind;
 use crate::origin::{self, AllowedHosts, OriginPolicy};
+use crate::provider_client::HttpProviderClient;
 use crate::{decoded_size, grpc, health, http, in_process, reflection, request_count, tls};
 use axum::extract::Request;
 use axum::middleware;
@@ -20,6 +21,7 @@ use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
 use docent_runtime::listener::EvictableSocket;
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
+use docent_security::oidc::MAX_PROVIDER_TOKEN_BYTES;
 use docent_security::server_tls::ServerTls;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -30,6 +32,8 @@ use tonic::service::Routes;
 
 /// Maximum size of a request's head: 64 KiB for the path and query string, and as much for the headers.
 const MAX_HEADER_BYTES: usize = 128 << 10;
+/// Maximum size of a request's head in HTTP/2 with single sign-on: hyper's default, and the longest token.
+const MAX_HEADER_LIST_BYTES_WITH_TOKEN: u32 = (16 << 10) + MAX_PROVIDER_TOKEN_BYTES as u32;
 /// HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1 << 20;
 /// HTTP/2 flow-control window of one request, in bytes.
@@ -54,7 +58,7 @@ pub enum ListenScope {
 
 impl ListenScope {
     fn requires_keys(self, settings: &GatewaySettings) -> bool {
-        self == ListenScope::Network || settings.require_keys
+        self == ListenScope::Network || settings.requires_keys_on_loopback()
     }
 }
 
@@ -86,6 +90,10 @@ impl QueryServer for ApiServer {
             let gateway = gateway.clone();
             async move { gateway.recommendations().probe_freshness().await }
         });
+        if let Some(provider) = gateway.authenticator().provider() {
+            let client = HttpProviderClient::new(&gateway.settings().oidc);
+            supervisor.spawn_cancellable("provider keys", OnExit::Fatal, provider.clone().refresh(client));
+        }
         serve(gateway.clone(), render_metrics, &self.console_files, port, tls, supervisor);
     }
 
@@ -201,6 +209,9 @@ fn connection_builder(settings: &GatewaySettings) -> Builder<TokioExecutor> {
         // Pings keep a connection with a quiet health watch from counting as idle.
         .keep_alive_interval(KEEPALIVE.min(Duration::from_millis(settings.idle_timeout_ms / 3)))
         .keep_alive_timeout(KEEPALIVE);
+    if settings.oidc.issuer.is_some() {
+        http.http2().max_header_list_size(MAX_HEADER_LIST_BYTES_WITH_TOKEN);
+    }
     http
 }
 

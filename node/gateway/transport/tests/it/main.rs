@@ -15,6 +15,7 @@ mod http;
 mod items;
 mod leaderless;
 mod listing;
+mod oidc;
 mod operations;
 mod overload;
 mod pseudonyms;

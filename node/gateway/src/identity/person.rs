@@ -1,0 +1,64 @@
+//! Chooses which of a person's roles apply to a request.
+//!
+//! A request acts either like a key of the cluster, with only the person's roles for the cluster, or like a key of one
+//! collection, with the roles for that collection too. A role for one collection thus never reaches another.
+
+use super::browser::permission_denied;
+use docent_api::operations::Operation;
+use docent_security::oidc::Person;
+use docent_types::api_key::Role;
+use docent_types::collection::CollectionMap;
+use docent_types::{CollectionName, Error, Result};
+
+/// Returns the collections in which the person has roles of their own, and which exist and are not dropped.
+pub fn active_collections<'a>(person: &'a Person, collections: &CollectionMap) -> Vec<&'a CollectionName> {
+    let names = person.collection_roles.keys();
+    names.filter(|name| collections.require_named(name).is_ok_and(|state| state.dropped.is_none())).collect()
+}
+
+/// Returns the key of [`Person::collection_roles`] to which a request is confined, or `None` if it acts with the roles
+/// for the cluster.
+///
+/// # Errors
+/// `PermissionDenied` without a role in the named collection, whether or not it exists; `Invalid` if the request
+/// could mean several collections.
+pub(super) fn choose_collection(
+    person: &Person,
+    collections: &CollectionMap,
+    named: Option<&CollectionName>,
+    operation: Operation,
+) -> Result<Option<CollectionName>> {
+    if needs_only_cluster_roles(person, operation) {
+        return Ok(None);
+    }
+    let name = named.cloned().unwrap_or_default();
+    if person.collection_roles.contains_key(&name) {
+        return Ok(Some(name));
+    }
+    if !person.cluster_roles.is_empty() {
+        return Ok(None);
+    }
+    if named.is_some() {
+        return Err(permission_denied("collection", format!("{} has no role in collection {name}", person.name)));
+    }
+
+    // A client learns from these operations what it may name, so any collection will do for them.
+    let is_introspection = matches!(operation, Operation::GetCaller | Operation::GetOpenApi | Operation::Reflect);
+    if person.collection_roles.len() > 1 && !is_introspection {
+        let names: Vec<&str> = person.collection_roles.keys().map(CollectionName::as_str).collect();
+        let message = format!("{} has roles in several collections; name one of {}", person.name, names.join(", "));
+        return Err(Error::invalid("collection", message));
+    }
+    let first_active = active_collections(person, collections).into_iter().next();
+    Ok(first_active.or(person.collection_roles.keys().next()).cloned())
+}
+
+/// Returns true if a collection's roles would add nothing, while confining the request could hide the rest of the
+/// cluster from a person who may see it.
+fn needs_only_cluster_roles(person: &Person, operation: Operation) -> bool {
+    let permission = operation.permission();
+    let covers_cluster = permission.roles == Some(&[Role::Operate]) || operation == Operation::GetCollection;
+    permission.needs_cluster_key()
+        || person.cluster_roles.grants(Role::Admin)
+        || (covers_cluster && permission.allows(person.cluster_roles))
+}

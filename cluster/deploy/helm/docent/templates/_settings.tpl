@@ -28,6 +28,8 @@ The user's settings may not repeat them, because the Services, probes and volume
 {{- $key := print $.prefix $name -}}
 {{- if kindIs "map" $value }}
 {{ include "docent.flattenSettings" (dict "prefix" (print $key ".") "settings" $value) }}
+{{- else if hasPrefix "[{" (toJson $value) }}
+{{ quote $key }}: {{ include "docent.inlineTables" $value | quote }}
 {{- else if kindIs "slice" $value }}
 {{ quote $key }}: {{ join "," $value | quote }}
 {{- else if kindIs "string" $value }}
@@ -37,6 +39,19 @@ The user's settings may not repeat them, because the Services, probes and volume
 {{ quote $key }}: {{ toJson $value | quote }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* A list of maps, such as gateway.oidc.grants, as TOML on one line. */}}
+{{- define "docent.inlineTables" -}}
+{{- $tables := list -}}
+{{- range $table := . -}}
+  {{- $pairs := list -}}
+  {{- range $name, $value := $table -}}
+    {{- $pairs = append $pairs (printf "%s = %s" $name (toJson $value)) -}}
+  {{- end -}}
+  {{- $tables = append $tables (printf "{%s}" (join ", " $pairs)) -}}
+{{- end -}}
+[{{ join ", " $tables }}]
 {{- end }}
 
 {{- define "docent.coordinatorSettings" -}}

@@ -3,6 +3,7 @@
 import { DocentClient } from "@docent/client";
 import { NAMED_COLLECTION } from "./collection";
 import { session } from "./session";
+import { fetchWithToken } from "./tokens";
 
 /** The address of the API, with any path prefix that a proxy has added. It ends in a slash. */
 export const API_URL = new URL(".", location.href);
@@ -11,6 +12,7 @@ export const API_URL = new URL(".", location.href);
 export const client = new DocentClient({
   nodes: API_URL,
   apiKey: () => session.get().apiKey,
+  fetch: fetchWithToken,
   collection: NAMED_COLLECTION,
   timeoutMs: 15_000,
   maxAttempts: 1,

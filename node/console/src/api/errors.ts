@@ -26,7 +26,7 @@ export function describeError(error: Error): ErrorDescription {
       return { title: "The key was not accepted", detail };
     case 403:
       // The message names the role that is needed.
-      return { title: "Your API key does not allow this", detail };
+      return { title: "Your roles do not allow this", detail };
     case 404:
       return { title: "Not found", detail };
     case 409:

@@ -2,7 +2,7 @@
 
 import { MutationCache, QueryCache, QueryClient } from "@tanstack/react-query";
 import { errorStatus } from "./errors";
-import { session, signOut } from "./session";
+import { hasCredential, session, signOut } from "./session";
 
 export const queryClient = new QueryClient({
   queryCache: new QueryCache({ onError: signOutIfUnauthenticated }),
@@ -19,8 +19,8 @@ export const queryClient = new QueryClient({
 session.subscribe(() => queryClient.clear());
 
 function signOutIfUnauthenticated(error: Error): void {
-  const { apiKey, signIn } = session.get();
+  const { signIn } = session.get();
   if (errorStatus(error) === 401 && signIn === undefined) {
-    signOut(apiKey === undefined ? undefined : error.message);
+    signOut(hasCredential() ? error.message : undefined);
   }
 }

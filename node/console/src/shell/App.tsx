@@ -35,11 +35,21 @@ function ConsoleOnceIdentified() {
   if (caller.error instanceof ApiError && caller.error.field === "collection") {
     return <UnavailableCollection />;
   }
-  // A key for web pages is valid, but not for the console.
+  // A key for web pages is valid, but not for the console. So is the token of a person without roles.
   if (errorStatus(caller.error) === 403) {
-    return <SignInPage />;
+    return <SignInPage denial={caller.error?.message} />;
+  }
+  // A person with roles in several collections must name one in each request.
+  const { person, collection, operations } = caller.data ?? {};
+  if (person && collection && NAMED_COLLECTION === undefined && !operations?.includes("list_collections")) {
+    return <CollectionRedirect name={collection} />;
   }
   return <Loaded from={caller}>{() => <Console />}</Loaded>;
+}
+
+function CollectionRedirect({ name }: { name: string }) {
+  useEffect(() => location.replace(hrefToCollection(name, location.hash)), [name]);
+  return <LoadingState />;
 }
 
 function Console() {
@@ -94,7 +104,7 @@ function UnavailableCollection() {
     <main className="sign-in">
       <Card>
         <EmptyState icon={Compass} title="This collection is not available" action={action}>
-          It was dropped, it does not exist, or your key belongs to another one.
+          It was dropped, it does not exist, or you have no role in it.
         </EmptyState>
       </Card>
     </main>

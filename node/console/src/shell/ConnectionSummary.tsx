@@ -1,4 +1,4 @@
-// Says which node the console is connected to, and with which key.
+// Says which node the console is connected to, and as whom.
 
 import { API_URL } from "@/api/client";
 import { useCaller } from "@/api/queries";
@@ -12,9 +12,9 @@ export function ConnectionSummary() {
       <span className="muted truncate" title={API_URL.href}>
         {API_URL.host}
       </span>
-      {caller?.key && (
+      {(caller?.key || caller?.person) && (
         <span className="muted truncate" title={`Roles: ${caller.roles.join(", ")}`}>
-          Key: {caller.key.name}
+          {caller.person?.name ?? `Key: ${caller.key?.name}`}
         </span>
       )}
     </div>

@@ -2,9 +2,8 @@
 
 import { LogOut, Menu, X } from "lucide-react";
 import { useState } from "react";
-import { session, signOut } from "@/api/session";
+import { hasCredential, signOut } from "@/api/session";
 import { hrefTo } from "@/lib/route";
-import { useStore } from "@/lib/store";
 import { IconButton } from "@/ui";
 import { Brand } from "./Brand";
 import { CollectionSwitch } from "./CollectionSwitch";
@@ -14,7 +13,6 @@ import { type View, VIEWS } from "./views";
 
 export function Sidebar({ currentView }: { currentView: View | undefined }) {
   const [isMenuOpen, setIsMenuOpen] = useState(false);
-  const hasKey = useStore(session).apiKey !== undefined;
   return (
     <header className="sidebar" data-open={isMenuOpen}>
       <div className="sidebar-top">
@@ -44,7 +42,7 @@ export function Sidebar({ currentView }: { currentView: View | undefined }) {
         <ConnectionSummary />
         <div className="row spread">
           <ThemeSwitch />
-          {hasKey && <IconButton icon={LogOut} label="Sign out" onClick={() => signOut()} />}
+          {hasCredential() && <IconButton icon={LogOut} label="Sign out" onClick={() => signOut()} />}
         </div>
       </div>
     </header>

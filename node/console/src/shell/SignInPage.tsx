@@ -1,10 +1,12 @@
-// Asks for an API key, on a cluster that requires one.
+// Offers single sign-on and asks for an API key, on a cluster that requires a credential.
 
 import { DocentClient } from "@docent/client";
 import { type SyntheticEvent, useState } from "react";
 import { API_URL } from "@/api/client";
 import { session, signIn } from "@/api/session";
+import { fetchSignInSettings, startSingleSignOn } from "@/api/tokens";
 import { useAction } from "@/api/useAction";
+import { usePolled } from "@/api/usePolled";
 import { toSentence } from "@/lib/format";
 import { useStore } from "@/lib/store";
 import { Button, Card, Notice, TextField } from "@/ui";
@@ -21,9 +23,12 @@ async function verifyKey(apiKey: string): Promise<string> {
   return apiKey;
 }
 
-export function SignInPage() {
+/** `denial` says why a valid credential may not use the console. */
+export function SignInPage({ denial }: { denial?: string }) {
+  const settings = usePolled(["sign-in-settings"], fetchSignInSettings);
+  const singleSignOn = useAction(startSingleSignOn);
   const [apiKey, setApiKey] = useState("");
-  const refusal = useStore(session).signIn?.refusal;
+  const refusal = useStore(session).signIn?.refusal ?? denial;
   const verification = useAction(verifyKey, { onSuccess: signIn });
 
   function submit(event: SyntheticEvent) {
@@ -37,11 +42,23 @@ export function SignInPage() {
       <Card>
         <div>
           <h1>Sign in</h1>
-          <p className="muted">This cluster requires an API key. Its roles decide what you can see and do.</p>
+          <p className="muted">Your roles decide what you can see and do.</p>
         </div>
         {refusal && (
-          <Notice tone="warning" title="You were signed out">
+          <Notice tone="warning" title="You are not signed in">
             {toSentence(refusal)}
+          </Notice>
+        )}
+        {settings.data && (
+          <Button variant="primary" isBusy={singleSignOn.isRunning} onClick={() => singleSignOn.run(settings.data!)}>
+            Sign in with single sign-on
+          </Button>
+        )}
+        {(settings.error || singleSignOn.error) && (
+          <Notice tone="warning" title="Single sign-on is not available">
+            {singleSignOn.error
+              ? toSentence(singleSignOn.error.message)
+              : "The node or the provider does not answer. An API key needs no provider."}
           </Notice>
         )}
         <form className="stack" onSubmit={submit}>
@@ -55,7 +72,7 @@ export function SignInPage() {
             hint="The key is kept in this browser tab until you close it."
             error={verification.error && toSentence(verification.error.message)}
           />
-          <Button type="submit" variant="primary" isBusy={verification.isRunning}>
+          <Button type="submit" variant={settings.data ? undefined : "primary"} isBusy={verification.isRunning}>
             Sign in
           </Button>
         </form>

@@ -21,7 +21,7 @@ export function Permitted({ operation, roles, children }: PermittedProps) {
   return (
     <Card>
       <EmptyState icon={Lock} title={`This needs the role ${roles}`}>
-        Your API key does not have it. Sign in with another key, or ask an administrator for one.
+        You do not have it here. Ask an administrator, or sign in with another key or account.
       </EmptyState>
     </Card>
   );

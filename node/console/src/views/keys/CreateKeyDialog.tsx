@@ -27,6 +27,7 @@ const ROLES: { name: Role; hint: string; isForCluster?: boolean }[] = [
   { name: "train", hint: "Train models and run experiments" },
   { name: "operate", hint: "Manage nodes, shards and backups", isForCluster: true },
   { name: "metrics", hint: "Read the Prometheus metrics", isForCluster: true },
+  { name: "reasons", hint: "See a person's lists and why they get them" },
   { name: "personal-data", hint: "Read and erase a person's data" },
   { name: "admin", hint: "Do everything, and manage keys" },
 ];

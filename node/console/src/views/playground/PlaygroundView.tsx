@@ -44,7 +44,7 @@ export default function PlaygroundView() {
       title="Playground"
       description="See what someone would get and why. Nothing here counts as shown or affects an experiment."
     >
-      <Permitted operation="preview_user_or_version" roles="train or operate">
+      <Permitted operation="preview_user_or_version" roles="train, operate or reasons">
         <Playground />
       </Permitted>
     </Page>

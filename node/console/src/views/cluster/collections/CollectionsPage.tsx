@@ -17,6 +17,7 @@ export function CollectionsPage() {
   const [isCreating, setIsCreating] = useState(false);
   const ownCollection = useCaller().data?.collection;
   const collections = useCollections();
+  const canList = useIsAllowed("list_collections");
   const canCreate = useIsAllowed("create_collection");
   return (
     <Page
@@ -31,7 +32,7 @@ export function CollectionsPage() {
         )
       }
     >
-      {ownCollection == null ? (
+      {canList || ownCollection == null ? (
         <Card isFlush>
           <Loaded from={collections}>{(rows) => <CollectionsTable rows={rows} />}</Loaded>
         </Card>

@@ -1,0 +1,1 @@
+function e(e,t){try{return window[e].getItem(`docent.${t}`)??void 0}catch{}}function t(e,t,n){try{n===void 0?window[e].removeItem(`docent.${t}`):window[e].setItem(`docent.${t}`,n)}catch{}}export{t as n,e as t};

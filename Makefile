@@ -152,6 +152,7 @@ test-long: test-binary-kafka test-tools ## Further faults and variations, simula
 	@$(call run-tests,--workspace,$(TEST_THREADS),$(LONG_TESTS))
 	$(call run-tests,--workspace,$(TEST_THREADS),,$(LONG_TEST_FILTERSET),--lib --bins --test kafka --test simulation)
 	$(MAKE) --no-print-directory test-databases
+	$(MAKE) --no-print-directory --assume-old=test-binary test-oidc
 
 .PHONY: test-long test-doc test-tools setup-web test-binary test-binary-kafka console-screenshots typescript-examples typescript-types
 test-doc: test-binary
@@ -199,6 +200,10 @@ test-web: test-console test-typescript test-console-code ## A part of `make test
 
 test-console: node/console/e2e/$(NPM_PACKAGES) typescript-examples test-binary
 	(cd node/console/e2e && npm test)
+
+.PHONY: test-oidc
+test-oidc: node/console/e2e/$(NPM_PACKAGES) node/console/e2e/oidc/$(NPM_PACKAGES) test-binary ## A part of `make test-long`: single sign-on at a real provider, in Chromium
+	(cd node/console/e2e/oidc && npm test)
 
 test-typescript: setup-web typescript-examples test-binary
 	(cd clients/typescript && npm test)

@@ -3,6 +3,7 @@
 import { spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
+import { existsSync } from "node:fs";
 import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -55,6 +56,18 @@ export class LocalCluster {
   /** Kills a member, such as `node-3` or `coordinator-1`, with SIGKILL. */
   kill(name) {
     process.kill(this.#members.find((member) => member.name === name).pid, "SIGKILL");
+  }
+
+  /** Returns all nodes' records from one file of the audit log, such as `refusals`. */
+  async readAuditLog(category) {
+    const lines = [];
+    for (const { name } of this.#members.filter((member) => member.query)) {
+      const path = join(this.#directory, "data", name, "data", "audit", `${category}.jsonl`);
+      // A node creates the file with its first record.
+      const text = existsSync(path) ? await readFile(path, "utf8") : "";
+      lines.push(...text.split("\n").filter(Boolean));
+    }
+    return lines.map((line) => JSON.parse(line));
   }
 
   /** Stops all members and deletes their data. */

@@ -33,8 +33,13 @@ export class ConsolePage {
   #expectedStatuses = new Set();
 
   /** Opens a blank tab that may request only URLs that begin with one of `allowedPrefixes`. */
-  static async open(browser, allowedPrefixes) {
-    const context = await browser.newContext({ viewport: WIDE, reducedMotion: "reduce", timezoneId: "UTC" });
+  static async open(browser, allowedPrefixes, contextOptions = {}) {
+    const context = await browser.newContext({
+      viewport: WIDE,
+      reducedMotion: "reduce",
+      timezoneId: "UTC",
+      ...contextOptions,
+    });
     context.setDefaultTimeout(TIMEOUT_MS);
     const tab = new ConsolePage();
     tab.page = await context.newPage();

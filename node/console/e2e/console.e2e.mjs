@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, describe, it } from "node:test";
+import { describe } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { gzipSync } from "node:zlib";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
@@ -14,6 +14,7 @@ import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { findOrGenerateMovieLens } from "./movielens.mjs";
 import { generateOrders } from "./orders.mjs";
 import { startPictureHost, startProxy } from "./servers.mjs";
+import { setUpSuite, stepsIn } from "./suite.mjs";
 
 const VIEWS = ["Overview", "Data", "Models", "Scenarios", "Playground", "Experiments", "Cluster", "API keys"];
 const MARKUP_TITLE = '<img src=x onerror="alert(1)"><b>Bold</b> & co';
@@ -26,31 +27,13 @@ let browser;
 let cluster;
 let tab;
 let page;
-let hasFailed;
 
-/** Declares a step of a suite. A step builds on those before it, so it is skipped once one of them has failed. */
-function step(name, action) {
-  it(name, async (context) => {
-    if (hasFailed) {
-      context.skip("an earlier step failed");
-      return;
-    }
-    try {
-      await action();
-    } catch (error) {
-      hasFailed = true;
-      console.log(await tab.describeState());
-      throw error;
-    }
-    tab.assertNoProblems();
-  });
-}
+const step = stepsIn(() => tab);
 
 async function openTab(allowedPrefixes) {
   browser = await launchChromium();
   tab = await ConsolePage.open(browser, allowedPrefixes);
   page = tab.page;
-  hasFailed = false;
 }
 
 async function closeTabAndCluster() {
@@ -99,17 +82,17 @@ describe("a new user on three nodes", () => {
   let movieLens;
   let client;
 
-  before(async () => {
+  async function start() {
     scratchDir = await mkdtemp(join(tmpdir(), "docent-console-"));
     movieLens = await findOrGenerateMovieLens(scratchDir);
     cluster = await LocalCluster.start({ nodeCount: 3, environment: LONG_DEADLINES });
     client = new DocentClient({ nodes: cluster.url, timeoutMs: TIMEOUT_MS });
     await openTab([`${cluster.url}/`]);
-  });
+  }
 
-  after(async () => {
+  setUpSuite(start, async () => {
     await closeTabAndCluster();
-    await rm(scratchDir, { recursive: true });
+    await rm(scratchDir, { recursive: true, force: true });
   });
 
   async function fetchBestItems() {
@@ -442,17 +425,17 @@ describe("a shop's files on one node", () => {
   let scratchDir;
   let client;
 
-  before(async () => {
+  async function start() {
     scratchDir = await mkdtemp(join(tmpdir(), "docent-console-"));
     cluster = await LocalCluster.start({ nodeCount: 1, environment: LONG_DEADLINES });
     client = new DocentClient({ nodes: cluster.url, timeoutMs: TIMEOUT_MS });
     await openTab([`${cluster.url}/`]);
     await page.goto(cluster.url);
-  });
+  }
 
-  after(async () => {
+  setUpSuite(start, async () => {
     await closeTabAndCluster();
-    await rm(scratchDir, { recursive: true });
+    await rm(scratchDir, { recursive: true, force: true });
   });
 
   /** Drops a new file on the heading of a view, and returns the file's card. */
@@ -666,7 +649,7 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
   let allowedOrigin;
   let client;
 
-  before(async () => {
+  async function start() {
     allowedOrigin = await startPictureHost();
     const environment = {
       ...LONG_DEADLINES,
@@ -676,9 +659,9 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
     url = await startProxy(cluster, "/tools/docent/");
     client = new DocentClient({ nodes: url, apiKey: cluster.adminKey, timeoutMs: TIMEOUT_MS });
     await openTab([url, `${allowedOrigin}/`]);
-  });
+  }
 
-  after(closeTabAndCluster);
+  setUpSuite(start, closeTabAndCluster);
 
   async function signIn(key) {
     await page.getByLabel("API key").fill(key);

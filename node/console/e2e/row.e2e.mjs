@@ -1,13 +1,14 @@
 // Tests `row.js` as a real node serves it, in a shop's page of another origin that has a strict security policy.
 
 import assert from "node:assert/strict";
-import { after, before, describe, it } from "node:test";
+import { describe, it } from "node:test";
 import axe from "axe-core";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
 import { eventually } from "../../../clients/typescript/test/support.mjs";
 import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { listen, startPictureHost } from "./servers.mjs";
+import { setUpSuite } from "./suite.mjs";
 
 const MARKUP = '<img src=x onerror="alert(1)">';
 const HOSTILE_ID = '../"?#';
@@ -57,16 +58,7 @@ describe("a row in a page of another origin", () => {
     await cluster?.stop();
   }
 
-  before(async () => {
-    try {
-      await start();
-    } catch (error) {
-      // Node.js 18 would skip `after`, and the processes would keep the test from ending.
-      await stop();
-      throw error;
-    }
-  });
-  after(stop);
+  setUpSuite(start, stop);
 
   function scriptTag(options = "") {
     const common = `data-key="${key}" data-scenario="home" data-link="/products/{id}"`;

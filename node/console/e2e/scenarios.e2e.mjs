@@ -1,7 +1,7 @@
 // A merchandiser makes a row, steers it, puts it on a page and reads what it earned, all in the browser.
 
 import assert from "node:assert/strict";
-import { after, before, describe, it } from "node:test";
+import { describe } from "node:test";
 import axe from "axe-core";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
@@ -9,6 +9,7 @@ import { eventually } from "../../../clients/typescript/test/support.mjs";
 import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { importKitchenShop, startProductPictures } from "./kitchen-shop.mjs";
 import { listen, startProxy } from "./servers.mjs";
+import { setUpSuite, stepsIn } from "./suite.mjs";
 
 const NAME = "product-page";
 const KETTLE = "Gooseneck kettle";
@@ -19,7 +20,6 @@ describe("a merchandiser's row", () => {
   let browser;
   let tab;
   let page;
-  let hasFailed = false;
 
   async function start() {
     const pictureOrigin = await startProductPictures();
@@ -51,34 +51,9 @@ describe("a merchandiser's row", () => {
     await cluster?.stop();
   }
 
-  before(async () => {
-    try {
-      await start();
-    } catch (error) {
-      // Node.js 18 would skip `after`, and the processes would keep the test from ending.
-      await stop();
-      throw error;
-    }
-  });
-  after(stop);
+  setUpSuite(start, stop);
 
-  /** Declares a test that builds on the earlier ones, and so is skipped after a failure. */
-  function step(name, run) {
-    it(name, async (test) => {
-      if (hasFailed) {
-        return test.skip("an earlier step failed");
-      }
-      try {
-        await run();
-        tab.assertNoProblems();
-      } catch (error) {
-        hasFailed = true;
-        console.error(await tab.describeState());
-        throw error;
-      }
-    });
-  }
-
+  const step = stepsIn(() => tab);
   const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
   const group = (name) => page.getByRole("group", { name, exact: true });
   const region = (name) => page.getByRole("region", { name, exact: true });

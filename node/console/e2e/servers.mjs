@@ -16,14 +16,16 @@ export async function listen(handler) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
-/** Serves a secure cluster's first node under `prefix`, which begins and ends with a slash. Returns the full URL. */
+/** Serves a secure cluster's nodes in turn under `prefix`, which begins and ends with a slash. Returns the full URL. */
 export async function startProxy(cluster, prefix) {
-  const upstream = new URL(cluster.url);
+  let requestCount = 0;
   const origin = await listen((request, response) => {
     if (!request.url.startsWith(prefix)) {
       response.writeHead(404).end();
       return;
     }
+    const upstream = new URL(cluster.nodeUrls[requestCount % cluster.nodeUrls.length]);
+    requestCount += 1;
     // Like nginx by default, this proxy replaces the host and passes the other headers on.
     const forwarded = requestOverTls({
       host: upstream.hostname,

@@ -1,0 +1,41 @@
+// What the suites share: their start and end, and steps that build on each other.
+
+import { after, before, it } from "node:test";
+
+/** Whether a step of the running suite has failed. Suites run one after the other. */
+let hasFailed = false;
+
+/** Declares how the enclosing suite starts and stops. `stop` also follows a start that fails halfway. */
+export function setUpSuite(start, stop) {
+  before(async () => {
+    hasFailed = false;
+    try {
+      await start();
+    } catch (error) {
+      // Node.js 18 would skip `after`, and the processes would keep the test from ending.
+      await stop();
+      throw error;
+    }
+  });
+  after(stop);
+}
+
+/** Returns a function that declares a step in the tab of `currentTab`. A step is skipped once another has failed. */
+export function stepsIn(currentTab) {
+  return (name, action) => {
+    it(name, async (context) => {
+      if (hasFailed) {
+        context.skip("an earlier step failed");
+        return;
+      }
+      try {
+        await action();
+      } catch (error) {
+        hasFailed = true;
+        console.log(await currentTab().describeState());
+        throw error;
+      }
+      currentTab().assertNoProblems();
+    });
+  };
+}

@@ -246,8 +246,11 @@ class AgreementChecker:
 
     def list_candidates(self, name, schema, sample):
         """Returns the values to try for a field or parameter. `sample` is a valid value, if one is known."""
-        candidates = VALUES_OF_EVERY_TYPE + EDGE_VALUES.get(name, []) + schema.get("enum", [])
-        for limits in [schema, schema.get("then", {}), *self.resolve(schema).get("anyOf", [])]:
+        candidates = VALUES_OF_EVERY_TYPE + EDGE_VALUES.get(name, []) + enum_values(schema)
+        named_schema = self.resolve(schema)
+        forms = [{"type": named_schema["type"], **limits} for limits in named_schema.get("allOf", [])]
+        forms += named_schema.get("then", {}).get("anyOf", [])
+        for limits in [{**schema, **schema.get("then", {})}, *forms]:
             candidates += values_at_limits(limits, sample)
         return candidates
 
@@ -288,7 +291,7 @@ class AgreementChecker:
 
     def check_training_settings(self):
         properties = self.document["components"]["schemas"]["TrainSettings"]["properties"]
-        variants = [{"algorithm": name} for name in properties["algorithm"]["enum"]]
+        variants = [{"algorithm": name} for name in enum_values(properties["algorithm"])]
         for variant in [*variants, {"blend_with": "softmax"}]:
             for key, schema in properties.items():
                 values = [schema.get("maximum", 64)] if "string" not in schema["type"] else []
@@ -314,6 +317,11 @@ class AgreementChecker:
 
 def body_content(operation):
     return operation["requestBody"]["content"]["application/json"]
+
+
+def enum_values(schema):
+    """Returns the values of an enumeration, which the document hides from generators behind a double negation."""
+    return schema.get("not", {}).get("not", {}).get("enum", [])
 
 
 def does_reply_agree(reply, is_valid):

@@ -39,6 +39,19 @@ TYPE_KEYWORDS = {"type", "enum", "const", "required", "description"}
 SUBSCHEMA_KEYWORDS = {"items", "additionalProperties", "allOf", "anyOf", "oneOf"}
 
 
+def with_exact_type(schema: dict[str, Any]) -> dict[str, Any]:
+    """Restores the enumerations and unions that the document hides from generators (decision 0157)."""
+    exact = {**schema, **schema.get("not", {}).get("not", {})}
+    if "type" in schema:
+        # Beside a type, this has only limits.
+        exact.pop("allOf", None)
+    elif "oneOf" not in schema and "anyOf" in schema.get("then", {}):
+        exact["anyOf"] = schema["then"]["anyOf"]
+    if schema.get("additionalProperties") is True:
+        del exact["additionalProperties"]
+    return exact
+
+
 def without_constraints(schema: Any) -> Any:
     """Reduces a schema, or each schema of a list, to its types and descriptions."""
     if isinstance(schema, list):
@@ -49,7 +62,7 @@ def without_constraints(schema: Any) -> Any:
         # Other keywords beside a reference only narrow the type that it names.
         return {keyword: schema[keyword] for keyword in ("$ref", "description") if keyword in schema}
     reduced = {}
-    for keyword, value in schema.items():
+    for keyword, value in with_exact_type(schema).items():
         if keyword in TYPE_KEYWORDS:
             reduced[keyword] = value
         elif keyword in SUBSCHEMA_KEYWORDS:
@@ -61,8 +74,9 @@ def without_constraints(schema: Any) -> Any:
 
 def generator_input(document: bytes) -> bytes:
     """Returns an OpenAPI document that has only the reduced schemas."""
-    schemas = json.loads(document)["components"]["schemas"]
-    reduced = {name: without_constraints(schema) for name, schema in schemas.items()}
+    # This client keeps the name under which it has published the type.
+    schemas = json.loads(document.replace(b'CollectionSchema"', b'Schema"'))["components"]["schemas"]
+    reduced = {name: without_constraints(schema) for name, schema in schemas.items() if "x-internal" not in schema}
     return json.dumps({"openapi": "3.1.0", "components": {"schemas": reduced}}, sort_keys=True).encode()
 
 

@@ -11,7 +11,7 @@ const HEAD_COMMENT = `// The types of Docent's HTTP API, generated from its Open
 
 /** Returns the TypeScript source for an OpenAPI document. */
 export async function renderTypes(document) {
-  const nodes = await openapiTS(withoutErrorResponses(document), {
+  const nodes = await openapiTS(withoutErrorResponses(withExactTypes(document)), {
     rootTypes: true,
     rootTypesNoSchemaPrefix: true,
     rootTypesKeepCasing: true,
@@ -20,6 +20,32 @@ export async function renderTypes(document) {
   });
   const indentedByTwo = astToString(nodes).replace(/^( {4})+/gm, (indent) => indent.slice(indent.length / 2));
   return HEAD_COMMENT + indentedByTwo;
+}
+
+/** Restores the enumerations, unions and closed objects that the document hides from generators (decision 0157). */
+function withExactTypes(document) {
+  // This client keeps the name under which it has published the type.
+  const text = JSON.stringify(document).replaceAll('CollectionSchema"', 'Schema"');
+  return JSON.parse(text, (_key, part) => {
+    if (part === null || typeof part !== "object" || Array.isArray(part)) {
+      return part;
+    }
+    if (part["x-internal"]) {
+      return undefined;
+    }
+    // Conditions are no part of a type, and may refer to the internal schemas.
+    const { then: condition, ...exact } = { ...part, ...part.not?.not };
+    if (part.type) {
+      // Beside a type, this has only limits.
+      delete exact.allOf;
+    } else if (!part.$ref && !part.oneOf && condition?.anyOf) {
+      exact.anyOf = condition.anyOf;
+    }
+    if (part.additionalProperties === true) {
+      delete exact.additionalProperties;
+    }
+    return exact;
+  });
 }
 
 /** All errors have the type `ErrorResponse`, so repeating them for each route would only make the file larger. */

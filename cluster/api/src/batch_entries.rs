@@ -4,6 +4,7 @@
 //! the error. The limits of `Event` and `RecommendRequest` are therefore not conditions on the request. Their entries
 //! are described by `BatchEvent` and `BatchRecommendRequest`, which have the same fields and only their types.
 
+use crate::document::SCHEMA_REFERENCE_PREFIX;
 use crate::ids;
 use serde_json::{Value, json};
 
@@ -13,8 +14,6 @@ const BATCHES: [(&str, &str); 3] =
 
 /// The schemas whose ids are checked while the body is parsed, so that a bad one does fail the whole batch.
 const SCHEMAS_WITH_PARSED_IDS: [&str; 2] = ["Pin", "BasketEvent"];
-
-const REFERENCE_PREFIX: &str = "#/components/schemas/";
 
 /// Makes the batches in `schemas` refer to entries without limits. `parsed` has the same schemas before any limits
 /// were added, which is what parsing a body requires.
@@ -29,13 +28,13 @@ pub(crate) fn add_to(schemas: &mut Value, parsed: &Value) {
 
 /// Redirects the references in `part`, which belongs to the schema `owner`, to schemas without limits.
 fn remove_limits(part: &mut Value, owner: &str, schemas: &mut Value, parsed: &Value) {
-    if let Some(name) = part["$ref"].as_str().and_then(|reference| reference.strip_prefix(REFERENCE_PREFIX)) {
+    if let Some(name) = part["$ref"].as_str().and_then(|reference| reference.strip_prefix(SCHEMA_REFERENCE_PREFIX)) {
         let replacement = match name {
             "Id" | "EventId" if SCHEMAS_WITH_PARSED_IDS.contains(&owner) => name.to_owned(),
             "Id" | "EventId" => "BatchId".to_owned(),
             _ => name_without_limits(name, schemas, parsed),
         };
-        part["$ref"] = format!("{REFERENCE_PREFIX}{replacement}").into();
+        part["$ref"] = format!("{SCHEMA_REFERENCE_PREFIX}{replacement}").into();
         return;
     }
     // OpenAPI's `int32` is signed, whereas these fields are parsed as `u32`.

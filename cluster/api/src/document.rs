@@ -9,7 +9,7 @@ use crate::external_schemas::TrainSettings;
 use crate::limits::{self, NodeLimits};
 use crate::operations::{GROUPS, Operation, OperationGroup, Permission, Route};
 use crate::route::{HttpMethod, JsonType, NamedSchemas, ResponseBody, ResponseSpec, RouteSpec};
-use crate::{batch_entries, field_combinations, training_combinations};
+use crate::{batch_entries, field_combinations, generators, training_combinations};
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::training::AlgorithmRegistry;
 use serde_json::{Value, json};
@@ -25,14 +25,17 @@ use utoipa::openapi::{
 use utoipa::{PartialSchema, ToSchema};
 
 pub(crate) const JSON: &str = "application/json";
+/// A reference to a named schema is this prefix and the name.
+pub(crate) const SCHEMA_REFERENCE_PREFIX: &str = "#/components/schemas/";
 
 /// The name of the default response, which describes the errors that any route can return.
 const ERROR_RESPONSE_NAME: &str = "Error";
 
 /// The name of the security scheme of API keys.
 const KEY_SCHEME_NAME: &str = "api_key";
-/// The name of the security scheme of publishable keys and user tokens.
-const BROWSER_SCHEME_NAME: &str = "browser_credential";
+/// Stands for publishable keys and user tokens among the roles of a route. They have no scheme of their own, because
+/// generated Java clients give their token to only one of several bearer schemes.
+const BROWSER_ROLE: &str = "browser_credential";
 
 fn description() -> String {
     format!(
@@ -61,6 +64,14 @@ impl ToSchema for OpenApi {}
 
 /// Builds the OpenAPI 3.1 document of the HTTP API. `algorithms` supplies the keys of the training settings.
 pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> Value {
+    let mut document = plain_document(algorithms, node_limits);
+    generators::adapt(&mut document);
+    document
+}
+
+/// Builds [`document`] without its rewrites for generators of clients. It allows the same requests and responses, and
+/// states unions, enumerations and closed objects with their usual keywords, which suits tools that compare types.
+pub fn plain_document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> Value {
     let mut document = json!(describe_structure(algorithms, node_limits));
     for route in Route::ALL {
         let spec = route.spec();
@@ -109,7 +120,6 @@ fn describe_structure(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -
     let components = ComponentsBuilder::new()
         .response(ERROR_RESPONSE_NAME, error_response)
         .security_scheme(KEY_SCHEME_NAME, key_scheme())
-        .security_scheme(BROWSER_SCHEME_NAME, browser_scheme())
         .schemas_from_iter(schemas)
         // Replaces the schema that the routes collected, which knows no algorithms.
         .schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(algorithms))
@@ -125,14 +135,11 @@ fn routes_in_group(group: &OperationGroup) -> Vec<Route> {
 
 fn key_scheme() -> SecurityScheme {
     let description = "An API key from `docent keys create`. It is optional on a loopback port, unless the node sets \
-                       `gateway.require_keys`.";
-    SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
-}
-
-fn browser_scheme() -> SecurityScheme {
-    let description = "A publishable key from `docent keys create --publishable`, or a JSON Web Token for one user \
-                       that is signed with a key from `docent keys create --signing`. It cannot set business rules, \
-                       has lower limits, and gets no warnings and no results per event.";
+                       `gateway.require_keys`.\n\n\
+                       A route with the role `browser_credential` also takes a publishable key from `docent keys \
+                       create --publishable`, or a JSON Web Token for one user that is signed with a key from `docent \
+                       keys create --signing`. Such a credential cannot set business rules, has lower limits, and \
+                       gets no warnings and no results per event.";
     SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
 }
 
@@ -148,7 +155,7 @@ fn add_permission(
         operation = operation.security(SecurityRequirement::new(KEY_SCHEME_NAME, [role.name()]));
     }
     if permission.is_open_to_browsers {
-        operation = operation.security(SecurityRequirement::new(BROWSER_SCHEME_NAME, Vec::<String>::new()));
+        operation = operation.security(SecurityRequirement::new(KEY_SCHEME_NAME, [BROWSER_ROLE]));
     }
     if !node_limits.are_keys_required {
         // An empty requirement allows requests without any credential.
@@ -333,7 +340,7 @@ mod tests {
     fn a_route_names_its_roles_unless_it_is_public() {
         let paths = &document_as_json()["paths"];
         assert_eq!(paths["/v1/items"]["put"]["security"], serde_json::json!([{ "api_key": ["catalog"] }]));
-        let with_browsers = serde_json::json!([{ "api_key": ["ingest"] }, { "browser_credential": [] }]);
+        let with_browsers = serde_json::json!([{ "api_key": ["ingest"] }, { "api_key": ["browser_credential"] }]);
         assert_eq!(paths["/v1/events"]["post"]["security"], with_browsers);
         assert!(paths["/v1/events"]["post"]["responses"]["401"].is_object());
         assert!(paths["/healthz"]["get"]["security"].is_null());
@@ -403,7 +410,7 @@ mod tests {
     #[test]
     fn the_limits_of_fields_agree_with_their_descriptions() {
         assert_eq!(quoted_maximum("Events to send, at most 10,000."), Some(10_000.0));
-        let schemas = &document_as_json()["components"]["schemas"];
+        let schemas = &plain_document(&AlgorithmRegistry::from_iter([]), NODE_LIMITS)["components"]["schemas"];
         assert_eq!(documented_maximum(&schemas["IngestEventsRequest"]["properties"]["events"]), Some(10_000.0));
         for (name, field, _) in FIELD_LIMITS {
             let schema = &schemas[name]["properties"][field];

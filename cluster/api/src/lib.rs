@@ -41,6 +41,7 @@
 //! | `limits`, `patterns` | the limits of single fields and parameters in the OpenAPI document |
 //! | `field_combinations`, `training_combinations`, `conditions` | the fields and settings that go together |
 //! | `batch_entries` | the schemas of entries that have results of their own |
+//! | `generators` | the rewrites of the OpenAPI document that give generated clients plain types |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
 //! | `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
@@ -61,6 +62,7 @@ pub mod experiment_plans;
 pub mod experiments;
 mod external_schemas;
 mod field_combinations;
+mod generators;
 mod ids;
 pub mod imports;
 pub mod item_fields;
@@ -100,7 +102,7 @@ pub mod user_export;
 pub mod user_vectors;
 pub mod users;
 
-pub use document::document;
+pub use document::{document, plain_document};
 pub use empty::Empty;
 pub use limits::NodeLimits;
 pub use reference::reference_page;

@@ -411,7 +411,7 @@ pub(crate) fn add_to_operation(operation: &mut Value, route_id: &str, node_limit
     // The path names the item. The body may repeat its id, so that `PUT` accepts what `GET` returns.
     if matches!(route_id, "put_item" | "patch_item") {
         let body = &mut operation["requestBody"]["content"][JSON]["schema"];
-        set_keywords(body, if_present("item_id", json!({"readOnly": true})));
+        set_keywords(validation_only(body), if_present("item_id", json!({"readOnly": true})));
     }
 }
 

@@ -5,7 +5,7 @@
 //! `chaos-tests/openapi/boundaries.py` compares the result with what a cluster accepts.
 
 use crate::conditions::{all_of, any_of, equals, has, has_matching, if_present, lacks, lacks_or_equals, require};
-use crate::document::JSON;
+use crate::document::{JSON, SCHEMA_REFERENCE_PREFIX};
 use crate::limits::LARGEST_F32_UNDERFLOW;
 use crate::operations::Route;
 use docent_types::model_import::ModelImportKind;
@@ -75,7 +75,7 @@ pub(crate) fn add_to(document: &mut Value, algorithms: &AlgorithmRegistry) {
 }
 
 /// Adds a named condition for each variant to the document, and returns the condition that one of them is met. They
-/// are not among the schemas, because generators would declare a type for each.
+/// are marked as internal, because generators would otherwise declare a type for each.
 fn any_variant(
     document: &mut Value,
     request: &str,
@@ -85,8 +85,11 @@ fn any_variant(
     let mut references = Vec::new();
     for variant in variants {
         let name = format!("{request}_of_{}", variant.name);
-        document["components"]["x-conditions"][&name] = build_condition(variant);
-        references.push(json!({"$ref": format!("#/components/x-conditions/{name}")}));
+        let description = format!("The settings that a {request} of `{}` takes. This is not a type.", variant.name);
+        let mut schema = json!({"description": description, "x-internal": true});
+        require(&mut schema, build_condition(variant));
+        document["components"]["schemas"][&name] = schema;
+        references.push(json!({"$ref": format!("{SCHEMA_REFERENCE_PREFIX}{name}")}));
     }
     any_of(references)
 }

@@ -44,6 +44,6 @@ fn the_released_grpc_api_has_only_grown() {
 
 #[test]
 fn the_released_http_api_has_only_grown() {
-    let document = docent_api::document(&algorithm_registry(), NodeSettings::default().gateway.node_limits());
+    let document = docent_api::plain_document(&algorithm_registry(), NodeSettings::default().gateway.node_limits());
     assert_compatible_with_release("released_http.txt", &http::describe(&document));
 }

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-static DOCUMENT: LazyLock<Value> = LazyLock::new(|| docent_api::document(&fake_algorithms(), settings().node_limits()));
+static DOCUMENT: LazyLock<Value> =
+    LazyLock::new(|| docent_api::plain_document(&fake_algorithms(), settings().node_limits()));
 
 /// Returns true if a request's path matches `template`, such as `/v1/items/{id}:restore`.
 fn matches_template(template: &str, path: &str) -> bool {
@@ -113,7 +114,8 @@ async fn the_document_is_served_and_the_validator_detects_mismatches() {
     let gateway = FakeCluster::new().gateway();
     let (status, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
     // serde_json may parse the last digit of a long fraction differently, so both sides go through text.
-    let expected: Value = serde_json::from_str(&DOCUMENT.to_string()).unwrap();
+    let expected_text = docent_api::document(&fake_algorithms(), settings().node_limits()).to_string();
+    let expected: Value = serde_json::from_str(&expected_text).unwrap();
     assert_eq!((status.as_u16(), document), (200, expected));
     let consent = &DOCUMENT["components"]["schemas"]["Consent"];
     let validate = |json: &str| validate(consent, &serde_json::from_str(json).unwrap(), "consent");

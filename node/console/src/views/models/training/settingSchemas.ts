@@ -23,7 +23,8 @@ export interface AlgorithmDescription {
 interface NullableSettingSchema {
   type: SettingSchema["type"] | [SettingSchema["type"], "null"];
   description: string;
-  enum?: (string | null)[];
+  /** The double negation hides the choices from generators of clients. */
+  not?: { not?: { enum?: (string | null)[] } };
 }
 
 export function readSettingSchemas(openApiDocument: unknown): SettingSchemas {
@@ -34,8 +35,9 @@ export function readSettingSchemas(openApiDocument: unknown): SettingSchemas {
   return Object.fromEntries(settings.map(([name, schema]) => [name, withoutNull(schema)]));
 }
 
-function withoutNull({ type, description, enum: choices }: NullableSettingSchema): SettingSchema {
+function withoutNull({ type, description, not }: NullableSettingSchema): SettingSchema {
   const schema: SettingSchema = { type: Array.isArray(type) ? type[0] : type, description };
+  const choices = not?.not?.enum;
   if (choices) {
     schema.enum = choices.filter((choice) => choice !== null);
   }

@@ -259,6 +259,12 @@ test-openapi-boundaries: test-binary ## A part of `make test`: a node and its Op
 	[ -d target/jsonschema-rs ] || .ci/pip target/jsonschema-rs $(JSONSCHEMA_RS)
 	PYTHONPATH=target/jsonschema-rs python3 -B chaos-tests/openapi/boundaries.py target/debug/docent
 
+.PHONY: test-generated-clients
+test-generated-clients: $(if $(DOCENT_BINARY),,test-binary) ## Generate clients for Go, Java and PHP, and run their examples against a cluster. DOCENT_BINARY=PATH, ARGS="-k Go"
+	@.ci/setup generated-clients
+	[ -d target/openapi-generator/openapi_generator_cli ] || .ci/pip target/openapi-generator openapi-generator-cli==7.26.0
+	PYTHONPATH=target/openapi-generator python3 -B chaos-tests/openapi/generated_clients.py --verbose $(ARGS)
+
 quality: programs ## The default model on the questions of a shop, beside simple baselines; under an hour. ARGS=--help
 	status=0
 	target/release/docent-bench quality $(ARGS) || status=1

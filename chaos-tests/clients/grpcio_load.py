@@ -1,6 +1,6 @@
-"""Sends 100 queries a second, without retries, through the client of docs/clients.md, which is saved as example.py.
+"""Sends 100 queries a second, without retries, through the client of docs/reference/clients.md.
 
-Each command on standard input gets one line of JSON as its reply:
+The client is saved as example.py. Each command on standard input gets one line of JSON as its reply:
 
     send N           waits until N more queries have been sent, and returns the total
     settle           waits until all queries sent so far have finished, and returns the failures since the last `settle`

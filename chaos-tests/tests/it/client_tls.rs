@@ -62,17 +62,17 @@ fn stock_curl_and_grpcio_connect_with_tls_and_a_key_as_the_guide_shows() {
     eventually("the item is popular", || must(cluster.client(0).get("/v1/popular")).to_string().contains("dune"));
     let key = cluster.run_cli(&["keys", "create", "--role", "query"]).unwrap();
     std::fs::write(cluster.dir().join("shop.key"), key).unwrap();
-    let block = |name| docs::code_block("docs/clients.md", name).unwrap().replace("10.0.0.11:7501", addr);
+    let block = |page, name| docs::code_block(page, name).unwrap().replace("10.0.0.11:7501", addr);
 
     for flags in ["--http2 --tlsv1.3", "--http1.1 --tls-max 1.2", "--no-alpn"] {
-        let script = format!("curl() {{ command curl {flags} \"$@\"; }}\n{}", block("curl-tls"));
+        let script = format!("curl() {{ command curl {flags} \"$@\"; }}\n{}", block("docs/clients.md", "curl-tls"));
         assert_prints(shell(&cluster, &script), 0, "\"id\":\"dune\"");
     }
     let version = "curl -s --cacert ca.pem -w 'version %{http_version}, %{http_code}' https://$NODE/v1/popular";
     assert_prints(shell(&cluster, version), 0, "version 2, 401");
 
-    std::fs::write(cluster.dir().join("example.py"), block("python-tls")).unwrap();
-    let mut python = shell(&cluster, &(block("python-stubs") + "python3 example.py"));
+    std::fs::write(cluster.dir().join("example.py"), block("docs/reference/clients.md", "python-tls")).unwrap();
+    let mut python = shell(&cluster, &(block("docs/reference/clients.md", "python-stubs") + "python3 example.py"));
     python.env("DOCENT", docs::workspace_root()).env("DOCENT_NODES", addr).env("PYTHONPATH", packages);
     assert_prints(python, 0, "['dune']");
 }

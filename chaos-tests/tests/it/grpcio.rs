@@ -1,5 +1,5 @@
-//! Tests the Python client of `docs/clients.md` while nodes restart and crash, using stock `grpcio` without a retry
-//! policy.
+//! Tests the Python client of `docs/reference/clients.md` while nodes restart and crash, using stock `grpcio`
+//! without a retry policy.
 
 use docent_chaos::docs;
 use docent_chaos::gateway_pool::GatewayPool;
@@ -22,7 +22,7 @@ const LOAD: TrafficSpec = TrafficSpec {
 };
 
 fn guide_block(name: &str) -> String {
-    docs::code_block("docs/clients.md", name).unwrap()
+    docs::code_block("docs/reference/clients.md", name).unwrap()
 }
 
 /// A running `chaos-tests/clients/grpcio_load.py`.

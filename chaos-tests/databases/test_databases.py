@@ -4,11 +4,15 @@ import contextlib
 import itertools
 import json
 import random
+import re
+import subprocess
 import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from local_cluster import LocalCluster, start_cluster
 from local_databases import PASSWORD, Connector, DatabaseServer, MariadbServer, PostgresServer, start_database
@@ -181,6 +185,29 @@ class MariadbTests(PostgresTests):
     set_western_time_zone = "SET GLOBAL time_zone = '-08:00'"
     call_next_value = "nextval(counter)"
     two_categories = "JSON_ARRAY('green', 'loose')"
+
+
+class RecipeTests(unittest.TestCase):
+    def test_the_recipe_leads_from_tables_to_a_list_that_follows_them(self) -> None:
+        page = (Path(__file__).resolve().parents[2] / "docs/recipes/database.md").read_text()
+        blocks = dict(re.findall(r"(?:<!-- test: (\w+) -->\n)?```sh\n(.*?)```", page, re.DOTALL))
+        steps = ["tables", "queries", "list", "change"]
+        # The test's own cluster and database take the place of the first two blocks.
+        self.assertEqual(list(blocks), ["up", "skip", *steps])
+        printed = {}
+        with start_database(PostgresServer) as server, start_cluster() as cluster:
+            (cluster.directory / "docent").symlink_to(cluster.binary)
+            environment = cluster.environment()
+            environment["PATH"] = f"{cluster.directory}:{environment['PATH']}"
+            environment["DOCENT_DATABASE_URL"] = server.url.replace("@", f":{quote(PASSWORD, safe='')}@")
+            for step in steps:
+                command = ["bash", "-euo", "pipefail", "-c", blocks[step]]
+                result = subprocess.run(command, cwd=cluster.directory, env=environment, capture_output=True, text=True)
+                self.assertEqual(result.returncode, 0, result.stderr)
+                printed[step] = result.stdout
+        title_in_list = re.compile(r"│ \d ┆ \d +┆ (.+?) +┆")
+        self.assertCountEqual(title_in_list.findall(printed["list"]), ["Green Tea", "Strainer"], printed["list"])
+        self.assertEqual(title_in_list.findall(printed["change"]), ["Green Tea"], printed["change"])
 
 
 if __name__ == "__main__":

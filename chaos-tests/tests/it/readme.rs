@@ -6,6 +6,8 @@
 //! loopback address per machine.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
+mod recipes;
+
 use crate::python_client::InstalledClient;
 use anyhow::{Context, Result, bail, ensure};
 use docent_chaos::credentials;

@@ -236,6 +236,21 @@ console-online-retail: node/console/e2e/$(NPM_PACKAGES) $(if $(DOCENT_BINARY),,p
 	export DOCENT_BINARY="$${DOCENT_BINARY:-$(CURDIR)/target/release/docent}"
 	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" node node/console/e2e/online-retail.mjs
 
+.PHONY: site test-site site-screenshots
+SITE := cluster/deploy/site
+target/mkdocs: $(SITE)/requirements.txt
+	rm -rf $@
+	.ci/pip $@ --no-deps --requirement $<
+
+site: target/mkdocs $(SITE)/$(NPM_PACKAGES) $(if $(DOCENT_BINARY),,test-binary) ## The documentation: target/site/index.html. DOCENT_BINARY=PATH spares the build
+	PYTHONPATH=target/mkdocs python3 -B -m mkdocs build --config-file $(SITE)/mkdocs.yml
+
+test-site: site node/console/e2e/$(NPM_PACKAGES) ## The site's search, diagrams and API in Chromium
+	node --test-reporter=spec node/console/e2e/site.e2e.mjs
+
+site-screenshots: node/console/e2e/$(NPM_PACKAGES) $(if $(DOCENT_BINARY),,programs) ## Retake the pictures of the demo in docs/images; needs pngquant
+	DOCENT_BINARY="$${DOCENT_BINARY:-target/release/docent}" node node/console/e2e/site-screenshots.mjs
+
 typescript-types: setup-web test-binary ## Generate the TypeScript client's types from the OpenAPI document
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
 	echo "The console's bundle is built from these types too: run \`make console\`."

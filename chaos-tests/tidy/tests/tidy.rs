@@ -461,6 +461,27 @@ fn a_decision_record_links_to_the_later_ones_that_change_it() {
     }
 }
 
+/// Counts the words of the guides at or below `path` as `wc -w` does, including those in code blocks.
+fn count_guide_words(path: &Path) -> usize {
+    let other_documents = ["docs/reference.md", "docs/reference", "docs/decisions"];
+    if other_documents.iter().any(|name| path.ends_with(name)) {
+        0
+    } else if path.is_dir() {
+        std::fs::read_dir(path).unwrap().map(|entry| count_guide_words(&entry.unwrap().path())).sum()
+    } else if path.extension().is_some_and(|extension| extension == "md") {
+        std::fs::read_to_string(path).unwrap().split_whitespace().count()
+    } else {
+        0
+    }
+}
+
+#[test]
+fn the_guides_have_at_most_45_000_words() {
+    let word_count = count_guide_words(&root().join("docs"));
+    assert!(word_count > 0, "the guides were not found");
+    assert!(word_count <= 45_000, "the guides have {word_count} words; drop a topic, or move it to docs/reference");
+}
+
 #[test]
 fn no_file_in_the_repository_is_large() {
     let listed = std::process::Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output().unwrap();

@@ -61,8 +61,16 @@ fn an_upload_that_fails_or_is_abandoned_leaves_no_parts() {
     assert!(!bucket.has_unfinished_upload("folder/large"));
     assert_eq!(list_recursively(&root), [""; 0]);
 
-    // A process that is killed runs no destructors.
-    std::mem::forget(start_upload());
+    // A process that is killed sends nothing more, and a part that arrives during an abort can outlive it. The writer
+    // starts its third part once the first is stored, and the later ones never reach the server.
+    bucket.proxy.set_rule(|line| {
+        let is_later_part = line.contains("partNumber=2") || line.contains("partNumber=3");
+        if is_later_part { ProxyAction::Fail(403, "AccessDenied") } else { ProxyAction::Forward }
+    });
+    let mut writer = start_upload();
+    writer.write_all(&content.repeat(2)).unwrap();
+    // Such a process runs no destructors either.
+    std::mem::forget(writer);
     root.join("folder").remove_folder_with_files().unwrap();
     assert!(!bucket.has_unfinished_upload("folder/large"));
     assert_eq!(list_recursively(&root), [""; 0]);

@@ -910,7 +910,7 @@ pub struct RecommendedItem {
 /// Why an item is in a list, in a form that a page can show.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MainReason {
-    /// Such as `bought_before`, `same_attribute` or `none`; see docs/recommending.md. More kinds may be added.
+    /// Such as `bought_before`, `same_attribute` or `none`; see docs/reference/lists.md. More kinds may be added.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// An English phrase, such as "Same author as Solaris".
@@ -1428,7 +1428,7 @@ pub struct ApiKey {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyRequest {
-    /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`.
+    /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `reasons`, `personal-data` and `admin`.
     #[prost(string, repeated, tag = "1")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A label for listings and the audit log: 1 to 64 characters from a-z, 0-9, - and \_. Default: the roles.

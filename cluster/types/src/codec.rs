@@ -90,7 +90,7 @@ pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
     } else {
         format!(
             "{subject} has format {found}, but this binary reads formats from {BASE_FORMAT} on: use an older docent, \
-             or migrate the data by export and import (docs/upgrades.md)"
+             or migrate the data by export and import (docs/operations.md)"
         )
     };
     Error::new(ErrorKind::Unsupported, message)

@@ -26,7 +26,7 @@ impl MainReason {
 
 macro_rules! reason_kinds {
     ($($variant:ident: $name:literal, $text:literal;)+) => {
-        /// The kind of a [`MainReason`]. docs/recommending.md says when each is given.
+        /// The kind of a [`MainReason`]. docs/reference/lists.md says when each is given.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum ReasonKind {
             $(#[serde(rename = $name)] $variant,)+

@@ -120,7 +120,7 @@ enum ImportCommand {
         /// Directory or s3:// URL that holds the dataset's files
         #[arg(requires = "name", value_parser = LocationParser)]
         dir: Option<Location>,
-        /// File with additional dataset definitions; see docs/importing.md
+        /// File with additional dataset definitions; see docs/reference/import-formats.md
         #[arg(long, value_name = "FILE")]
         definitions: Option<PathBuf>,
     },

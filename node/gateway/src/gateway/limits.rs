@@ -32,7 +32,7 @@ impl Gateway {
         let Some(limit) = limit.filter(|_| self.is_collection_traffic(operation)) else { return Ok(()) };
         // The operator of the cluster must be able to back up a collection whose clients use up its limit.
         let is_for_operators = operation.permission().roles.is_some_and(|roles| roles.contains(&Role::Operate));
-        if is_for_operators && self.principal.own_collection().is_none() {
+        if is_for_operators && self.principal.has_cluster_role_for(operation) {
             return Ok(());
         }
         let context = &self.context;

@@ -57,8 +57,48 @@ pub(super) fn choose_collection(
 /// cluster from a person who may see it.
 fn needs_only_cluster_roles(person: &Person, operation: Operation) -> bool {
     let permission = operation.permission();
-    let covers_cluster = permission.roles == Some(&[Role::Operate]) || operation == Operation::GetCollection;
+    let covers_cluster = match operation {
+        Operation::GetCollection | Operation::GetPurge => true,
+        // Anybody else may need the collection's `admin` for `GetPlacementKey`, which is part of the same request.
+        Operation::DescribePlacement => person.cluster_roles.grants(Role::Operate),
+        _ => permission.roles == Some(&[Role::Operate]),
+    };
     permission.needs_cluster_key()
         || person.cluster_roles.grants(Role::Admin)
         || (covers_cluster && permission.allows(person.cluster_roles))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::api_key::RoleSet;
+
+    fn name(text: &str) -> CollectionName {
+        CollectionName::new(text).unwrap()
+    }
+
+    fn admin_of(collections: &[&str], cluster_roles: &[Role]) -> Person {
+        Person {
+            subject: "1".to_owned(),
+            name: "ann".to_owned(),
+            cluster_roles: RoleSet::of(cluster_roles),
+            collection_roles: collections.iter().map(|text| (name(text), RoleSet::of(&[Role::Admin]))).collect(),
+            expires_ms: i64::MAX,
+            key_fingerprint: blake3::hash(b""),
+        }
+    }
+
+    #[test]
+    fn a_grant_for_a_collection_does_not_hide_the_cluster() {
+        for (cluster_role, operation, is_confined) in [
+            (Role::Operate, Operation::DescribePlacement, false),
+            (Role::Train, Operation::DescribePlacement, true),
+            (Role::PersonalData, Operation::GetPurge, false),
+            (Role::Train, Operation::GetPurge, true),
+        ] {
+            let person = admin_of(&["default"], &[cluster_role]);
+            let chosen = choose_collection(&person, &CollectionMap::default(), None, operation).unwrap();
+            assert_eq!(chosen.is_some(), is_confined, "{cluster_role:?}: {operation:?}");
+        }
+    }
 }

@@ -129,6 +129,14 @@ impl Principal {
         self.key()?.collection.or(self.is_browser().then_some(CollectionId::DEFAULT))
     }
 
+    /// Returns true if the caller's roles for the cluster allow `operation`, even if the request is confined.
+    pub(crate) fn has_cluster_role_for(&self, operation: Operation) -> bool {
+        match self.person() {
+            Some(person) => operation.permission().allows(person.cluster_roles),
+            None => self.own_collection().is_none() && operation.permission().allows(self.roles),
+        }
+    }
+
     /// Returns true if the caller presented a publishable key or a user token.
     pub fn is_browser(&self) -> bool {
         self.browser_key().is_some()

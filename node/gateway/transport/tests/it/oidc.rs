@@ -10,6 +10,8 @@ use docent_gateway::GatewaySettings;
 use docent_gateway::identity::provider::{ProviderClient, ProviderDocuments, ProviderMetadata};
 use docent_security::oidc::ProviderKeys;
 use docent_transport::ListenScope;
+use docent_types::collection::CollectionState;
+use docent_types::{CollectionId, CollectionName};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, pending};
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -22,6 +24,7 @@ use tower::ServiceExt;
 
 const ISSUER: &str = "https://id.example/";
 const FAR_FUTURE_S: u64 = 1 << 40;
+const BOOKS_REQUESTS_PER_SECOND: u8 = 10;
 
 /// A provider that publishes one key.
 #[derive(Clone, Default)]
@@ -64,9 +67,16 @@ async fn with_port(test: impl AsyncFnOnce(&Router, &FakeProvider)) {
         { "group": "owners", "roles": ["admin"], "collections": ["default"] },
         { "group": "shop", "roles": ["admin"], "collections": ["shop"] },
         { "group": "monitors", "roles": ["metrics"] },
+        { "group": "operators", "roles": ["operate"] },
+        { "group": "books", "roles": ["admin"], "collections": ["books"] },
     ]);
     let oidc = serde_json::from_value(json!({ "issuer": ISSUER, "client_id": "docent", "grants": grants })).unwrap();
-    let gateway = FakeCluster::new().gateway_with(GatewaySettings { oidc, ..settings() });
+    let cluster = FakeCluster::new();
+    let mut books =
+        CollectionState { id: CollectionId(1), name: CollectionName::new("books").unwrap(), ..Default::default() };
+    books.limits.requests_per_second = Some(BOOKS_REQUESTS_PER_SECOND.into());
+    cluster.state().metadata.collections.insert(Arc::new(books));
+    let gateway = cluster.gateway_with(GatewaySettings { oidc, ..settings() });
     let provider = FakeProvider::default();
     let refresh = gateway.authenticator().provider().unwrap().clone().refresh(provider.clone());
     let port = docent_transport::service(gateway, Arc::new(String::new), ListenScope::Loopback);
@@ -158,6 +168,20 @@ async fn a_key_outlasts_an_outage_but_not_its_withdrawal() {
         provider.is_hanging.store(false, SeqCst);
         tokio::time::sleep(Duration::from_secs(61)).await; // on a paused clock
         assert_eq!(status_with_key(port, 0).await, 401);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_with_a_role_in_a_collection_stays_exempt_from_its_rate_limit() {
+    with_port(async |port, _| {
+        for (groups, is_exempt) in [(["books", "operators"], true), (["books", "monitors"], false)] {
+            let token = sign(0, &json!({ "groups": groups }));
+            let requests =
+                (0..3 * BOOKS_REQUESTS_PER_SECOND).map(|_| status(port, &token, "GET /v1/schema?collection=books"));
+            let statuses = join_all(requests).await;
+            assert_eq!(statuses.contains(&429), !is_exempt, "{groups:?}: {statuses:?}");
+        }
     })
     .await;
 }

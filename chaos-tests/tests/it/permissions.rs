@@ -123,16 +123,16 @@ const MATRIX: &str = "
     GetAudience                                    | personal-data
     CheckAudience                                  | personal-data
 
-    GET /v1/scenarios                              | catalog operate personal-data
+    GET /v1/scenarios                              | catalog operate reasons personal-data
     GET /v1/scenarios/{name}                       | catalog operate
     GET /v1/scenarios/{name}/history               | catalog operate
     PUT /v1/scenarios/{name}                       | catalog operate
     DELETE /v1/scenarios/{name}                    | catalog operate
-    GET /v1/schema                                 | ingest query catalog train operate personal-data
+    GET /v1/schema                                 | ingest query catalog train operate reasons personal-data
     PUT /v1/schema                                 | catalog operate
-    ListScenarios                                  | catalog operate personal-data
+    ListScenarios                                  | catalog operate reasons personal-data
     ChangeScenarios                                | catalog operate
-    GetSchema                                      | ingest query catalog train operate personal-data
+    GetSchema                                      | ingest query catalog train operate reasons personal-data
     ApplySchema                                    | catalog operate
 
     POST /v1/collections                           | operate

@@ -655,7 +655,7 @@ operations! {
         /// Lists all scenarios.
         ListScenarios {
             name: "list_scenarios",
-            permission: read(&[Catalog, Operate, PersonalData]),
+            permission: read(&[Catalog, Operate, Reasons, PersonalData]),
             rpcs: ["ListScenarios"],
             ListScenarios: get("/v1/scenarios", "list_scenarios")
                 .summary("List the scenarios")
@@ -700,7 +700,7 @@ operations! {
         /// Reads the schema.
         GetSchema {
             name: "get_schema",
-            permission: read(&[Ingest, Query, Catalog, Train, Operate, PersonalData]),
+            permission: read(&[Ingest, Query, Catalog, Train, Operate, Reasons, PersonalData]),
             rpcs: ["GetSchema"],
             GetSchema: get("/v1/schema", "get_schema").summary("Read the schema").returns::<Schema>("The schema"),
         }

@@ -6,14 +6,36 @@
 use super::browser::permission_denied;
 use docent_api::operations::Operation;
 use docent_security::oidc::Person;
-use docent_types::api_key::Role;
+use docent_types::api_key::{Role, RoleSet};
 use docent_types::collection::CollectionMap;
-use docent_types::{CollectionName, Error, Result};
+use docent_types::{CollectionId, CollectionName, Error, Result};
 
 /// Returns the collections in which the person has roles of their own, and which exist and are not dropped.
 pub fn active_collections<'a>(person: &'a Person, collections: &CollectionMap) -> Vec<&'a CollectionName> {
     let names = person.collection_roles.keys();
     names.filter(|name| collections.require_named(name).is_ok_and(|state| state.dropped.is_none())).collect()
+}
+
+/// Returns the collection whose share of memory and queues a request uses, or `None` if that does not exist. Naming a
+/// collection without a role in it is charged to one of the person's own.
+pub fn charged_collection(
+    person: &Person,
+    collections: &CollectionMap,
+    named: Option<&CollectionName>,
+) -> Option<CollectionId> {
+    let name = named.cloned().unwrap_or_default();
+    if !roles_in(person, &name).is_empty()
+        && let Ok(state) = collections.require_named(&name)
+    {
+        return Some(state.id);
+    }
+    let own = active_collections(person, collections).into_iter().next()?;
+    collections.require_named(own).ok().map(|state| state.id)
+}
+
+/// Returns the person's roles in a collection, including those for the cluster.
+pub fn roles_in(person: &Person, collection: &CollectionName) -> RoleSet {
+    person.cluster_roles.union(person.collection_roles.get(collection).copied().unwrap_or_default())
 }
 
 /// Returns the key of [`Person::collection_roles`] to which a request is confined, or `None` if it acts with the roles
@@ -71,7 +93,8 @@ fn needs_only_cluster_roles(person: &Person, operation: Operation) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_types::api_key::RoleSet;
+    use docent_types::collection::CollectionState;
+    use std::sync::Arc;
 
     fn name(text: &str) -> CollectionName {
         CollectionName::new(text).unwrap()
@@ -99,6 +122,26 @@ mod tests {
             let person = admin_of(&["default"], &[cluster_role]);
             let chosen = choose_collection(&person, &CollectionMap::default(), None, operation).unwrap();
             assert_eq!(chosen.is_some(), is_confined, "{cluster_role:?}: {operation:?}");
+        }
+    }
+
+    #[test]
+    fn a_person_is_charged_only_where_they_have_a_role() {
+        let mut collections = CollectionMap::default();
+        let (books, shop) = (CollectionId(1), CollectionId(2));
+        for (id, text) in [(books, "books"), (shop, "shop")] {
+            collections.insert(Arc::new(CollectionState { id, name: name(text), ..Default::default() }));
+        }
+        for (person, named, expected) in [
+            (admin_of(&["books"], &[]), None, books),
+            (admin_of(&["books"], &[]), Some("shop"), books),
+            (admin_of(&["books", "missing"], &[]), Some("missing"), books),
+            (admin_of(&["books", "shop"], &[]), Some("shop"), shop),
+            (admin_of(&["books"], &[Role::Query]), Some("shop"), shop),
+            (admin_of(&["books"], &[Role::Query]), None, CollectionId::DEFAULT),
+        ] {
+            let charged = charged_collection(&person, &collections, named.map(name).as_ref());
+            assert_eq!(charged, Some(expected), "{person:?}: {named:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::authenticator::KeyAuthenticator;
 use super::browser::{check_browser_limit, permission_denied};
-use super::person::choose_collection;
+use super::person::{choose_collection, roles_in};
 use super::provider::IdentityProvider;
 use docent_api::operations::Operation;
 use docent_security::api_key::KeyRejection;
@@ -102,7 +102,7 @@ impl Principal {
             && let Some(name) = choose_collection(person, collections, named, operation)?
         {
             *collection = Some(collections.require_named(&name)?.id);
-            self.roles = person.cluster_roles.union(person.collection_roles[&name]);
+            self.roles = roles_in(person, &name);
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use crate::collector::{basic_user_name, has_credential_form};
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use docent_gateway::Gateway;
 use docent_gateway::gateway::pool::CallerClass;
+use docent_gateway::identity::person::charged_collection;
 use docent_security::api_key::presented_kind;
 use docent_types::CollectionId;
 use docent_types::api_key::ApiKeyKind;
@@ -30,8 +31,11 @@ pub(crate) fn classify_caller(
         Some(ApiKeyKind::Publishable | ApiKeyKind::Signing) => false,
         None => !are_keys_required,
     };
-    let mut collection = principal.and_then(|principal| principal.own_collection());
-    if is_backend
+    let mut collection = principal.as_ref().and_then(|principal| principal.own_collection());
+    if let Some(person) = principal.as_ref().and_then(|principal| principal.person()) {
+        let named = peek_collection_name(uri, headers);
+        collection = charged_collection(person, &gateway.newest_metadata().collections, named.as_ref());
+    } else if is_backend
         && collection.is_none()
         && let Some(name) = peek_collection_name(uri, headers)
     {

@@ -7,6 +7,8 @@ use docent_api::collections::{
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::identity::browser::permission_denied;
+use docent_gateway::identity::person::{no_role_error, roles_in};
+use docent_gateway::identity::principal::Principal;
 use docent_gateway::routing::concurrent::join_all;
 use docent_gateway::routing::router::RetryPolicy;
 use docent_proto::internal::coordinator::CoordinatorRequest;
@@ -81,13 +83,21 @@ impl<'a> CollectionHandlers<'a> {
     /// Describes a collection. Its usage needs the same role as the overview, which shows the same counts.
     ///
     /// # Errors
-    /// `NotFound`; `PermissionDenied` if the caller's key belongs to another collection.
+    /// `NotFound`; `PermissionDenied` if the caller has no role in the collection.
     pub fn get_collection(self, name: &'a str, with_usage: bool) -> BoxFuture<'a, Result<Collection>> {
         let work = async move {
             let state = self.find(name)?;
             let mut collection = Collection::from(&*state);
-            if with_usage && state.dropped.is_none() && self.gateway.principal().roles.grants(Role::Operate) {
-                collection.usage = Some(measure_usage(&self.gateway.in_collection(state.id)?, &state).await?);
+            let principal = self.gateway.principal();
+            // Like the key of a collection, a role in it does not show it once it is dropped.
+            if state.dropped.is_some() && principal.own_collection().is_some() {
+                return Err(state.dropped_error());
+            }
+            let roles = principal.person().map_or(principal.roles, |person| roles_in(person, &state.name));
+            if with_usage && state.dropped.is_none() && roles.grants(Role::Operate) {
+                // A person's request may be confined to another of their collections.
+                let gateway = self.gateway.with_principal(Principal::new(roles)).in_collection(state.id)?;
+                collection.usage = Some(measure_usage(&gateway, &state).await?);
             }
             Ok(collection)
         };
@@ -154,11 +164,15 @@ impl<'a> CollectionHandlers<'a> {
         self.gateway.admit(Operation::UndropCollection, work)
     }
 
-    /// Looks a collection up. A collection's key gets the same error for every other name, whether or not it exists.
+    /// Looks a collection up. A caller without a role in it gets the same error whether or not it exists.
     fn find(self, name: &str) -> Result<Arc<CollectionState>> {
         let name = parse_name("name", name)?;
         let principal = self.gateway.principal();
-        if principal.own_collection().is_some() && name != *self.gateway.collection_name() {
+        if let Some(person) = principal.person() {
+            if roles_in(person, &name).is_empty() {
+                return Err(no_role_error("name", person, &name));
+            }
+        } else if principal.own_collection().is_some() && name != *self.gateway.collection_name() {
             return Err(permission_denied("name", "this API key belongs to another collection"));
         }
         principal.set_audited_collection(name.clone());

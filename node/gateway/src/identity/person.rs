@@ -61,18 +61,34 @@ pub(super) fn choose_collection(
         return Ok(None);
     }
     if named.is_some() {
-        return Err(permission_denied("collection", format!("{} has no role in collection {name}", person.name)));
+        return Err(no_role_error("collection", person, &name));
     }
 
-    // A client learns from these operations what it may name, so any collection will do for them.
-    let is_introspection = matches!(operation, Operation::GetCaller | Operation::GetOpenApi | Operation::Reflect);
-    if person.collection_roles.len() > 1 && !is_introspection {
+    // A client learns from these operations what it may name, so any collection will do for them. `GetCollection` has
+    // the name as an argument, which its handler checks.
+    if !matches!(
+        operation,
+        Operation::GetCaller | Operation::GetOpenApi | Operation::Reflect | Operation::GetCollection
+    ) {
+        check_name_is_optional(person)?;
+    }
+    let first_active = active_collections(person, collections).into_iter().next();
+    Ok(first_active.or(person.collection_roles.keys().next()).cloned())
+}
+
+/// Returns the refusal of a person who has no role in the collection that `field` names.
+pub fn no_role_error(field: &str, person: &Person, collection: &CollectionName) -> Error {
+    permission_denied(field, format!("{} has no role in collection {collection}", person.name))
+}
+
+/// Returns `Invalid` if a request of the person that names no collection could mean several.
+pub(super) fn check_name_is_optional(person: &Person) -> Result<()> {
+    if person.collection_roles.len() > 1 && roles_in(person, &CollectionName::default()).is_empty() {
         let names: Vec<&str> = person.collection_roles.keys().map(CollectionName::as_str).collect();
         let message = format!("{} has roles in several collections; name one of {}", person.name, names.join(", "));
         return Err(Error::invalid("collection", message));
     }
-    let first_active = active_collections(person, collections).into_iter().next();
-    Ok(first_active.or(person.collection_roles.keys().next()).cloned())
+    Ok(())
 }
 
 /// Returns true if a collection's roles would add nothing, while confining the request could hide the rest of the

@@ -2,7 +2,7 @@
 
 use super::authenticator::KeyAuthenticator;
 use super::browser::{check_browser_limit, permission_denied};
-use super::person::{choose_collection, roles_in};
+use super::person::{check_name_is_optional, choose_collection, roles_in};
 use super::provider::IdentityProvider;
 use docent_api::operations::Operation;
 use docent_security::api_key::KeyRejection;
@@ -46,6 +46,8 @@ enum Credential {
         provider: Arc<IdentityProvider>,
         /// The collection to which the request is confined, because it uses the person's roles there.
         collection: Option<CollectionId>,
+        /// Whether the request has named that collection.
+        is_named: bool,
     },
 }
 
@@ -85,7 +87,10 @@ impl Principal {
     /// Creates the caller whom `provider` has identified, with only their roles for the cluster.
     pub(crate) fn for_person(person: Arc<Person>, provider: Arc<IdentityProvider>) -> Principal {
         let principal = Principal::new(person.cluster_roles);
-        Principal { credential: Credential::Person { person, provider, collection: None }, ..principal }
+        Principal {
+            credential: Credential::Person { person, provider, collection: None, is_named: false },
+            ..principal
+        }
     }
 
     /// Adds a person's roles in the request's collection, if they have any, and confines the request to it.
@@ -98,13 +103,25 @@ impl Principal {
         named: Option<&CollectionName>,
         operation: Operation,
     ) -> Result<()> {
-        if let Credential::Person { person, collection, .. } = &mut self.credential
+        if let Credential::Person { person, collection, is_named, .. } = &mut self.credential
             && let Some(name) = choose_collection(person, collections, named, operation)?
         {
             *collection = Some(collections.require_named(&name)?.id);
+            *is_named = named.is_some();
             self.roles = roles_in(person, &name);
         }
         Ok(())
+    }
+
+    /// Checks that the request can mean only one collection.
+    ///
+    /// # Errors
+    /// `Invalid` if a person has to name one, and has not.
+    pub fn check_collection_is_unambiguous(&self) -> Result<()> {
+        match &self.credential {
+            Credential::Person { person, is_named: false, .. } => check_name_is_optional(person),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the person whose token the caller presented.

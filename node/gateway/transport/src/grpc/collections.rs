@@ -4,6 +4,7 @@ use super::to_grpc_response;
 use crate::groups::HandlerGroups;
 use docent_api::collections::{Collection, CollectionLimitsChange, CollectionUsage, CreateCollectionRequest};
 use docent_gateway::Gateway;
+use docent_proto::convert::error::to_status;
 use docent_proto::server::GrpcResult;
 use docent_proto::v1;
 use docent_types::collection::CollectionLimits;
@@ -22,6 +23,9 @@ pub(super) async fn list(gateway: &Gateway) -> GrpcResult<v1::ListCollectionsRes
 }
 
 pub(super) async fn get(gateway: &Gateway, request: v1::GetCollectionRequest) -> GrpcResult<v1::Collection> {
+    if request.name.is_empty() {
+        gateway.principal().check_collection_is_unambiguous().map_err(to_status)?;
+    }
     let name = if request.name.is_empty() { gateway.collection_name().as_str() } else { &request.name };
     to_grpc_response(gateway.collections().get_collection(name, !request.without_usage).await, encode_collection)
 }

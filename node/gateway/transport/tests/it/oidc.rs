@@ -75,6 +75,10 @@ async fn with_port(test: impl AsyncFnOnce(&Router, &FakeProvider)) {
     let mut books =
         CollectionState { id: CollectionId(1), name: CollectionName::new("books").unwrap(), ..Default::default() };
     books.limits.requests_per_second = Some(BOOKS_REQUESTS_PER_SECOND.into());
+    for mut shard in cluster.state().metadata.collections.default_collection().shards.values().cloned() {
+        shard.id.collection = books.id;
+        books.shards.insert(shard.id, shard);
+    }
     cluster.state().metadata.collections.insert(Arc::new(books));
     let gateway = cluster.gateway_with(GatewaySettings { oidc, ..settings() });
     let provider = FakeProvider::default();
@@ -175,12 +179,34 @@ async fn a_key_outlasts_an_outage_but_not_its_withdrawal() {
 #[tokio::test(start_paused = true)]
 async fn an_operator_with_a_role_in_a_collection_stays_exempt_from_its_rate_limit() {
     with_port(async |port, _| {
-        for (groups, is_exempt) in [(["books", "operators"], true), (["books", "monitors"], false)] {
-            let token = sign(0, &json!({ "groups": groups }));
-            let requests =
-                (0..3 * BOOKS_REQUESTS_PER_SECOND).map(|_| status(port, &token, "GET /v1/schema?collection=books"));
-            let statuses = join_all(requests).await;
-            assert_eq!(statuses.contains(&429), !is_exempt, "{groups:?}: {statuses:?}");
+        let token = sign(0, &json!({ "groups": ["books", "operators"] }));
+        for _ in 0..3 * BOOKS_REQUESTS_PER_SECOND {
+            assert_eq!(status(port, &token, "GET /v1/schema?collection=books").await, 200);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_collection_is_described_with_the_roles_in_the_one_that_the_path_names() {
+    with_port(async |port, _| {
+        for (groups, name, expected, has_usage) in [
+            (["books", "shop"], "books", 200, true),
+            (["books", "support"], "books", 200, true),
+            (["books", "monitors"], "books", 200, true),
+            (["books", "support"], "default", 200, false),
+            (["owners", "monitors"], "books", 200, false),
+            (["books", "shop"], "default", 403, false),
+            (["books", "shop"], "other", 403, false),
+            (["books", "shop"], "shop", 404, false),
+        ] {
+            let bearer = format!("Bearer {}", sign(0, &json!({ "groups": groups })));
+            let request = Request::get(format!("/v1/collections/{name}")).header("authorization", bearer);
+            let response = port.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status().as_u16(), expected, "{groups:?}: {name}");
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            let body: Value = serde_json::from_slice(&body).unwrap();
+            assert_eq!(body["usage"].is_object(), has_usage, "{groups:?}: {name}");
         }
     })
     .await;

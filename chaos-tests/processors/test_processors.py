@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from local_cluster import BINARY, LocalCluster, ServerProcess
+from local_cluster import BINARY, LocalCluster, ServerProcess, wait_until
 
 PACKAGE_DIR = Path(__file__).resolve().parents[2] / "target/packages"
 DATASETS = os.environ.get("DOCENT_DATASETS")
@@ -83,6 +83,11 @@ class MixedCluster(LocalCluster):
         member = super()._configure_member(role, number, address, settings)
         member.command[0] = self.programs[number - 1]
         return member
+
+    def every_node_leads_users(self) -> bool:
+        shards = self.call("GET", "/v1/cluster")["shards"]
+        leaders = {shard.get("leader") for shard in shards if shard["id"].startswith("users/")}
+        return len(leaders - {None}) == self.node_count
 
     def import_generated(self) -> None:
         self.run_cli("import", str(WORK_DIR / "generated"))
@@ -181,6 +186,7 @@ class ProcessorTest(unittest.TestCase):
     def test_a_mixed_cluster_trains_serves_and_has_equal_replicas(self) -> None:
         with running_cluster(X86, ARM, X86) as cluster:
             cluster.import_movielens()
+            wait_until("every node leads a user shard, and so takes part in training", cluster.every_node_leads_users)
             self.assertEqual(cluster.train("hybrid"), movielens_hashes_on_x86())
             history = cluster.call("GET", "/v1/jobs/1")["progress_history"]
             self.assertEqual(history[-1]["workers"], 3, "the Arm node must have taken part in training")

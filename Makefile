@@ -97,10 +97,11 @@ test-arm: $(if $(DOCENT_BINARY),,test-binary) ## On x86, with qemu: the Arm pack
 	$(ARM_CARGO) test --locked -p docent-index -p docent-model --features docent-index/faiss --lib
 	python3 -B chaos-tests/processors/test_processors.py --verbose $(ARGS)
 
-# Linking and the Kafka connector would need Apple's frameworks and an OpenSSL for macOS.
-check-macos: ## Compile the C and C++ code and lint the Rust code of docent for Apple silicon, without Kafka. It links and runs nothing
+# Linking and jemalloc's C code need Apple's SDK, and Kafka an OpenSSL for macOS. --config skips jemalloc's build script.
+check-macos: ## For Apple silicon, lint docent's Rust code and compile its C and C++ code, but not Kafka or jemalloc. It links and runs nothing
 	@.ci/setup build
 	.ci/cross aarch64-apple-darwin cargo-zigbuild clippy --target aarch64-apple-darwin --profile demo --locked \
+	  --config 'target.aarch64-apple-darwin.jemalloc.rustc-cfg=["prefixed"]' \
 	  -p docent --no-default-features --features faiss,database -- -D warnings
 
 test-packages: dist ## Install the packages into minimal Debian systems and run a cluster under systemd; needs root or sudo. BINARIES=DIR

@@ -12,6 +12,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from collections.abc import Iterator
 from pathlib import Path
@@ -100,7 +101,16 @@ class MixedCluster(LocalCluster):
 
     def train(self, algorithm: str) -> list[str]:
         """Trains a model, makes it live, and returns the hashes of all its files."""
-        self.run_cli("train", f"--algorithm={algorithm}", "--force", "--wait")
+        command = [self.binary, "train", f"--algorithm={algorithm}", "--force", "--wait"]
+        process = subprocess.Popen(command, env=self.environment(), stdout=subprocess.DEVNULL)
+        try:
+            # The command would keep waiting for a node that an illegal instruction has ended.
+            while process.poll() is None:
+                self.check_running()
+                time.sleep(0.5)
+        finally:
+            process.kill()
+        assert process.returncode == 0, f"training {algorithm} failed"
         model = max(self.call("GET", "/v1/models")["models"], key=lambda model: model["version"])
         return [part["hash"] for part in [model["global"], *model["parts"]]]
 

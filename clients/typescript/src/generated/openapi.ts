@@ -1947,7 +1947,7 @@ export interface components {
       /** @description Instead of `version`: a training schedule, whose newest good version serves the arm. */
       schedule?: string | null;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Model version that serves the arm. Default: whichever is live.
        */
       version?: number | null;
@@ -2052,6 +2052,8 @@ export interface components {
     };
     /**
      * @description How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
+     *
+     *     Values: `better`, `worse`, `undecided`.
      * @enum {string}
      */
     BaselineVerdict: "better" | "worse" | "undecided";
@@ -2305,8 +2307,8 @@ export interface components {
     BatchRuleCondition: {
       /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
       condition?: string | null;
-      from?: null | components["schemas"]["Timestamp"];
-      until?: null | components["schemas"]["Timestamp"];
+      from?: null | components["schemas"]["TextTimestamp"];
+      until?: null | components["schemas"]["TextTimestamp"];
     };
     /**
      * @description Items that are never recommended to a user.
@@ -2363,13 +2365,17 @@ export interface components {
     Caller: {
       /** @description Whether this port refuses requests without a key. If it does not, such requests have all roles. */
       are_keys_required: boolean;
-      /** @description The only collection that the caller's key reaches. Absent for a key of the cluster, and without a key. */
+      /**
+       * @description The only collection that the caller's key reaches. Absent for a key of the cluster, and without a key.
+       *     For a person, it is the collection whose roles this request uses.
+       */
       collection?: string | null;
       /** @description Origins from which the console may load item pictures (`gateway.console_image_origins`). */
       image_origins: string[];
       key?: null | components["schemas"]["CallerKey"];
       /** @description Names of the operations that these roles allow, such as `start_training`. */
       operations: string[];
+      person?: null | components["schemas"]["CallerPerson"];
       /** @description Names of the caller's roles. `admin` includes all others. */
       roles: string[];
     };
@@ -2377,6 +2383,15 @@ export interface components {
     CallerKey: {
       id: string;
       name: string;
+    };
+    /** @description A person who has signed in with OpenID Connect. */
+    CallerPerson: {
+      /** @description The collections in which the person has roles besides those for the cluster. */
+      collections: string[];
+      /** @description The email address or user name, or else the subject. */
+      name: string;
+      /** @description The provider's permanent id of the person. */
+      subject: string;
     };
     /** @description Limits the number of items that have the same value of an attribute. */
     Cap: {
@@ -2455,19 +2470,19 @@ export interface components {
       /** @description Returns the resulting moves and splits without starting them. Default: false. */
       dry_run?: boolean;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Id of the source node.
        */
       from?: number | null;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Id of the node.
        */
       node?: number | null;
       /** @description Shard, such as `users/3`. `split` also takes `users` or `items`, for every shard of that kind. */
       shard?: string | null;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Id of the target node.
        */
       to?: number | null;
@@ -2573,7 +2588,7 @@ export interface components {
     /** @description What a collection may use. An absent limit does not apply. */
     CollectionLimits: {
       /**
-       * Format: uint64
+       * Format: int64
        * @description Bytes of one model version.
        */
       model_bytes?: number | null;
@@ -2583,7 +2598,7 @@ export interface components {
        */
       requests_per_second?: number | null;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Bytes of users, items and events, counted for one replica of each shard.
        */
       stored_bytes?: number | null;
@@ -2591,7 +2606,7 @@ export interface components {
     /** @description New limits. One that is omitted stays as it is, and `null` removes one. */
     CollectionLimitsChange: {
       /**
-       * Format: uint64
+       * Format: int64
        * @description Bytes of one model version.
        */
       model_bytes?: number | null;
@@ -2601,10 +2616,110 @@ export interface components {
        */
       requests_per_second?: number | null;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Bytes of users, items and events, counted for one replica of each shard.
        */
       stored_bytes?: number | null;
+    };
+    /**
+     * @description The complete schema. `PUT` replaces it, so an omitted event type is no longer declared.
+     * @example {
+     *       "item_attributes": {
+     *         "in_stock": "flag",
+     *         "price": "number"
+     *       },
+     *       "types": {
+     *         "purchase": {
+     *           "hides": "90 days",
+     *           "meaning": "positive",
+     *           "weight": 4
+     *         },
+     *         "view": {
+     *           "meaning": "positive"
+     *         }
+     *       }
+     *     }
+     */
+    Schema: {
+      /**
+       * @description Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
+       *     in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
+       */
+      ancillary_items?: {
+        [key: string]: boolean;
+      };
+      /**
+       * Format: int32
+       * @description The number of users, 1 to 10,000, below which their likes are kept out of popular items, similar items and
+       *     reasons. Default: 1, which hides nothing.
+       */
+      anonymity_threshold?: number | null;
+      /**
+       * @description How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
+       *     `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
+       */
+      collector?: {
+        [key: string]: components["schemas"]["CollectorMapping"];
+      };
+      /**
+       * @description Whether a collection without a schedule trains again a day after its last job, if it has new events.
+       *     Default: true.
+       */
+      daily_training?: boolean | null;
+      /**
+       * Format: int32
+       * @description Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
+       *     they are kept.
+       */
+      default_keep_days?: number | null;
+      /** @description Returns the effect of the change without applying it. Default: false. */
+      dry_run?: boolean;
+      /** @description Features for the ranker, by name; at most 8. They take effect with the next training. */
+      features?: {
+        [key: string]: components["schemas"]["DeclaredFeature"];
+      };
+      /**
+       * @description The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
+       *     strongest outcome that the collection has in useful numbers.
+       */
+      goal?: string | null;
+      /**
+       * @description Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place`, `user` or `vector N`.
+       *     An undeclared attribute accepts any text.
+       */
+      item_attributes?: {
+        [key: string]: string;
+      };
+      /**
+       * @description The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
+       *     show one variant of each product, hide whole products, and learn from all variants together.
+       */
+      product_attribute?: string | null;
+      recommendations?: null | components["schemas"]["RecommendationStoreSettings"];
+      /**
+       * Format: int64
+       * @description Revision, which increases with each change. A request that names a revision other than the current one is
+       *     rejected with `conflict`. Omit it to replace any revision.
+       */
+      revision?: number | null;
+      /**
+       * @description Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
+       *     parts that the user has not reached.
+       */
+      series?: string[] | null;
+      /** @description Event types by name, at most 200. */
+      types: {
+        [key: string]: components["schemas"]["EventType"];
+      };
+      /** @description Types of user attributes, by name. */
+      user_attributes?: {
+        [key: string]: string;
+      };
+      /**
+       * @description Whether users and items share their ids, as where people follow people. No list then has its own user.
+       *     Default: false.
+       */
+      users_are_items?: boolean | null;
     };
     /** @description What a collection holds. It follows writes within seconds, and more slowly during a large import. */
     CollectionUsage: {
@@ -2736,6 +2851,8 @@ export interface components {
     };
     /**
      * @description What becomes of a column: a `field`, an `attribute` of an item or a user, `context` of an event, or nothing.
+     *
+     *     Values: `field`, `attribute`, `context`, `ignored`.
      * @enum {string}
      */
     ColumnUsage: "field" | "attribute" | "context" | "ignored";
@@ -2869,8 +2986,11 @@ export interface components {
        * @description Requests per second that each node accepts with this key, 1 to 1,000,000. Default: no limit.
        */
       rate_limit?: number | null;
-      /** @description One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`. */
-      roles?: ("ingest" | "query" | "catalog" | "train" | "operate" | "metrics" | "personal-data" | "admin")[];
+      /**
+       * @description One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `reasons`, `personal-data` and
+       *     `admin`.
+       */
+      roles?: ("ingest" | "query" | "catalog" | "train" | "operate" | "metrics" | "personal-data" | "admin" | "reasons")[];
       /** @description Up to 32 scenarios, of which each request for a list must name one. Default: any scenario, or none. */
       scenarios?: string[];
     };
@@ -3017,6 +3137,8 @@ export interface components {
     };
     /**
      * @description The side of 0 on which the whole `interval` lies.
+     *
+     *     Values: `higher`, `lower`, `undecided`.
      * @enum {string}
      */
     DifferenceDirection: "higher" | "lower" | "undecided";
@@ -3095,6 +3217,8 @@ export interface components {
     };
     /**
      * @description The category of an error. The response `Error` describes how to react to each.
+     *
+     *     Values: `invalid`, `unauthenticated`, `permission_denied`, `not_found`, `conflict`, `overloaded`, `unsupported`, `not_leader`, `wrong_shard`, `unavailable`, `deadline_exceeded`, `unknown`, `corrupt`, `internal`.
      * @enum {string}
      */
     ErrorKindSchema: "invalid" | "unauthenticated" | "permission_denied" | "not_found" | "conflict" | "overloaded" | "unsupported" | "not_leader" | "wrong_shard" | "unavailable" | "deadline_exceeded" | "unknown" | "corrupt" | "internal";
@@ -3380,11 +3504,15 @@ export interface components {
     ExperimentMetric: "clicks" | "purchases" | "revenue" | "total_revenue";
     /**
      * @description Kind of verdict. `invalid`: the arms do not have their planned shares of the users.
+     *
+     *     Values: `undecided`, `winner`, `invalid`.
      * @enum {string}
      */
     ExperimentOutcome: "undecided" | "winner" | "invalid";
     /**
      * @description Whether an experiment is serving users.
+     *
+     *     Values: `running`, `ended`.
      * @enum {string}
      */
     ExperimentPhase: "running" | "ended";
@@ -3423,13 +3551,15 @@ export interface components {
       item_id: components["schemas"]["Id"];
       request: components["schemas"]["RecommendRequest"];
       /**
-       * Format: uint64
+       * Format: int64
        * @description Model version, as for a preview. Naming one also needs the role `train` or `operate`. Default: the live one.
        */
       version?: number | null;
     };
     /**
      * @description Why an item is or is not in a list. The first reason that applies is given.
+     *
+     *     Values: `recommended`, `taken_down`, `unavailable`, `blocked`, `excluded`, `seen`, `own`, `filtered`, `fatigued`, `capped`, `outranked`, `unscored`.
      * @enum {string}
      */
     ExplainVerdict: "recommended" | "taken_down" | "unavailable" | "blocked" | "excluded" | "seen" | "own" | "filtered" | "fatigued" | "capped" | "outranked" | "unscored";
@@ -3565,6 +3695,8 @@ export interface components {
     };
     /**
      * @description Why a fallback was served: the request lacks the item or user that the list needs, the catalog lacks the item, the model has no usable history of the user, or the list had only pins and backfill.
+     *
+     *     Values: `missing_item`, `missing_user`, `unknown_item`, `unknown_user`, `empty_list`.
      * @enum {string}
      */
     FallbackReason: "missing_item" | "missing_user" | "unknown_item" | "unknown_user" | "empty_list";
@@ -3586,6 +3718,8 @@ export interface components {
     /**
      * @description What a file holds. `orders` have a row for each product of an order, and are stored as events. `stock` updates items
      *     that another file describes.
+     *
+     *     Values: `events`, `orders`, `items`, `stock`, `users`.
      * @enum {string}
      */
     FileContent: "events" | "orders" | "items" | "stock" | "users";
@@ -3623,6 +3757,8 @@ export interface components {
     };
     /**
      * @description Kind of a problem.
+     *
+     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`.
      * @enum {string}
      */
     HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished";
@@ -3703,6 +3839,8 @@ export interface components {
     };
     /**
      * @description What the rows of a file are.
+     *
+     *     Values: `events`, `items`, `users`.
      * @enum {string}
      */
     ImportKind: "events" | "items" | "users";
@@ -3890,7 +4028,7 @@ export interface components {
       attributes?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
-      available_from?: null | components["schemas"]["Timestamp"];
+      available_from?: null | components["schemas"]["TextTimestamp"];
       /** @description Categories, at most 64 of 1 to 256 bytes. */
       categories?: string[];
       /** @description Description, at most 16,384 bytes. */
@@ -3900,11 +4038,11 @@ export interface components {
        * @description Number of stored events for the item, as last counted.
        */
       readonly events?: number | null;
-      expires_at?: null | components["schemas"]["Timestamp"];
+      expires_at?: null | components["schemas"]["TextTimestamp"];
       /** @description Whether the item is taken down, which hides it from all recommendations until it is restored. */
       readonly is_taken_down?: boolean | null;
       item_id?: null | components["schemas"]["Id"];
-      published?: null | components["schemas"]["Timestamp"];
+      published?: null | components["schemas"]["TextTimestamp"];
       /**
        * @description Time of the take-down, in RFC 3339 format. Only a read of a single item has it, and only if a take-down call hid
        *     the item, not an import.
@@ -3928,14 +4066,14 @@ export interface components {
       attributes?: {
         [key: string]: components["schemas"]["AttributeChange"];
       };
-      available_from?: null | components["schemas"]["Timestamp"];
+      available_from?: null | components["schemas"]["TextTimestamp"];
       /** @description New categories, which replace all previous ones. */
       categories?: string[] | null;
       /** @description New description. */
       description?: string | null;
-      expires_at?: null | components["schemas"]["Timestamp"];
+      expires_at?: null | components["schemas"]["TextTimestamp"];
       item_id?: null | components["schemas"]["Id"];
-      published?: null | components["schemas"]["Timestamp"];
+      published?: null | components["schemas"]["TextTimestamp"];
       /**
        * @description Code of a store or market. The change then lists the item there, and sets only that store's `attributes`, which
        *     may have 1,024 bytes. Removing the attribute `store_code` removes the item from the store.
@@ -3960,6 +4098,8 @@ export interface components {
     };
     /**
      * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own purchases, a pin, or exploration.
+     *
+     *     Values: `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial`, `search`.
      * @enum {string}
      */
     ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial" | "search";
@@ -4063,6 +4203,8 @@ export interface components {
     };
     /**
      * @description State of a job. A `queued` job waits for the job before it.
+     *
+     *     Values: `queued`, `running`, `succeeded`, `failed`, `cancelled`.
      * @enum {string}
      */
     JobState: "queued" | "running" | "succeeded" | "failed" | "cancelled";
@@ -4128,6 +4270,8 @@ export interface components {
     };
     /**
      * @description Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs `user_id`, which is optional for those two, `popular` and `trending`. Only a scenario can have `none`.
+     *
+     *     Values: `recommendations`, `bought_together`, `buy_again`, `similar`, `popular`, `trending`, `none`.
      * @enum {string}
      */
     ListKind: "recommendations" | "bought_together" | "buy_again" | "similar" | "popular" | "trending" | "none";
@@ -4445,6 +4589,8 @@ export interface components {
     };
     /**
      * @description Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live` one serves recommendations, and a `retired` one was live earlier.
+     *
+     *     Values: `validated`, `staged`, `live`, `retired`, `failed`.
      * @enum {string}
      */
     ModelState: "validated" | "staged" | "live" | "retired" | "failed";
@@ -4468,6 +4614,8 @@ export interface components {
     };
     /**
      * @description Cause of a move: an operator's command, a lost replica, a draining node, or the balance between nodes.
+     *
+     *     Values: `command`, `repair`, `drain`, `balance`.
      * @enum {string}
      */
     MoveCause: "command" | "repair" | "drain" | "balance";
@@ -4488,6 +4636,8 @@ export interface components {
     };
     /**
      * @description State of a node. Replicas are being moved off a `draining` node, and a `removed` one will not return.
+     *
+     *     Values: `active`, `draining`, `removed`.
      * @enum {string}
      */
     NodeState: "active" | "draining" | "removed";
@@ -4593,7 +4743,7 @@ export interface components {
       draft?: null | components["schemas"]["Scenario"];
       request: components["schemas"]["RecommendRequest"];
       /**
-       * Format: uint64
+       * Format: int64
        * @description Model version: a staged one, the live one, or the one to which a rollback returns. Default: the live one.
        */
       version?: number | null;
@@ -4720,7 +4870,7 @@ export interface components {
      */
     PutUserVectorsRequest: {
       /**
-       * Format: uint64
+       * Format: int64
        * @description The item vectors to which these belong: the `id` of their upload, or of a version's `imported_vectors`.
        */
       vector_set: number;
@@ -4794,6 +4944,8 @@ export interface components {
     };
     /**
      * @description Kind of an item's main reason. More kinds may be added, so show `text` for an unknown one.
+     *
+     *     Values: `bought_before`, `seen_before`, `bought_with`, `same_attribute`, `same_category`, `history`, `similar`, `trending`, `nearby`, `profile`, `context`, `new`, `popular`, `pinned`, `discovery`, `none`.
      * @enum {string}
      */
     ReasonKind: "bought_before" | "seen_before" | "bought_with" | "same_attribute" | "same_category" | "history" | "similar" | "trending" | "nearby" | "profile" | "context" | "new" | "popular" | "pinned" | "discovery" | "none";
@@ -5299,8 +5451,8 @@ export interface components {
     RuleCondition: {
       /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
       condition?: string | null;
-      from?: null | components["schemas"]["Timestamp"];
-      until?: null | components["schemas"]["Timestamp"];
+      from?: null | components["schemas"]["TextTimestamp"];
+      until?: null | components["schemas"]["TextTimestamp"];
     };
     /** @description Test of whether the arms have their planned shares of the users. */
     SampleRatio: {
@@ -5411,7 +5563,7 @@ export interface components {
     /** @description A schedule that starts training jobs by time or by event count. */
     Schedule: {
       /**
-       * Format: uint64
+       * Format: int64
        * @description Number of new events after which a job is queued.
        */
       after_events?: number | null;
@@ -5435,106 +5587,6 @@ export interface components {
        * @description Time at which it queued the last job, or else at which it was created, in milliseconds since 1970.
        */
       since_ms: number;
-    };
-    /**
-     * @description The complete schema. `PUT` replaces it, so an omitted event type is no longer declared.
-     * @example {
-     *       "item_attributes": {
-     *         "in_stock": "flag",
-     *         "price": "number"
-     *       },
-     *       "types": {
-     *         "purchase": {
-     *           "hides": "90 days",
-     *           "meaning": "positive",
-     *           "weight": 4
-     *         },
-     *         "view": {
-     *           "meaning": "positive"
-     *         }
-     *       }
-     *     }
-     */
-    Schema: {
-      /**
-       * @description Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
-       *     in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
-       */
-      ancillary_items?: {
-        [key: string]: boolean;
-      };
-      /**
-       * Format: int32
-       * @description The number of users, 1 to 10,000, below which their likes are kept out of popular items, similar items and
-       *     reasons. Default: 1, which hides nothing.
-       */
-      anonymity_threshold?: number | null;
-      /**
-       * @description How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
-       *     `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
-       */
-      collector?: {
-        [key: string]: components["schemas"]["CollectorMapping"];
-      };
-      /**
-       * @description Whether a collection without a schedule trains again a day after its last job, if it has new events.
-       *     Default: true.
-       */
-      daily_training?: boolean | null;
-      /**
-       * Format: int32
-       * @description Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
-       *     they are kept.
-       */
-      default_keep_days?: number | null;
-      /** @description Returns the effect of the change without applying it. Default: false. */
-      dry_run?: boolean;
-      /** @description Features for the ranker, by name; at most 8. They take effect with the next training. */
-      features?: {
-        [key: string]: components["schemas"]["DeclaredFeature"];
-      };
-      /**
-       * @description The event type at which lists aim, or `TYPE.value` for its values, such as revenue. By default it is the
-       *     strongest outcome that the collection has in useful numbers.
-       */
-      goal?: string | null;
-      /**
-       * @description Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place`, `user` or `vector N`.
-       *     An undeclared attribute accepts any text.
-       */
-      item_attributes?: {
-        [key: string]: string;
-      };
-      /**
-       * @description The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
-       *     show one variant of each product, hide whole products, and learn from all variants together.
-       */
-      product_attribute?: string | null;
-      recommendations?: null | components["schemas"]["RecommendationStoreSettings"];
-      /**
-       * Format: uint64
-       * @description Revision, which increases with each change. A request that names a revision other than the current one is
-       *     rejected with `conflict`. Omit it to replace any revision.
-       */
-      revision?: number | null;
-      /**
-       * @description Two item attributes: the name of a series, and a part's number in it, from 1. Personal lists then leave out the
-       *     parts that the user has not reached.
-       */
-      series?: string[] | null;
-      /** @description Event types by name, at most 200. */
-      types: {
-        [key: string]: components["schemas"]["EventType"];
-      };
-      /** @description Types of user attributes, by name. */
-      user_attributes?: {
-        [key: string]: string;
-      };
-      /**
-       * @description Whether users and items share their ids, as where people follow people. No list then has its own user.
-       *     Default: false.
-       */
-      users_are_items?: boolean | null;
     };
     /** @description Result of a schema update, or its preview in a dry run. */
     SchemaChange: {
@@ -5596,7 +5648,7 @@ export interface components {
      */
     SetScheduleRequest: {
       /**
-       * Format: uint64
+       * Format: int64
        * @description Number of new events after which a job is queued, at least 1.
        */
       after_events?: number | null;
@@ -5649,6 +5701,8 @@ export interface components {
     };
     /**
      * @description Step of a split. A `queued` split waits for a training job, a replica move or other splits. While it is `loading`, the new shards catch up and load models. Writes pause briefly while it is `switching`.
+     *
+     *     Values: `queued`, `starting`, `copying`, `loading`, `switching`, `cancelling`.
      * @enum {string}
      */
     SplitProgressStep: "queued" | "starting" | "copying" | "loading" | "switching" | "cancelling";
@@ -5736,6 +5790,8 @@ export interface components {
     StartStudyRequest: {
       /**
        * @description Metric to maximize: `ndcg`, `recall`, `hr`, `mrr` or `map`, each `@10` or `@20`. Default: `ndcg@20`.
+       *
+       *     Values: `ndcg@20`, `ndcg@10`, `recall@20`, `recall@10`, `hr@20`, `hr@10`, `mrr@20`, `mrr@10`, `map@20`, `map@10`.
        * @enum {string|null}
        */
       metric?: "ndcg@20" | "ndcg@10" | "recall@20" | "recall@10" | "hr@20" | "hr@10" | "mrr@20" | "mrr@10" | "map@20" | "map@10" | null;
@@ -5821,8 +5877,16 @@ export interface components {
       /** @description Up to 100 values, most common first. User ids and vectors are left out. */
       values: string[];
     };
-    /** @description A time: RFC 3339 text, or milliseconds since 1970. Requests may use either. */
-    Timestamp: string | number;
+    /**
+     * Format: date-time
+     * @description A time: RFC 3339 text, or milliseconds since 1970. Requests may use either.
+     */
+    TextTimestamp: string | number;
+    /**
+     * Format: int64
+     * @description A time: RFC 3339 text, or milliseconds since 1970. Requests may use either.
+     */
+    Timestamp: number | string;
     /** @description The requests of the last fifteen minutes. Nodes keep them in memory, so a restart loses that node's share. */
     Traffic: {
       /**
@@ -5892,7 +5956,10 @@ export interface components {
       algorithm?: "hybrid" | "blend" | "ials" | "graph" | "softmax" | "sequence" | "transitions" | "imported" | null;
       /** @description transitions: Weight of a step back, relative to a step forward: users often choose items in either order [a number from 0 to 1; default: 0.5] */
       backward?: number | null;
-      /** @description softmax, sequence: Approximate number of positives per step, across all nodes [a whole number from 64 to 16777216; default: 65536]. With sequence: Approximate number of events per step, across all nodes [a whole number from 64 to 1048576; default: 4096] */
+      /**
+       * Format: int64
+       * @description softmax, sequence: Approximate number of positives per step, across all nodes [a whole number from 64 to 16777216; default: 65536]. With sequence: Approximate number of events per step, across all nodes [a whole number from 64 to 1048576; default: 4096]
+       */
       batch?: number | null;
       /**
        * @description blend: Algorithm that is blended with graph; the settings of both apply [one of ials, softmax; default: ials]
@@ -5905,7 +5972,10 @@ export interface components {
       decay?: number | null;
       /** @description sequence: Initial Adam learning rate for the gates and the feed-forward layer; decays to 0 over the job [a number above 0 and at most 1; default: 0.01] */
       dense_learning_rate?: number | null;
-      /** @description ials, softmax, sequence: Dimensions of the vectors [a whole number from 1 to 512; default: 64]. With sequence: Dimensions of the vectors [a multiple of 16 from 16 to 128; default: 64] */
+      /**
+       * Format: int64
+       * @description ials, softmax, sequence: Dimensions of the vectors [a whole number from 1 to 512; default: 64]. With sequence: Dimensions of the vectors [a multiple of 16 from 16 to 128; default: 64]
+       */
       dim?: number | null;
       /** @description sequence: Fraction of the input values that training sets to zero [a number from 0 to 0.9; default: 0.2] */
       dropout?: number | null;
@@ -5938,7 +6008,10 @@ export interface components {
        * @enum {string|null}
        */
       item_norm?: "positives" | "weights" | "length" | null;
-      /** @description Maximum number of items in the model; the most liked are kept [a whole number, at least 1; default: no bound] */
+      /**
+       * Format: int64
+       * @description Maximum number of items in the model; the most liked are kept [a whole number, at least 1; default: no bound]
+       */
       items_max?: number | null;
       /** @description hybrid: Keep the ranker's training examples for a few hours, for `docent export examples` [true or false; default: false] */
       keep_examples?: boolean | null;
@@ -5965,7 +6038,10 @@ export interface components {
       position_bias?: number | null;
       /** @description graph: Power to which each edge weight is raised; above 1 favors the strongest neighbours [a number above 0 and at most 4; default: 1.8] */
       power?: number | null;
-      /** @description hybrid: Version whose imported ranker this model keeps [a whole number, at least 1; default: the built-in ranker] */
+      /**
+       * Format: int64
+       * @description hybrid: Version whose imported ranker this model keeps [a whole number, at least 1; default: the built-in ranker]
+       */
       ranker_from?: number | null;
       /** @description transitions: Weight of each older item of a history, relative to the next newer one; the newest 20 count [a number above 0 and at most 1; default: 0.6] */
       recency?: number | null;
@@ -5989,7 +6065,10 @@ export interface components {
       search?: "auto" | "exact" | "approximate" | null;
       /** @description hybrid, blend: Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors and a quarter as many content postings, and the metric candidates.vector_recall says what that misses [a whole number from 64 to 1073741824; default: 32768] */
       search_items_max?: number | null;
-      /** @description Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42] */
+      /**
+       * Format: int64
+       * @description Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42]
+       */
       seed?: number | null;
       /** @description hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200, and more above 5 million positives] */
       sequence_budget?: number | null;
@@ -6024,11 +6103,17 @@ export interface components {
       unobserved_weight?: number | null;
       /** @description graph: Down-weights active users: each counts with their number of likes to the minus this power [a number from 0 to 2; default: 0.3] */
       user_exponent?: number | null;
-      /** @description hybrid: Version whose imported item vectors become a channel of this model [a whole number, at least 1; default: none] */
+      /**
+       * Format: int64
+       * @description hybrid: Version whose imported item vectors become a channel of this model [a whole number, at least 1; default: none]
+       */
       vectors_from?: number | null;
       /** @description ials: Epochs to train from the live version, if it has the same algorithm and dimensions. The evaluated model still trains from scratch, because the live version has seen the held-out data [a whole number from 0 to 1000; default: none] */
       warm_epochs?: number | null;
-      /** @description hybrid, blend, ials: Version to continue from: staged, live or previously live [a whole number, at least 1; default: the live one] */
+      /**
+       * Format: int64
+       * @description hybrid, blend, ials: Version to continue from: staged, live or previously live [a whole number, at least 1; default: the live one]
+       */
       warm_from?: number | null;
       /** @description transitions: Maximum distance, in likes, at which one item counts as following another [a whole number from 1 to 100; default: 10] */
       window?: number | null;
@@ -6100,7 +6185,7 @@ export interface components {
       /** @description Count the events and items without changing them. It must be the same in all steps. */
       dry_run?: boolean;
       /**
-       * Format: int32
+       * Format: int64
        * @description Number of the import, which may be older than all that `GET /v1/imports` lists.
        */
       number: number;
@@ -6125,6 +6210,8 @@ export interface components {
     };
     /**
      * @description Why the collector did not use a message or a part of it. More reasons may be added.
+     *
+     *     Values: `malformed_message`, `over_limit`, `unsupported_call`, `unmapped_event`, `ignored_event`, `no_user`, `no_item`, `invalid_event`, `invalid_property`, `publishable_key`, `other_user`, `merge_needs_secret_key`, `personal_trait`, `nested_trait`, `invalid_trait`, `too_many_attributes`, `merge_conflict`, `previous_id_is_user`, `unknown_order`, `unknown_item`, `visitor_not_collected`, `not_collected`, `erased`, `expired`.
      * @enum {string}
      */
     UnusedReason: "malformed_message" | "over_limit" | "unsupported_call" | "unmapped_event" | "ignored_event" | "no_user" | "no_item" | "invalid_event" | "invalid_property" | "publishable_key" | "other_user" | "merge_needs_secret_key" | "personal_trait" | "nested_trait" | "invalid_trait" | "too_many_attributes" | "merge_conflict" | "previous_id_is_user" | "unknown_order" | "unknown_item" | "visitor_not_collected" | "not_collected" | "erased" | "expired";
@@ -6259,6 +6346,8 @@ export interface components {
     };
     /**
      * @description The unit of numeric timestamps. By default it is inferred from their magnitude.
+     *
+     *     Values: `s`, `ms`, `us`, `ns`.
      * @enum {string}
      */
     UploadTimestampUnit: "s" | "ms" | "us" | "ns";
@@ -6272,7 +6361,7 @@ export interface components {
       /** @description Name of the file, 1 to 256 bytes. The list of imports shows it. */
       name: string;
       /**
-       * Format: uint64
+       * Format: int64
        * @description Size of the whole file.
        */
       size_bytes: number;
@@ -6421,6 +6510,7 @@ export type BrowserSdkMetrics = components['schemas']['BrowserSdkMetrics'];
 export type BrowserSdkSettings = components['schemas']['BrowserSdkSettings'];
 export type Caller = components['schemas']['Caller'];
 export type CallerKey = components['schemas']['CallerKey'];
+export type CallerPerson = components['schemas']['CallerPerson'];
 export type Cap = components['schemas']['Cap'];
 export type ChangeCollectionRequest = components['schemas']['ChangeCollectionRequest'];
 export type ChangeItemsRequest = components['schemas']['ChangeItemsRequest'];
@@ -6432,6 +6522,7 @@ export type Cluster = components['schemas']['Cluster'];
 export type Collection = components['schemas']['Collection'];
 export type CollectionLimits = components['schemas']['CollectionLimits'];
 export type CollectionLimitsChange = components['schemas']['CollectionLimitsChange'];
+export type Schema = components['schemas']['Schema'];
 export type CollectionUsage = components['schemas']['CollectionUsage'];
 export type CollectorBatch = components['schemas']['CollectorBatch'];
 export type CollectorErrorResponse = components['schemas']['CollectorErrorResponse'];
@@ -6594,7 +6685,6 @@ export type Scenario = components['schemas']['Scenario'];
 export type ScenarioHistory = components['schemas']['ScenarioHistory'];
 export type ScenarioRef = components['schemas']['ScenarioRef'];
 export type Schedule = components['schemas']['Schedule'];
-export type Schema = components['schemas']['Schema'];
 export type SchemaChange = components['schemas']['SchemaChange'];
 export type SchemaEffect = components['schemas']['SchemaEffect'];
 export type SearchRangeSpec = components['schemas']['SearchRangeSpec'];
@@ -6609,6 +6699,7 @@ export type StartStudyRequest = components['schemas']['StartStudyRequest'];
 export type StoredRecommendation = components['schemas']['StoredRecommendation'];
 export type Study = components['schemas']['Study'];
 export type SuggestedAttribute = components['schemas']['SuggestedAttribute'];
+export type TextTimestamp = components['schemas']['TextTimestamp'];
 export type Timestamp = components['schemas']['Timestamp'];
 export type Traffic = components['schemas']['Traffic'];
 export type TrafficFigures = components['schemas']['TrafficFigures'];
@@ -7482,7 +7573,7 @@ export interface operations {
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
-        at?: string | number;
+        at?: components["schemas"]["Timestamp"];
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -8255,7 +8346,7 @@ export interface operations {
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
-        at?: string | number;
+        at?: components["schemas"]["Timestamp"];
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -8367,7 +8458,7 @@ export interface operations {
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
-        at?: string | number;
+        at?: components["schemas"]["Timestamp"];
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -10891,7 +10982,7 @@ export interface operations {
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
-        at?: string | number;
+        at?: components["schemas"]["Timestamp"];
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -11232,7 +11323,7 @@ export interface operations {
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
-        at?: string | number;
+        at?: components["schemas"]["Timestamp"];
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */

@@ -42,7 +42,7 @@ const GATEWAY_FOLDERS: &FolderTable = &[
     ("id_generator", &[]),
     ("rate_limiter", &[]),
     ("routing", &["settings", "id_generator"]),
-    ("identity", &["rate_limiter"]),
+    ("identity", &["settings", "rate_limiter"]),
     ("audit", &["rate_limiter"]),
     ("admission", &["rate_limiter"]),
     ("counters", &["admission"]),

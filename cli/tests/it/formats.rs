@@ -212,31 +212,6 @@ fn describe_fields(fields: &[Named<Format>]) -> String {
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
-/// Rewrites a line of release 0.1.0 for the declarations that have changed since without changing any bytes.
-fn with_current_declarations(line: &str) -> String {
-    // An integer's bytes depend only on its value.
-    if line.starts_with("struct ShardId ") {
-        return line.replace("index: u16", "index: u64");
-    }
-    // A struct has the bytes of an array of its fields.
-    for (array, name) in [("[MetricSums; 3]", "StoredArmCounts"), ("[DifferenceEstimate; 3]", "StoredDifferences")] {
-        if line.contains(array) {
-            return line.replace(array, name);
-        }
-    }
-    // `codec::after_namespace` writes this constant field and the next one as a pair.
-    let Some((head, rest)) = line.split_once("tenant: str, ") else { return line.to_owned() };
-    let (name, rest) = rest.split_once(": ").unwrap();
-    let type_length = match rest.split_once(": ") {
-        Some((type_and_next_name, _)) => type_and_next_name.rfind(", "),
-        None => rest.rfind(" }"),
-    };
-    let (field_type, tail) = rest.split_at(type_length.unwrap());
-    // The tracer describes a pair of equal types as an array.
-    let pair = if field_type == "str" { "[str; 2]".to_owned() } else { format!("(str, {field_type})") };
-    format!("{head}{name}: {pair}{tail}")
-}
-
 fn describe_tuple(elements: &[Format]) -> String {
     format!("({})", elements.iter().map(describe_type).collect::<Vec<_>>().join(", "))
 }
@@ -322,7 +297,7 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
     let text = std::fs::read_to_string(RELEASED_LAYOUTS).unwrap();
     let mut lines = text.lines();
     let released_format: u8 = lines.next().unwrap().strip_prefix("format ").unwrap().parse().unwrap();
-    let released: BTreeSet<String> = lines.map(with_current_declarations).collect();
+    let released: BTreeSet<String> = lines.map(str::to_owned).collect();
 
     let changed: Vec<&String> = released.difference(&current).collect();
     let added: Vec<&String> = current.difference(&released).collect();

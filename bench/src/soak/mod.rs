@@ -24,10 +24,13 @@ use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use resource_usage::{GrowthTrend, ResourceChart, ResourceUsage, UsageHistory};
 use serde_json::json;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+/// The timeout for one training job, allowing for a busy machine.
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 /// The length of a full run. In a shorter one, caches are still filling at the end, so memory need not be level.
 const FULL_RUN_MINUTES: f64 = 30.0;
 /// Memory is level if it rises by at most this many MiB a minute.
@@ -259,8 +262,7 @@ fn train_periodically(
         let start = Instant::now();
         print_memory_of_first_node(cluster)?;
         is_training.store(true, Ordering::SeqCst);
-        // A version that is held back stays loaded. On random events, chance would decide how many a node has.
-        cluster.run_cli(&["train", "--wait", "--force"])?;
+        train_and_activate(cluster)?;
         job_count += 1;
         println!("job {job_count} took {:.0} s", start.elapsed().as_secs_f64());
         std::thread::sleep(JOB_CLEANUP_TIME);
@@ -269,6 +271,25 @@ fn train_periodically(
             return Ok(job_count);
         }
     }
+}
+
+/// Trains the default model, and waits until it is live.
+fn train_and_activate(cluster: &TestCluster) -> Result<()> {
+    // A version that is held back stays loaded. On random events, chance would decide how many a node has.
+    let mut command = cluster.cli_command(&["train", "--wait", "--force"])?;
+    let log = tempfile::NamedTempFile::new()?;
+    let mut child = command.stdout(Stdio::null()).stderr(log.reopen()?).spawn()?;
+    let start = Instant::now();
+    while start.elapsed() < JOB_TIMEOUT {
+        if let Some(status) = child.try_wait()? {
+            ensure!(status.success(), "docent train ended with {status}:\n{}", std::fs::read_to_string(&log)?);
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    child.kill()?;
+    child.wait()?;
+    bail!("docent train timed out after {} s:\n{}", JOB_TIMEOUT.as_secs(), std::fs::read_to_string(&log)?)
 }
 
 /// Prints a node's memory with the parts of it that the node reports, which tells a filling cache from a leak.

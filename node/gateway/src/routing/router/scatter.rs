@@ -245,11 +245,22 @@ impl ScatterState<'_> {
             let is_outside_group = !self.serving_group.contains(&node);
             (is_unhealthy && node != self.router.local_node_id, !self.read.is_preferred(shard, node), is_outside_group)
         };
-        let Some(placement) = self.view.collection.hosted_shard(shard) else { return Vec::new() };
-        let mut replicas = placement.nodes_to_read_from(&self.serving_group);
-        replicas.retain(|node| !self.attempted.contains(&(shard, *node)));
+        let mut replicas = self.untried_replicas(self.view, shard);
+        // The shard may have been moved or recovered onto other nodes since the request took its view.
+        if replicas.is_empty()
+            && let Ok(newest_view) = self.router.metadata_view()
+        {
+            replicas = self.untried_replicas(&newest_view, shard);
+        }
         let best_rank = replicas.iter().map(|node| rank(*node)).min();
         replicas.retain(|node| Some(rank(*node)) == best_rank);
+        replicas
+    }
+
+    fn untried_replicas(&self, view: &MetadataView, shard: ShardId) -> Vec<NodeId> {
+        let Some(placement) = view.collection.hosted_shard(shard) else { return Vec::new() };
+        let mut replicas = placement.nodes_to_read_from(&self.serving_group);
+        replicas.retain(|node| !self.attempted.contains(&(shard, *node)));
         replicas
     }
 

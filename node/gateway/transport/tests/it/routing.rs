@@ -9,6 +9,8 @@ use docent_types::item::Item;
 use docent_types::query::Degradation;
 use docent_types::user::Consent;
 use docent_types::*;
+use std::sync::Arc;
+use tokio::sync::watch;
 
 fn anns_shard() -> ShardId {
     shard_for_id(Keyspace::Users, "ann")
@@ -222,5 +224,27 @@ async fn similar_waits_for_a_replica_that_is_coming_back() {
     };
     let gateway = fake.gateway();
     let (response, ()) = tokio::join!(gateway.recommendations().recommend(similar_to("i1", 3)), comes_back);
+    assert_eq!(response.unwrap().items.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_read_finds_a_shard_that_was_recovered_on_another_node() {
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Items, "i1");
+    let lost_nodes = fake.replica_nodes(shard);
+    let survivor = (1..=5).map(NodeId).find(|node| !lost_nodes.contains(node)).unwrap();
+    fake.state().down.extend(lost_nodes);
+    let (metadata_sender, metadata) = watch::channel(Arc::new(fake.state().metadata.clone()));
+    let gateway = fake.gateway_watching(settings(), metadata);
+
+    let recovery = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await; // the outage, on a paused clock
+        let mut state = fake.state();
+        let placement = state.metadata.collections.default_collection_mut().shards.get_mut(&shard).unwrap();
+        placement.replicas.truncate(1);
+        placement.replicas[0].node = survivor;
+        metadata_sender.send_replace(Arc::new(state.metadata.clone()));
+    };
+    let (response, ()) = tokio::join!(gateway.recommendations().recommend(similar_to("i1", 3)), recovery);
     assert_eq!(response.unwrap().items.len(), 3);
 }

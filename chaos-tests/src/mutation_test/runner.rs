@@ -248,6 +248,8 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
         DetectionMethod::Probe(name) => command.args(["--probe", name, "--round", &seed, "--binary"]).arg(binary),
     };
     command.env_remove(BUG_ENV_VAR).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    // Only the last lines of an error are reported, and a backtrace would take the place of its message.
+    command.env("RUST_LIB_BACKTRACE", "0");
     if let Some(bug) = bug {
         command.env(BUG_ENV_VAR, bug);
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A fixed state of the cluster metadata. A request uses one view throughout, so that its model version and its
-/// placement are consistent.
+/// shards are consistent. A read looks for a shard's newer replicas only when all those of its view were tried.
 #[derive(Clone, Debug)]
 pub struct MetadataView {
     pub cluster_metadata: Arc<ClusterMetadata>,

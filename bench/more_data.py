@@ -17,7 +17,8 @@ import random
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -33,6 +34,8 @@ CLICK_PROBABILITY = 0.6
 PURCHASE_PROBABILITY = 0.5
 # Live counts are refreshed every two seconds.
 REFRESH_SECONDS = 5
+# No seed may have a lower ratio, whatever the mean.
+MIN_SEED_RATIO = 0.9
 
 Event = dict[str, Any]
 ItemsByUser = dict[str, set[str]]
@@ -215,8 +218,19 @@ def titles(arguments: argparse.Namespace, seed: int) -> float:
     return ndcg[True] / ndcg[False]
 
 
-# Each world with the mean ratio that it requires.
-WORLDS = {"launch-day": (launch_day, 0.95), "shop": (shop, 0.97), "titles": (titles, 0.98)}
+@dataclass(frozen=True)
+class World:
+    measure: Callable[[argparse.Namespace, int], float]
+    min_mean_ratio: float
+    default_seeds: tuple[int, ...] = (1,)
+
+
+WORLDS = {
+    # One seed scores only 200 users, so its ratio has a standard error of about 0.025.
+    "launch-day": World(launch_day, 0.95, default_seeds=(1, 2, 3)),
+    "shop": World(shop, 0.97),
+    "titles": World(titles, 0.98),
+}
 
 
 def main() -> None:
@@ -224,7 +238,7 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("--data", type=Path, default=os.environ.get("DOCENT_DATASETS"), help="default: DOCENT_DATASETS")
     parser.add_argument("--worlds", nargs="+", choices=WORLDS, default=list(WORLDS))
-    parser.add_argument("--seeds", nargs="+", type=int, default=[1])
+    parser.add_argument("--seeds", nargs="+", type=int, help="default: 1 2 3 for launch-day, and otherwise 1")
     parser.add_argument("--gap-days", type=int, default=1, help="launch-day: the age of the newest imported rating")
     parser.add_argument("--bare-clicks", action="store_true", help="launch-day: send no impressions and no list ids")
     parser.add_argument("--delay-hours", type=int, default=0, help="shop: send purchases later, and without list ids")
@@ -235,15 +249,16 @@ def main() -> None:
 
     has_missed = False
     for name in arguments.worlds:
-        measure, required = WORLDS[name]
+        world = WORLDS[name]
         try:
-            ratios = [measure(arguments, seed) for seed in arguments.seeds]
+            ratios = [world.measure(arguments, seed) for seed in arguments.seeds or world.default_seeds]
         except FileNotFoundError as error:
             print(f"{name}: skipped, because {error.filename} is missing")
             continue
-        is_missed = mean(ratios) < required
+        is_missed = mean(ratios) < world.min_mean_ratio or min(ratios) < MIN_SEED_RATIO
         figures = ", ".join(f"{ratio:.3f}" for ratio in ratios)
-        print(f"{name}: {figures}; a mean of {required} is required: {'MISSED' if is_missed else 'ok'}", flush=True)
+        requirement = f"the mean must reach {world.min_mean_ratio}, and each seed {MIN_SEED_RATIO}"
+        print(f"{name}: {figures}; {requirement}: {'MISSED' if is_missed else 'ok'}", flush=True)
         has_missed |= is_missed
     sys.exit(int(has_missed))
 

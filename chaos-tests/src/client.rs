@@ -18,8 +18,9 @@ pub struct NodeClient {
     collection: Option<String>,
 }
 
-/// The number of idle connections that a client keeps open for reuse.
-const MAX_IDLE_CONNECTIONS: usize = 256;
+/// The number of idle connections that a client keeps open by default, which is as many as a load test uses. Opening
+/// one per request would exhaust the machine's ports.
+pub(crate) const MAX_IDLE_CONNECTIONS: usize = 256;
 
 /// An HTTP status code and the response body. A body that is not JSON is returned as a JSON string.
 pub type HttpResponse = (u16, Value);
@@ -37,13 +38,21 @@ impl NodeClient {
 
     /// Creates a client like [`NodeClient::with_timeout`], with other credentials than those registered for `addr`.
     pub fn with_credentials(addr: &str, credentials: &ClientCredentials, timeout: Duration) -> NodeClient {
+        NodeClient::with_limits(addr, credentials, timeout, MAX_IDLE_CONNECTIONS)
+    }
+
+    pub(crate) fn with_limits(
+        addr: &str,
+        credentials: &ClientCredentials,
+        timeout: Duration,
+        max_idle_connections: usize,
+    ) -> NodeClient {
         let config = ureq::Agent::config_builder()
             .tls_config(credentials.trust.as_ref().map(tls_config).unwrap_or_default())
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
-            // Keep as many connections as a load test uses. Opening one per request would exhaust the machine's ports.
-            .max_idle_connections(MAX_IDLE_CONNECTIONS)
-            .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
+            .max_idle_connections(max_idle_connections)
+            .max_idle_connections_per_host(max_idle_connections)
             .build();
         NodeClient {
             base: credentials.url(addr),

@@ -1,6 +1,7 @@
 //! Tracks which nodes clients may currently use, as a load balancer in front of the cluster would.
 
-use crate::client::NodeClient;
+use crate::client::{MAX_IDLE_CONNECTIONS, NodeClient};
+use crate::credentials;
 use crate::grpc::BlockingClient;
 use anyhow::{Context, Result};
 use parking_lot::RwLock;
@@ -37,6 +38,7 @@ impl GatewayHandle {
 pub struct GatewayPool {
     nodes: RwLock<Vec<Option<Arc<GatewayHandle>>>>,
     timeout: Duration,
+    max_idle_connections: usize,
 }
 
 impl GatewayPool {
@@ -47,8 +49,20 @@ impl GatewayPool {
 
     /// Creates a pool of the given addresses whose clients time out after `timeout`.
     pub fn with_timeout(addrs: &[String], timeout: Duration) -> GatewayPool {
-        let nodes = addrs.iter().enumerate().map(|(index, addr)| Some(new_handle(index, addr, timeout)));
-        GatewayPool { nodes: RwLock::new(nodes.collect()), timeout }
+        GatewayPool::with_limits(addrs, timeout, MAX_IDLE_CONNECTIONS)
+    }
+
+    /// Creates a pool that keeps at most `count` idle HTTP connections to each node.
+    pub fn with_max_idle_connections(addrs: &[String], count: usize) -> GatewayPool {
+        GatewayPool::with_limits(addrs, TIMEOUT, count)
+    }
+
+    fn with_limits(addrs: &[String], timeout: Duration, max_idle_connections: usize) -> GatewayPool {
+        let pool = GatewayPool { nodes: RwLock::default(), timeout, max_idle_connections };
+        for addr in addrs {
+            pool.add(addr);
+        }
+        pool
     }
 
     /// Returns the alive node at index `number`, modulo the number of alive nodes.
@@ -77,20 +91,20 @@ impl GatewayPool {
     pub fn add(&self, addr: &str) {
         let mut nodes = self.nodes.write();
         let index = nodes.len();
-        nodes.push(Some(new_handle(index, addr, self.timeout)));
+        nodes.push(Some(new_handle(index, addr, self.timeout, self.max_idle_connections)));
     }
 
     /// Resumes routing requests to a node, using new connections.
     pub fn mark_up(&self, index: usize, addr: &str) {
         let mut nodes = self.nodes.write();
         if let Some(node) = nodes.get_mut(index) {
-            *node = Some(new_handle(index, addr, self.timeout));
+            *node = Some(new_handle(index, addr, self.timeout, self.max_idle_connections));
         }
     }
 }
 
-fn new_handle(index: usize, addr: &str, timeout: Duration) -> Arc<GatewayHandle> {
-    let client = NodeClient::with_timeout(addr, timeout);
+fn new_handle(index: usize, addr: &str, timeout: Duration, max_idle_connections: usize) -> Arc<GatewayHandle> {
+    let client = NodeClient::with_limits(addr, &credentials::for_address(addr), timeout, max_idle_connections);
     let grpc = BlockingClient::new(&[addr.to_owned()], timeout);
     Arc::new(GatewayHandle { index, addr: addr.to_owned(), client, grpc, is_marked_down: AtomicBool::new(false) })
 }

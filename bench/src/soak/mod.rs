@@ -31,6 +31,9 @@ use std::time::{Duration, Instant};
 
 /// The timeout for one training job, allowing for a busy machine.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
+/// The HTTP client uses its idle connections in turn, so under a steady load none expires. Without a low limit, the
+/// nodes would keep a descriptor for each request of the largest burst so far, which looks like a leak.
+const MAX_IDLE_CONNECTIONS: usize = 8;
 /// The length of a full run. In a shorter one, caches are still filling at the end, so memory need not be level.
 const FULL_RUN_MINUTES: f64 = 30.0;
 /// Memory is level if it rises by at most this many MiB a minute.
@@ -95,7 +98,7 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         node_settings: node_settings(&args.set),
         ..TestClusterOptions::default()
     })?;
-    let gateways = GatewayPool::new(&cluster.addresses());
+    let gateways = GatewayPool::with_max_idle_connections(&cluster.addresses(), MAX_IDLE_CONNECTIONS);
     let load = TrafficSpec {
         events_per_s: args.events,
         batch_size: args.batch.max(1),

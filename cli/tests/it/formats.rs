@@ -12,9 +12,9 @@ use docent_rules::field::ItemField;
 use docent_rules::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
 use docent_rules::formula::{BinaryOperator, BoostFormula, FormulaStep, UnaryOperator};
 use docent_serving::algorithm::ItemPayloadKind;
-use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
-use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
-use docent_shard::split::{SplitPhase, SplitRecord};
+use docent_shard::items::import::{FieldName, FieldValue, PriorState, UndoRecord};
+use docent_shard::layout::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
+use docent_shard::lifecycle::split::{SplitPhase, SplitRecord};
 use docent_types::codec::{FORMAT_VERSION, FieldSince34};
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
@@ -247,13 +247,13 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
-        layout::<docent_shard::item_import::store_rows::StoreRecord>(),
-        layout::<docent_shard::late_writes::SlotWriteTimes>(),
+        layout::<docent_shard::items::import::store_rows::StoreRecord>(),
+        layout::<docent_shard::writes::late_writes::SlotWriteTimes>(),
         layout::<SplitRecord>(),
-        layout::<(docent_shard::purge::PurgeRecord, docent_types::purge::ReceiptRecord)>(),
+        layout::<(docent_shard::users::purge::PurgeRecord, docent_types::purge::ReceiptRecord)>(),
         layout::<(MergeActivity, MergeState)>(),
         layout::<(
-            docent_shard::recommendation_store::RecommendationWindow,
+            docent_shard::users::recommendation_store::RecommendationWindow,
             docent_types::recommendation_store::RecommendationWithEvents,
             docent_types::experiment::results::ExperimentCounts,
         )>(),

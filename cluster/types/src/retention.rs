@@ -17,9 +17,9 @@ const PASS_INTERVAL_MS: i64 = DAY_MS / 4;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRetention {
     /// The event types that have a period of their own.
-    days_by_type: BTreeMap<String, u32>,
+    pub days_by_type: BTreeMap<String, u32>,
     /// The period of all other types, declared or not.
-    default_days: Option<u32>,
+    pub default_days: Option<u32>,
 }
 
 impl EventRetention {

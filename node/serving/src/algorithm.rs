@@ -4,9 +4,9 @@
 //! best items for it. The query is opaque to everything in between.
 
 use crate::slot_set::SlotSet;
+use docent_feedback::Interaction;
 use docent_index::{Exclusions, IndexSettings, ItemSubset, ScoredItem, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
-use docent_shard::Interaction;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KEY};
 use docent_types::item::{Item, ItemState};

@@ -1,7 +1,7 @@
 //! Takes bursts of newcomers out of an item's counts; see [`docent_types::burst`].
 
 use crate::window_score::at_least_threshold;
-use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PERIODS_PER_HOUR};
+use docent_feedback::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PERIODS_PER_HOUR};
 use docent_types::ItemId;
 use docent_types::burst::{BurstRule, CountsByDepth, HistoryDepth, SuspectedBurst};
 

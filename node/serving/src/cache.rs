@@ -3,8 +3,8 @@
 
 use crate::algorithm::UserFeedback;
 use crate::change_tracker::ChangeTracker;
+use docent_feedback::Interaction;
 use docent_proto::internal::query::EncodedQuery;
-use docent_shard::Interaction;
 use docent_types::item::ItemState;
 use docent_types::{SLOTS, SlotRange};
 use parking_lot::Mutex;
@@ -255,7 +255,7 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::UserHistoryView;
+    use docent_feedback::UserHistoryView;
     use docent_types::ItemId;
     use docent_types::query::EventSignal;
 

@@ -1,6 +1,6 @@
 //! The click model, which corrects personal lists by what users did with the items that they were shown (decision 0100).
 //!
-//! Everything here is a function of the live counts ([`docent_shard::exposure`]) and of a request's seed, so replicas
+//! Everything here is a function of the live counts ([`docent_feedback::exposure`]) and of a request's seed, so replicas
 //! that have the same counts rank alike. `item_table/search.rs` runs a search with these parts.
 //!
 //! | module | contents |
@@ -24,7 +24,7 @@ pub(crate) use proposals::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, ProposalKe
 pub use user_exposure::UserExposure;
 pub(crate) use user_exposure::{CategoryHash, MAX_ITEM_CATEGORIES, category_hash, item_payload};
 
-use docent_shard::exposure::COUNT_UNIT;
+use docent_feedback::exposure::COUNT_UNIT;
 
 /// Converts a weighted count to a number of showings or clicks.
 fn from_count(count: i64) -> f32 {

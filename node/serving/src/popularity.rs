@@ -2,7 +2,7 @@
 //! merging shards gives one total order. Most items of a large catalog have no events, and are ordered by id without an
 //! entry in the ranking.
 //!
-//! The counts come from the user shards ([`docent_shard::popularity_counts`]). They are kept even for deleted items, so
+//! The counts come from the user shards ([`docent_feedback::popularity_counts`]). They are kept even for deleted items, so
 //! an item that is added again has its popularity back.
 //!
 //! The ranking for a window of time is built by the first query that needs it, and then follows the counts until the
@@ -21,10 +21,10 @@ use crate::slot_set::SlotSet;
 use crate::window_score::{at_least_threshold, score_in_window};
 use clicks::ClickIndex;
 use decline::{MIN_BASELINE_LIKES, TrafficRatios};
+use docent_feedback::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_index::ItemSubset;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
-use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::burst::{BurstRule, SuspectedBurst};
 use docent_types::item::Item;
@@ -309,7 +309,7 @@ impl PopularityIndex {
         let category_numbers: Vec<u32> =
             item.categories.iter().map(|category| self.intern_category(category)).collect();
         self.update_entry(&item.item_id, |entry| {
-            entry.published_day = item.effective_available_from_ms().map(docent_shard::exposure::day_number);
+            entry.published_day = item.effective_available_from_ms().map(docent_feedback::exposure::day_number);
             entry.categories = category_numbers.into();
             entry.status = if is_visible { ItemStatus::Visible } else { ItemStatus::Hidden };
         });

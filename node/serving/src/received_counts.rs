@@ -1,8 +1,8 @@
 //! The popularity counts that an item shard's replica has received from each user shard, in their encoded form. They
 //! are kept so that they can be subtracted from the sums when a user shard replaces them.
 
+use docent_feedback::popularity_counts::{PopularityCounts, decode_segments, sum_by_item};
 use docent_proto::internal::shard::PopularityCountsChunk;
-use docent_shard::popularity_counts::{PopularityCounts, decode_segments, sum_by_item};
 use docent_types::{ItemId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,10 +15,10 @@ pub use count::CountRules;
 pub use products::CountedProducts;
 
 use chunks::EncodedCounts;
+use docent_feedback::popularity_counts::BucketLayout;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_proto::internal::statistics::ShardStatistics;
 use docent_shard::StateView;
-use docent_shard::popularity_counts::BucketLayout;
 use docent_types::{Result, SlotRange, UserId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

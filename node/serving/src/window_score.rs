@@ -1,9 +1,9 @@
 //! Scores an item by its likes within a window that ends now.
 //!
 //! A window contains the buckets that start in it, so its start is as exact as the buckets are at that age; see
-//! [`docent_shard::popularity_counts::BucketLayout`]. Likes in the future, caused by clock skew, are in every window.
+//! [`docent_feedback::popularity_counts::BucketLayout`]. Likes in the future, caused by clock skew, are in every window.
 
-use docent_shard::popularity_counts::{BucketCounts, PERIODS_PER_DAY, PERIODS_PER_HOUR};
+use docent_feedback::popularity_counts::{BucketCounts, PERIODS_PER_DAY, PERIODS_PER_HOUR};
 use docent_types::query::WindowScore;
 
 /// The earlier rate of a trending item is measured over this many window lengths, and over at least a day.

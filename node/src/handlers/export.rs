@@ -4,16 +4,17 @@ use crate::queries::user_query::{UserQueryService, UserQueryServiceFactory};
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplicas, UserReplicaState};
 use crate::replicas::user_snapshots;
 use bytes::Bytes;
+use docent_feedback::history::read_history;
 use docent_proto::internal::shard::{ExportKind, ExportPage, ExportShardRequest};
 use docent_rpc::RpcHandler;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
-use docent_shard::erasure::imported_marks;
-use docent_shard::history::{ExportCursor, export_events, scan_users};
-use docent_shard::item::scan_items;
-use docent_shard::item_import::store_rows::scan_store_rows;
-use docent_shard::recommendation_store::users_with_recommendations;
-use docent_shard::view::StateView;
+use docent_shard::StateView;
+use docent_shard::items::import::store_rows::scan_store_rows;
+use docent_shard::items::state_machine::scan_items;
+use docent_shard::reads::export::{ExportCursor, export_events, scan_users};
+use docent_shard::users::erasure::imported_marks;
+use docent_shard::users::recommendation_store::users_with_recommendations;
 use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
@@ -135,7 +136,7 @@ impl UserVectorExport {
             let mut histories = Vec::new();
             for user_id in page_user_ids {
                 let interpretation = self.user_queries.event_interpretation(&schema);
-                if let Some(history) = self.users.machine.history(&*self.view, user_id, interpretation)?
+                if let Some(history) = read_history(&self.users.machine, &*self.view, user_id, interpretation)?
                     && history.consent.recommend
                 {
                     let stored = vector_set.map(|set| self.users.machine.usable_vector(&*self.view, user_id, set));

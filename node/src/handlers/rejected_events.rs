@@ -7,7 +7,7 @@ use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use bytes::Bytes;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_shard::event_view::AppendView;
+use docent_shard::layout::event_view::AppendView;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::{Result, codec};

@@ -41,12 +41,12 @@ use docent_serving::index::ModelIndex;
 use docent_serving::item_table::TableSearch;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
-use docent_shard::erasure_list::FilteredChunk;
-use docent_shard::event_view::{AppendView, UserCommandView};
-use docent_shard::item_import::store_rows::StoreRowId;
-use docent_shard::purge::read_receipt;
-use docent_shard::record::try_decode;
-use docent_shard::split::SplitPhase;
+use docent_shard::items::import::store_rows::StoreRowId;
+use docent_shard::layout::event_view::{AppendView, UserCommandView};
+use docent_shard::layout::record::try_decode;
+use docent_shard::lifecycle::split::SplitPhase;
+use docent_shard::users::erasure_list::FilteredChunk;
+use docent_shard::users::purge::read_receipt;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
@@ -399,7 +399,7 @@ impl ShardService {
                 Ok(measured)
             }
             ExplainedHistory::Basket(signals) | ExplainedHistory::Cart(signals) => {
-                let basket = docent_shard::UserHistoryView::from_signals(signals)?;
+                let basket = docent_feedback::UserHistoryView::from_signals(signals)?;
                 user_queries.measure_basket_reasons(basket, request, deadline).await
             }
         };

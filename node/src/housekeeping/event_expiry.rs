@@ -13,7 +13,7 @@ use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
 use docent_gateway::data::retention::RetentionCheck;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
-use docent_shard::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};
+use docent_shard::users::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};

@@ -27,7 +27,7 @@ use docent_meta::LocalMetaStore;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::disk::{DiskReserve, DiskSpaceLevel};
 use docent_runtime::{BlockingExecutor, Deadline, Supervisor};
-use docent_shard::purge::read_purge_record;
+use docent_shard::users::purge::read_purge_record;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_types::metadata::ClusterMetadata;

@@ -3,7 +3,7 @@
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
-use docent_shard::recommendation_store;
+use docent_shard::users::recommendation_store;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Keyspace, Result, codec};

@@ -9,7 +9,7 @@ use crate::replicas::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_placement::SlotHasher;
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_shard::split::{SplitPhase, SplitRecord};
+use docent_shard::lifecycle::split::{SplitPhase, SplitRecord};
 use docent_types::collection::CollectionState;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;

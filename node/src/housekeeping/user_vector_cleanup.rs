@@ -4,7 +4,7 @@ use crate::internal_error;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_gateway::Gateway;
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_shard::user_vectors::find_unused_vectors;
+use docent_shard::users::vectors::find_unused_vectors;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
 use std::collections::{BTreeMap, BTreeSet};

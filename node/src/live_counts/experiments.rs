@@ -7,9 +7,10 @@ use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::service_state::ServiceState;
+use docent_feedback::experiments::{CountContext, count_experiment, sample_traffic};
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
-use docent_shard::enrollments::{CountContext, scan_enrollments};
+use docent_shard::users::enrollments::scan_enrollments;
 use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::results::ExperimentCounts;
@@ -85,7 +86,7 @@ impl<'a> ExperimentCounter<'a> {
         let slots = replica.slots;
         read_blocking_at_leader(replica, threads, deadline, move |view| {
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            users.machine.sample_traffic(view, slots, context)
+            sample_traffic(&users.machine, view, slots, context)
         })
         .await
     }
@@ -124,7 +125,7 @@ impl<'a> ExperimentCounter<'a> {
         let count_and_cache = move || {
             let started_at = clock.monotonic();
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            let counts = users.machine.count_experiment(&*view, slots, context)?;
+            let counts = count_experiment(&users.machine, &*view, slots, context)?;
 
             let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
             let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;

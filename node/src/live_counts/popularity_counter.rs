@@ -7,6 +7,7 @@ use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use crate::replicas::state_machine::applied_index;
+use docent_feedback::popularity_counts::BucketLayout;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
@@ -14,7 +15,6 @@ use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
-use docent_shard::popularity_counts::BucketLayout;
 use docent_types::{Error, ErrorKind, Result, UserId};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;

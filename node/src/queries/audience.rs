@@ -7,9 +7,9 @@ use crate::queries::listing::{check_owns_position, list_scope};
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::local_replica::LocalReplicas;
 use crate::replicas::long_reads::read_blocking_at_leader;
+use docent_feedback::audience::{AudienceEligibility, ScannedUser};
 use docent_proto::internal::audience::{AudienceScanPage, AudienceScanRequest};
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_shard::audience::{AudienceEligibility, ScannedUser};
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 

@@ -9,14 +9,15 @@ use crate::models::item_rows::ItemRowFetcher;
 use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
+use docent_feedback::exposure::RecentExposureEvents;
+use docent_feedback::fatigue::IgnoredItems;
+use docent_feedback::history::{read_bounded_history, read_history};
+use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache, hash_feedback};
-use docent_shard::exposure::RecentExposureEvents;
-use docent_shard::fatigue::IgnoredItems;
-use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
@@ -208,7 +209,7 @@ impl HistoryReader {
                     return Ok((Some(summary), None));
                 }
                 let interpretation = self.event_interpretation(schema);
-                let stored = users.machine.bounded_history(view, user_id, interpretation, MAX_INLINE_EVENTS)?;
+                let stored = read_bounded_history(&users.machine, view, user_id, interpretation, MAX_INLINE_EVENTS)?;
                 Ok((None, stored))
             })
             .await?;
@@ -264,7 +265,7 @@ impl HistoryReader {
                 .threads
                 .run_blocking(move || {
                     let _permit = permit;
-                    let history = users.machine.history(&*view, &user_id, reader.event_interpretation(&schema))?;
+                    let history = read_history(&users.machine, &*view, &user_id, reader.event_interpretation(&schema))?;
                     let summary = Arc::new(reader.summarize(history.unwrap_or_default())?);
                     users.services.get::<HistoryCache>().put(
                         read_start,

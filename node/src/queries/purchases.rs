@@ -3,6 +3,7 @@
 use crate::queries::histories::MAX_INLINE_EVENTS;
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use docent_feedback::purchases::purchased_items;
 use docent_proto::internal::shard::{PurchasesRequest, PurchasesResponse};
 use docent_runtime::Deadline;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
@@ -26,7 +27,7 @@ pub(crate) async fn read(
         let schema = user_queries.schema();
         let interpretation = user_queries.event_interpretation(&schema);
         let PurchasesRequest { user_id, event_types, .. } = &request;
-        users.machine.purchased_items(view, user_id, event_types.as_deref(), interpretation, max_events)
+        purchased_items(&users.machine, view, user_id, event_types.as_deref(), interpretation, max_events)
     };
 
     let (mut items, _) = replica.read_at_leader(deadline, |view| read_items(view, MAX_INLINE_EVENTS)).await?;

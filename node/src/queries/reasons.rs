@@ -1,6 +1,7 @@
 //! Measures which likes raised the rows of a list, by leaving them out of the history one at a time (decision 0108).
 
 use crate::models::item_rows::ItemRowFetcher;
+use docent_feedback::Interaction;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::reasons::{
     ExplainedHistory, LikeEffect, MAX_TESTED_LIKES, MeasureReasonsRequest, MeasuredReasons, MeasuredRow,
@@ -8,7 +9,6 @@ use docent_proto::internal::reasons::{
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem, ServingModel, UserFeedback};
-use docent_shard::Interaction;
 use docent_types::{ItemId, Result};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

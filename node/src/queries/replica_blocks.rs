@@ -4,7 +4,7 @@ use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::state_machine::applied_index;
 use docent_proto::internal::shard::ReplicaBlocks;
-use docent_shard::split::{SplitPhase, read_split_record};
+use docent_shard::lifecycle::split::{SplitPhase, read_split_record};
 use docent_types::command::UserCommand;
 use docent_types::split::SplitCommand;
 use docent_types::{Error, ErrorKind, Keyspace, ReplicaId, Result, UserId, codec};

@@ -4,12 +4,12 @@ use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::histories::HistorySummary;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
+use docent_feedback::EventInterpretation;
+use docent_feedback::exposure::{day_number, window_start_ms};
 use docent_proto::internal::query::EncodedQuery;
 use docent_runtime::Deadline;
 use docent_serving::cache::{CacheReadToken, CacheVersion, HeapSize, VersionedCache};
 use docent_serving::click_rates::UserExposure;
-use docent_shard::EventInterpretation;
-use docent_shard::exposure::{day_number, window_start_ms};
 use docent_types::{ItemId, Result, UserId};
 
 /// A cached summary is used for this long. Neither a served list nor a change of the items' rates invalidates it.

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use docent_proto::internal::shard::{BackupTrailer, ExportPage, RestoreStatus, StateDigest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
-use docent_shard::UserShard;
-use docent_shard::digest::DigestBuilder;
-use docent_shard::restore;
-use docent_shard::view::StateView;
+use docent_shard::lifecycle::digest::DigestBuilder;
+use docent_shard::lifecycle::restore;
+use docent_shard::{StateView, UserShard};
 use docent_store::ShardView;
 use docent_types::backup::BackupRecords;
 use docent_types::{Error, Result, ShardId, codec};
@@ -54,7 +53,7 @@ pub fn ensure_not_restoring(replica: &LocalReplica) -> Result<()> {
 /// unless the shard was restored from a backup or created by a split.
 pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
     let restored = restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base);
-    let split = docent_shard::split::read_split_record(view, shard.keyspace)?.unwrap_or_default();
+    let split = docent_shard::lifecycle::split::read_split_record(view, shard.keyspace)?.unwrap_or_default();
     Ok(restored.saturating_add(split.sequence_base()))
 }
 

@@ -10,9 +10,8 @@ use docent_runtime::Deadline;
 use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::{ItemShardHandle, ItemTable};
-use docent_shard::split::SplitPhase;
-use docent_shard::view::StateView;
-use docent_shard::{ItemShard, UserShard};
+use docent_shard::lifecycle::split::SplitPhase;
+use docent_shard::{ItemShard, StateView, UserShard};
 use docent_store::ShardStore;
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::split::SplitReport;
@@ -601,7 +600,7 @@ impl LocalReplicas {
         for replica in self.owning_slots() {
             if replica.group.is_leader()
                 && let ReplicaState::Users(users) = &replica.state
-                && let Ok(count) = users.event_count.get(&replica, docent_shard::ingest_count::read)
+                && let Ok(count) = users.event_count.get(&replica, docent_shard::writes::ingest_count::read)
             {
                 counts.push((replica.shard_id, count));
             }

@@ -28,7 +28,7 @@ use docent_runtime::{BlockingExecutor, Clock, Deadline, OnExit, Supervisor};
 use docent_serving::cache::CachePool;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::{ItemShardHandle, ItemTable};
-use docent_shard::split::SplitRecord;
+use docent_shard::lifecycle::split::SplitRecord;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::{ShardStore, StateStore};
 use docent_types::item::ItemState;

@@ -2,9 +2,8 @@
 //! keys that have changed since they were copied.
 
 use docent_runtime::Deadline;
-use docent_shard::WriteBatch;
-use docent_shard::split::{SplitPhase, SplitRecord, read_split_record};
-use docent_shard::view::StateView;
+use docent_shard::lifecycle::split::{SplitPhase, SplitRecord, read_split_record};
+use docent_shard::{StateView, WriteBatch};
 use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{Error, ErrorKind, Result, ShardId};
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@ use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_runtime::BlockingExecutor;
 use docent_runtime::threads::block_in_place_if;
 use docent_shard::Transaction;
-use docent_shard::growth::RecordGrowth;
+use docent_shard::state::growth::RecordGrowth;
 use docent_types::collection::{CollectionState, StorageShare, StoredBytes};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Result, ShardId};

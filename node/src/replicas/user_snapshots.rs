@@ -9,7 +9,7 @@ use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::shard::{ShardSnapshot, SnapshotStep};
 use docent_runtime::Deadline;
-use docent_shard::merge;
+use docent_shard::users::merge;
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
 use docent_types::merge::{MergeActivity, MergeStep};

@@ -5,15 +5,19 @@ use super::item_cache::TrainingItemCache;
 use super::products::TrainingProducts;
 use super::snapshot::{CopiedItems, PinnedShard, TrainingSnapshots, pinned_shard_for, virtual_worker_slots};
 use crate::models::part_store::PartStore;
+use docent_feedback::history::read_bounded_history;
+use docent_feedback::training::{
+    ItemNaming, PositivePair, TrainingUser, scan_training_users, training_exposure, training_user,
+};
+use docent_feedback::{EventInterpretation, Interaction};
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;
-use docent_shard::deleted_labels::scan_deleted_labels;
-use docent_shard::item::{ItemShard, scan_item_records};
-use docent_shard::record::ItemRecord;
-use docent_shard::restore::read_lineage;
-use docent_shard::training::{ItemNaming, PositivePair, TrainingUser, scan_training_users};
-use docent_shard::{EventInterpretation, Interaction, StateView, UserShard};
+use docent_shard::items::deleted_labels::scan_deleted_labels;
+use docent_shard::items::state_machine::{ItemShard, scan_item_records};
+use docent_shard::layout::record::ItemRecord;
+use docent_shard::lifecycle::restore::read_lineage;
+use docent_shard::{StateView, UserShard};
 use docent_train::input::TrainingInputs;
 use docent_train::{
     DislikedItem, ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart,
@@ -181,7 +185,7 @@ impl UserInput for SnapshotInput {
             item_number: &mut |item| self.item_number(items, item),
         };
         let user_shard = UserShard::new(self.hasher);
-        let user = user_shard.training_user(&*shard.view, &user_id, &self.schema, naming);
+        let user = training_user(&user_shard, &*shard.view, &user_id, &self.schema, naming);
         let restore_offset = restore_offset(shard)?;
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
@@ -190,8 +194,7 @@ impl UserInput for SnapshotInput {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
         let training_id = |item_id: &str| Arc::<str>::from(self.product_id(item_id).unwrap_or(item_id));
-        UserShard::new(self.hasher)
-            .training_exposure(&*shard.view, &user_id, &self.schema, &training_id)
+        training_exposure(&UserShard::new(self.hasher), &*shard.view, &user_id, &self.schema, &training_id)
             .map_err(input_error)
     }
 
@@ -201,7 +204,8 @@ impl UserInput for SnapshotInput {
         // The time has no effect on likes and dislikes. At this one, no impression is recent enough to be aggregated.
         let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX };
         let user_shard = UserShard::new(self.hasher);
-        let history = user_shard.bounded_history(&*shard.view, &user_id, interpretation, MAX_EVENTS_FOR_DISLIKES);
+        let history =
+            read_bounded_history(&user_shard, &*shard.view, &user_id, interpretation, MAX_EVENTS_FOR_DISLIKES);
         let history = history.map_err(input_error)?.unwrap_or_default();
 
         let training_id = |item_id: &ItemId| self.products.product_id(item_id.as_str()).unwrap_or(item_id).clone();
@@ -232,7 +236,7 @@ impl UserInput for SnapshotInput {
         if slots.first != shard.slots.first {
             return Ok(0);
         }
-        docent_shard::ingest_count::read(&*shard.view).map_err(input_error)
+        docent_shard::writes::ingest_count::read(&*shard.view).map_err(input_error)
     }
 
     fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError> {

@@ -10,7 +10,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_shard::item::read_raw_item_page;
+use docent_shard::items::state_machine::read_raw_item_page;
 use docent_shard::{InMemoryView, WriteBatch};
 use docent_types::metadata::TrainingJob;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result};

@@ -3,11 +3,11 @@
 use super::snapshot::TrainingSnapshots;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::LocalCollection;
+use docent_feedback::Interaction;
 use docent_gateway::Gateway;
 use docent_gateway::data::model_search::{ModelSearch, ModelSearcher};
 use docent_runtime::Deadline;
 use docent_serving::products::ProductDirectory;
-use docent_shard::Interaction;
 use docent_train::{AnonymousHistory, LiveRecommender, TrainError};
 use docent_types::{CollectionId, ItemId, Result};
 use futures::FutureExt;

@@ -6,7 +6,7 @@
 
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::products::TrainingVariants;
-use docent_shard::record::ItemRecord;
+use docent_shard::layout::record::ItemRecord;
 use docent_types::item::{Item, ItemState};
 use docent_types::product::product_id;
 use docent_types::{ItemId, Slot, SlotRange};

@@ -11,7 +11,7 @@ use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::products::TrainingVariants;
 use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
-use docent_shard::view::{InMemoryView, StateView};
+use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;

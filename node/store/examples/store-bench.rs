@@ -8,10 +8,12 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures with the real clock")]
 
 use bytes::Bytes;
+use docent_feedback::EventInterpretation;
+use docent_feedback::history::read_history;
+use docent_feedback::popularity_counts::scan_user_item_signals;
+use docent_feedback::training::{ItemNaming, scan_training_users};
 use docent_placement::SlotHasher;
-use docent_shard::popularity_counts::scan_user_item_signals;
-use docent_shard::training::{ItemNaming, scan_training_users};
-use docent_shard::{EventInterpretation, ItemShard, StateView, Transaction, UserShard};
+use docent_shard::{ItemShard, StateView, Transaction, UserShard};
 use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::event::Event;
@@ -208,7 +210,7 @@ impl Bench {
         for user_id in &users {
             let slot = self.hasher.slot(user_id.as_str());
             let view = self.user_shard(slot.0 / (SLOTS / USER_SHARDS))?.view()?;
-            let history = machine.history(&view, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
+            let history = read_history(&machine, &view, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
             positives += history.map_or(0, |history| history.positives.len());
         }
         histories.print(&format!("history of a user ({positives} positives in all), a user"), users.len());

@@ -8,8 +8,8 @@
 use crate::error::Result;
 use crate::view::ShardView;
 use bytes::Bytes;
-use docent_shard::digest::compute_digest;
-use docent_shard::view::{OverlayView, ScanVisitor, StateView};
+use docent_shard::lifecycle::digest::compute_digest;
+use docent_shard::state::view::{OverlayView, ScanVisitor, StateView};
 use docent_shard::{ShardDigest, WriteBatch};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -2,8 +2,9 @@
 //!
 //! An exact count costs one more read for each written record, so it is kept only on request, and only in memory.
 
-use docent_shard::growth::is_charged_to_browsers;
-use docent_shard::{StateView, WriteBatch, key};
+use docent_shard::layout::key;
+use docent_shard::state::growth::is_charged_to_browsers;
+use docent_shard::{StateView, WriteBatch};
 use docent_types::collection::StoredBytes;
 use docent_types::{Keyspace, Result, SLOTS, SlotRange};
 use std::ops::ControlFlow;

@@ -4,7 +4,7 @@ use crate::engine::{self, EngineSnapshot, KeyRange, TableKind};
 use crate::error::Result;
 use crate::store::Database;
 use bytes::Bytes;
-use docent_shard::view::{ScanVisitor, StateView};
+use docent_shard::state::view::{ScanVisitor, StateView};
 use docent_types::Keyspace;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;

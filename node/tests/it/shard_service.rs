@@ -2,7 +2,7 @@
 
 use docent_node::handlers::shard_service::AppendRequest;
 use docent_proto::internal::shard::ShardRequest;
-use docent_shard::record::try_decode;
+use docent_shard::layout::record::try_decode;
 use docent_types::command::UserCommand;
 use docent_types::{Keyspace, ShardId, codec};
 

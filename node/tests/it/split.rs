@@ -1,7 +1,7 @@
 //! Tests what a shard's leader does next in a split.
 
 use docent_node::housekeeping::split::{SplitAction, next_action};
-use docent_shard::split::{SplitPhase, SplitRecord};
+use docent_shard::lifecycle::split::{SplitPhase, SplitRecord};
 use docent_types::collection::CollectionState;
 use docent_types::metadata::ShardPlacement;
 use docent_types::split::{ShardSplit, SplitCommand, SplitId, SplitState};

@@ -582,11 +582,11 @@ pub struct PopularityCountsChunk {
     pub digest: u64,
     /// The digest of the counts to which `segments` must be added. If it is `None`, they replace the caller's counts.
     pub extends: Option<u64>,
-    /// Counts or changes of counts, to be added up; see `docent_shard::popularity_counts::ItemCounts`.
+    /// Counts or changes of counts, to be added up; see `docent_feedback::popularity_counts::ItemCounts`.
     pub segments: Vec<Vec<u8>>,
 }
 
-/// A digest of a shard's state. `docent_shard::digest` defines what it covers.
+/// A digest of a shard's state. `docent_shard::lifecycle::digest` defines what it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
     /// The number of content records.

@@ -90,7 +90,18 @@ const ALGORITHM_FOLDERS: &FolderTable = &[
     ("presets", &["channels", "ranker", "composite"]),
 ];
 
+const SHARD_FOLDERS: &FolderTable = &[
+    ("layout", &[]),
+    ("state", &["layout"]),
+    ("writes", &["layout", "state"]),
+    ("lifecycle", &["layout", "state"]),
+    ("items", &["layout", "state", "writes", "lifecycle"]),
+    ("users", &["layout", "state", "writes", "lifecycle"]),
+    ("reads", &["layout", "state", "items", "users"]),
+];
+
 const CRATES: &[(&str, &FolderTable)] = &[
+    ("node/shard/src", SHARD_FOLDERS),
     ("node/algorithms/src", ALGORITHM_FOLDERS),
     ("node/src", NODE_FOLDERS),
     ("node/gateway/src", GATEWAY_FOLDERS),
@@ -198,6 +209,16 @@ fn dependencies_between_folders_point_in_one_direction() {
 fn no_folder_of_the_node_contains_an_import_cycle() {
     let modules = find_cyclic_modules(&read_crate("node/src"));
     assert!(modules.is_empty(), "there is a cycle among {modules:#?}");
+}
+
+/// Replicas learn of a new schema at different times, so bytes that depended on it would differ between them.
+#[test]
+fn the_state_machines_of_shards_do_not_read_the_schema() {
+    for (file, source) in read_crate("node/shard/src") {
+        let mut words = source.split(|letter: char| !letter.is_alphanumeric());
+        let names_schema = words.any(|word| ["Schema", "EventType", "FeedbackKind"].contains(&word));
+        assert!(!names_schema, "{file} reads the schema; interpret events in node/feedback");
+    }
 }
 
 const EXAMPLE_FOLDERS: &FolderTable = &[("low", &[]), ("high", &["low"])];

@@ -1,6 +1,6 @@
 //! Summarizes when and how often a user liked each of their items, in terms of their visits.
 
-use docent_shard::Interaction;
+use docent_feedback::Interaction;
 use docent_types::visit::{EventMoment, VISIT_TIMEOUT_MS, visit_numbers};
 use serde::{Deserialize, Serialize};
 
@@ -121,7 +121,7 @@ pub(crate) fn idle_hours(last_ms: i64, request_ms: i64) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::LikeEvent;
+    use docent_feedback::LikeEvent;
     use docent_types::ItemId;
 
     const DAY_MS: i64 = 86_400_000;

@@ -10,13 +10,13 @@ use crate::channels::{CompositeQuery, LONG_TERM};
 use crate::part::CompositePart;
 use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
 use crate::ranker::{ModelRanker, RankerKind, blend};
+use docent_feedback::context_features;
 use docent_model::content::similarity;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
     no_orders_error,
 };
-use docent_shard::context_features;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::{ItemId, Result};

@@ -7,8 +7,8 @@ pub(crate) use plans::*;
 
 use bytes::Bytes;
 pub(crate) use docent_algorithms::presets::ALGORITHMS;
+use docent_feedback::context_features;
 use docent_runtime::BlockingExecutor;
-use docent_shard::context_features;
 use docent_train::{
     BlobStream, CheckpointStore, DislikedItem, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory,
     PartRef, PartSink, PartSource, Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse,

@@ -8,12 +8,12 @@ use crate::hashes;
 use docent_algorithms::composite::{CompositeBlob, CompositeRequest};
 use docent_algorithms::presets::HYBRID;
 use docent_algorithms::ranker::ReplayedUser;
+use docent_feedback::Interaction;
+use docent_feedback::popularity_counts::{BucketLayout, PERIOD_MS, period_number};
 use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{
     LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback,
 };
-use docent_shard::Interaction;
-use docent_shard::popularity_counts::{BucketLayout, PERIOD_MS, period_number};
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::{
     HoldoutStrategy, JobPlan, JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection,

@@ -2,7 +2,7 @@
 
 use super::from_count;
 use super::item_rate::{ItemOutcomes, RatePrior};
-use docent_shard::exposure::{
+use docent_feedback::exposure::{
     Additive, CatalogExposure, ClickSums, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS,
 };
 use docent_types::click_model::{ClickFeature, ClickVector};

@@ -5,8 +5,8 @@
 
 use super::from_count;
 use super::user_exposure::CategoryHash;
+use docent_feedback::exposure::{ExposureCounts, POSITION_BUCKETS, assumed_examination};
 use docent_placement::hash::fingerprint;
-use docent_shard::exposure::{ExposureCounts, POSITION_BUCKETS, assumed_examination};
 use docent_types::ItemId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

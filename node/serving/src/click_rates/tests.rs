@@ -2,8 +2,8 @@
 
 use super::item_rate::RatePrior;
 use super::*;
+use docent_feedback::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
 use docent_placement::hash::fingerprint;
-use docent_shard::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
 use docent_types::ItemId;
 use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector};
 use docent_types::recommendation_store::{Impression, StoredRecommendation};

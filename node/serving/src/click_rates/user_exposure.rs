@@ -2,8 +2,8 @@
 
 use super::item_rate::ItemOutcomes;
 use crate::algorithm::RowsByItem;
+use docent_feedback::exposure::ShownItem;
 use docent_placement::hash::fingerprint;
-use docent_shard::exposure::ShownItem;
 use docent_types::click_model::{ClickFeature, ClickVector};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

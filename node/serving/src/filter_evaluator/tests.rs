@@ -2,12 +2,12 @@
 //! implementation that shares no code with it.
 
 use super::*;
+use docent_feedback::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
 use docent_rules::field::FieldOperand;
 use docent_rules::filter::Predicate;
 use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_scoring::ScoreScale;
-use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::query::{ScoredItem, compare_by_rank};

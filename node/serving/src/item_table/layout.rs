@@ -5,7 +5,7 @@
 
 use crate::slot_set::SlotSet;
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
-use docent_shard::split::SplitRecord;
+use docent_shard::lifecycle::split::SplitRecord;
 use docent_types::SlotRange;
 
 /// Identifies a shard for as long as it is a source without interruption. The default identifies none.

@@ -6,11 +6,11 @@ mod several_shards;
 
 use super::*;
 use crate::algorithm::{ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever};
+use docent_feedback::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_proto::internal::shard::{PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits};
 use docent_runtime::Deadline;
-use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
-use docent_shard::record::encode;
-use docent_shard::split::SplitRecord;
+use docent_shard::layout::record::encode;
+use docent_shard::lifecycle::split::SplitRecord;
 use docent_shard::{InMemoryView, ItemShard, Transaction};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::command::ItemCommand;

@@ -5,9 +5,9 @@ use crate::click_rates::{
     CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex,
     ProposalKey, UserExposure, item_payload, proposal_keys,
 };
+use docent_feedback::popularity_counts::PopularityCounts;
 use docent_index::prefetch;
 use docent_placement::hash::fingerprint;
-use docent_shard::popularity_counts::PopularityCounts;
 use docent_types::ItemId;
 use docent_types::burst::{BurstRule, HistoryDepth};
 use docent_types::click_model::{ClickFeature, ClickVector};

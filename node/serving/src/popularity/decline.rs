@@ -4,7 +4,7 @@
 //! with the whole catalog's traffic, so a quiet week or an old data set lowers nothing.
 
 use super::day_number;
-use docent_shard::popularity_counts::BucketCounts;
+use docent_feedback::popularity_counts::BucketCounts;
 
 /// The lengths of the windows in days. Each also includes today. A shorter pause, such as a week out of stock, must not
 /// cost a best seller its place.
@@ -78,7 +78,7 @@ impl TrafficRatios {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::popularity_counts::PERIODS_PER_DAY;
+    use docent_feedback::popularity_counts::PERIODS_PER_DAY;
     use std::ops::Range;
 
     const NOW: i32 = 20_000 * PERIODS_PER_DAY;

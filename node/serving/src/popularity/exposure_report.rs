@@ -3,9 +3,9 @@
 use super::{PopularityEntry, PopularityIndex, day_number};
 use crate::products::ProductDirectory;
 use crate::slot_set::SlotSet;
+use docent_feedback::exposure::DailyExposure;
+use docent_feedback::popularity_counts::PopularityCounts;
 use docent_proto::internal::exposure::{DaySummary, ExposureSummary, ListOutcomes, VersionSummary};
-use docent_shard::exposure::DailyExposure;
-use docent_shard::popularity_counts::PopularityCounts;
 use docent_types::ItemId;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
@@ -155,8 +155,8 @@ fn arrival_day(entry: &PopularityEntry, first_reported_day: i32) -> Option<i32> 
 mod tests {
     use super::*;
     use crate::popularity::ItemStatus;
+    use docent_feedback::exposure::ExposureCounts;
     use docent_placement::SlotHasher;
-    use docent_shard::exposure::ExposureCounts;
     use docent_types::{SLOTS, SlotRange};
 
     fn add(index: &mut PopularityIndex, name: &str, status: ItemStatus, published: Option<i32>, days: &[(i32, i64)]) {

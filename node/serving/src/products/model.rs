@@ -4,8 +4,8 @@ use super::ProductDirectories;
 use crate::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
 };
+use docent_feedback::Interaction;
 use docent_proto::internal::query::EncodedQuery;
-use docent_shard::Interaction;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::RequestContext;
 use docent_types::{ItemId, Result};
@@ -204,7 +204,7 @@ impl ServingModel for ProductModel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::history::LikeEvent;
+    use docent_feedback::history::LikeEvent;
     use docent_types::visit::EventMoment;
 
     fn id(text: &str) -> ItemId {

@@ -5,12 +5,12 @@
 //! changes are half as large as the full count, so the work for each change is constant on average.
 
 use bytes::Bytes;
+use docent_feedback::popularity_counts::{
+    BucketLayout, ItemCounts, PopularityCounts, decode_segments, encode_segment, sum_by_item,
+};
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
-use docent_shard::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, decode_segments, encode_segment, sum_by_item,
-};
 use docent_types::Result;
 use std::collections::BTreeMap;
 

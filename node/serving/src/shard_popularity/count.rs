@@ -3,11 +3,12 @@
 use super::chunks::EncodedCounts;
 use super::products::CountedProducts;
 use super::{CountBaseline, UncountedUserChanges};
-use docent_placement::SlotHasher;
-use docent_shard::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
-use docent_shard::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, SignalChange, UserSignals, scan_user_item_signals,
+use docent_feedback::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
+use docent_feedback::popularity_counts::{
+    BucketLayout, ItemCounts, PopularityCounts, SignalChange, UserSignals, exposure_counts, item_signals,
+    scan_user_item_signals, signal_change,
 };
+use docent_placement::SlotHasher;
 use docent_shard::{StateView, UserShard};
 use docent_types::goal::EventTypeRoles;
 use docent_types::recommendation_store::StoredRecommendation;
@@ -44,8 +45,15 @@ impl CountRules<'_> {
         )?;
         let machine = UserShard::new(self.hasher);
         for user_id in &scanned.with_exposure {
-            let signals = machine
-                .item_signals(view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_item(id)))?;
+            let signals =
+                item_signals(
+                    &machine,
+                    view,
+                    user_id,
+                    self.schema,
+                    self.roles,
+                    &mut |id| Ok(numbering.number_item(id)),
+                )?;
             let lists = self.read_lists(view, user_id)?;
             let exposure = self.read_exposure(view, user_id, signals, &lists, &mut numbering)?;
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
@@ -76,7 +84,8 @@ impl CountRules<'_> {
                     new: self.read_signals(after, user_id, 1, &mut numbering)?,
                 }
             } else {
-                machine.signal_change(
+                signal_change(
+                    &machine,
                     after,
                     user_id,
                     before.max_sequence,
@@ -117,7 +126,7 @@ impl CountRules<'_> {
         numbering: &mut ItemNumbering<'_>,
     ) -> Result<UserSignals> {
         let machine = UserShard::new(self.hasher);
-        machine.item_signals(view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, sign)))
+        item_signals(&machine, view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, sign)))
     }
 
     fn read_lists(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<StoredRecommendation>> {
@@ -135,7 +144,7 @@ impl CountRules<'_> {
     ) -> Result<UserExposureCounts> {
         let machine = UserShard::new(self.hasher);
         let today = self.layout.day();
-        machine.exposure_counts(view, user_id, signals, lists, today, &mut |id| numbering.number_item(id))
+        exposure_counts(&machine, view, user_id, signals, lists, today, &mut |id| numbering.number_item(id))
     }
 }
 

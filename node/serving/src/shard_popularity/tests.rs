@@ -1,9 +1,9 @@
 //! Tests that updates give the same counts as full scans, and when each is due.
 
 use super::*;
+use docent_feedback::popularity_counts::{decode_segments, encode_segment, sum_by_item};
 use docent_placement::SlotHasher;
-use docent_shard::popularity_counts::{decode_segments, encode_segment, sum_by_item};
-use docent_shard::view::ScanVisitor;
+use docent_shard::state::view::ScanVisitor;
 use docent_shard::{InMemoryView, Transaction, UserShard};
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;

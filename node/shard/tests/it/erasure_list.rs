@@ -1,9 +1,9 @@
 //! Tests that a restore which applies a later erasure list brings back no erased user and undoes no opt-out.
 
 use crate::support::{apply_users, event, user_id, user_shard};
-use docent_shard::digest::compute_digest;
-use docent_shard::erasure_list::FilteredChunk;
-use docent_shard::restore::read_backup_page;
+use docent_shard::lifecycle::digest::compute_digest;
+use docent_shard::lifecycle::restore::read_backup_page;
+use docent_shard::users::erasure_list::FilteredChunk;
 use docent_shard::{InMemoryView, ShardDigest};
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId, restore_id};
 use docent_types::command::{RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};

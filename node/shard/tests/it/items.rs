@@ -1,7 +1,8 @@
 //! Tests item shards: stubs, metadata, take-downs and deletions.
 
 use crate::support::{ALL_SLOTS, Applied, apply_items, item_id, item_shard};
-use docent_shard::{ApplyEffects, InMemoryView, item};
+use docent_shard::items::state_machine;
+use docent_shard::{ApplyEffects, InMemoryView};
 use docent_types::ItemId;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
@@ -123,7 +124,7 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
 
 fn all_items(state: &InMemoryView) -> BTreeMap<ItemId, ItemState> {
     let mut items = BTreeMap::new();
-    let visited = item::scan_items(state, ALL_SLOTS, &mut |item| {
+    let visited = state_machine::scan_items(state, ALL_SLOTS, &mut |item| {
         items.insert(item.item.item_id.clone(), item);
         Ok(ControlFlow::Continue(()))
     });
@@ -207,7 +208,7 @@ fn neither_events_nor_an_import_bring_a_deleted_item_back() {
     assert!(results[2..].iter().all(|applied| applied.effects.items_upserted.is_empty()));
     assert_eq!(all_items(&state), BTreeMap::new());
     let mut deleted = Vec::new();
-    item::scan_deleted_items(&state, ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
+    state_machine::scan_deleted_items(&state, ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
     for recreate in [put("c"), import("d", true)] {
         let results = apply_items(&mut state, &[recreate, delete()], 1);
@@ -294,7 +295,7 @@ fn a_change_of_too_many_large_items_changes_nothing_and_reports_how_many_fit() {
     let mut state = InMemoryView::default();
     let id = |number: usize| ItemId::new(format!("large{number}")).unwrap();
     let large = |number| Item { description: Some("x".repeat(16_000)), ..Item::stub(id(number)) };
-    let count = item::MAX_CHANGED_BYTES / 16_000 + 10;
+    let count = state_machine::MAX_CHANGED_BYTES / 16_000 + 10;
     let retitle = |count: usize| {
         let change = ItemChange { title: Some(Some("new".to_owned())), ..ItemChange::default() };
         ItemCommand::Change { changes: (0..count).map(|number| (id(number), change.clone())).collect() }

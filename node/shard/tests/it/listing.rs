@@ -3,8 +3,8 @@
 use crate::model::erase;
 use crate::support::{apply_items, apply_users, event, hasher, item_id, user_id, user_shard};
 use bytes::Bytes;
-use docent_shard::listing::{ListScope, PrefixScope, find_items, list_items, list_users};
-use docent_shard::view::ScanVisitor;
+use docent_shard::reads::listing::{ListScope, PrefixScope, find_items, list_items, list_users};
+use docent_shard::state::view::ScanVisitor;
 use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::event::Event;

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod erasure_list;
-mod experiments;
 mod imports;
 mod items;
 mod listing;
@@ -12,7 +11,6 @@ mod model;
 mod order_lines;
 mod recommendation_store;
 mod restore;
-mod results;
 mod splits;
 mod support;
 mod users;

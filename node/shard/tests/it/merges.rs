@@ -82,7 +82,7 @@ fn a_merge_that_would_drop_a_block_is_rejected_and_changes_neither_user() {
     assert!(matches!(freeze_and_accept(&mut state), UserOutcome::Rejected(error) if error.kind == ErrorKind::Conflict));
     step(&mut state, MergeStep::Abort);
     assert_eq!([user(&state, VISITOR), user(&state, ACCOUNT)], before);
-    assert!(docent_shard::merge::read_merge_activity(&state).unwrap().pending.is_empty());
+    assert!(docent_shard::users::merge::read_merge_activity(&state).unwrap().pending.is_empty());
 }
 
 fn exported_mark() -> ErasureMark {

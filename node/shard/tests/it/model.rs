@@ -1,8 +1,8 @@
 //! A simple reference model of a user shard, and a generator of random commands for it.
 
 use crate::support::{any_event, item_id, user_id};
-use docent_shard::history::SequencedEvent;
-use docent_shard::record::EventSequence;
+use docent_shard::layout::record::EventSequence;
+use docent_shard::reads::export::SequencedEvent;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::user::{Consent, User, UserChange, UserProfile};

@@ -1,9 +1,10 @@
 //! Tests the recommendation store: its limits, expiry, erasure and consent.
 
 use crate::support::*;
-use docent_shard::digest::compute_digest;
-use docent_shard::recommendation_store::users_due_for_expiry;
-use docent_shard::{InMemoryView, restore};
+use docent_shard::InMemoryView;
+use docent_shard::lifecycle::digest::compute_digest;
+use docent_shard::lifecycle::restore;
+use docent_shard::users::recommendation_store::users_due_for_expiry;
 use docent_types::command::UserCommand;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::user::Consent;

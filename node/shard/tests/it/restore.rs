@@ -6,9 +6,9 @@ use crate::support::{
     user_shard,
 };
 use docent_placement::SlotHasher;
-use docent_shard::digest::compute_digest;
-use docent_shard::history::export_events;
-use docent_shard::restore::{StoredRestoreStatus, read_backup_page, read_lineage, restore_status};
+use docent_shard::lifecycle::digest::compute_digest;
+use docent_shard::lifecycle::restore::{StoredRestoreStatus, read_backup_page, read_lineage, restore_status};
+use docent_shard::reads::export::export_events;
 use docent_shard::{InMemoryView, ShardDigest, StateView, Transaction, UserShard, WriteBatch};
 use docent_types::Keyspace;
 use docent_types::command::{
@@ -334,7 +334,7 @@ proptest! {
         let mut smaller = a.clone();
         smaller.commit(batch);
         prop_assert_ne!(digest_state(&smaller).state, digest_state(&a).state);
-        let is_content = docent_shard::key::parse(&key).unwrap().slot != docent_shard::key::SHARD_WIDE;
+        let is_content = docent_shard::layout::key::parse(&key).unwrap().slot != docent_shard::layout::key::SHARD_WIDE;
         prop_assert_eq!(digest_state(&smaller).content != digest_state(&a).content, is_content);
     }
 

@@ -2,8 +2,9 @@
 
 use crate::support::{ALL_SLOTS, any_event, apply_users, event, hasher, user_id};
 use docent_placement::split::halves;
-use docent_shard::split::{ChildRecordReader, SplitPhase, read_split_record};
-use docent_shard::{InMemoryView, StateView, key};
+use docent_shard::layout::key;
+use docent_shard::lifecycle::split::{ChildRecordReader, SplitPhase, read_split_record};
+use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::split::{CopiedRecords, SplitChunk, SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitId};

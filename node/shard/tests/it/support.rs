@@ -1,7 +1,7 @@
 //! Helpers that run shards on the in-memory view, and small sets of ids and events for random commands.
 
+use docent_feedback::popularity_counts::{UserItemSignal, scan_user_item_signals};
 use docent_placement::SlotHasher;
-use docent_shard::popularity_counts::{UserItemSignal, scan_user_item_signals};
 use docent_shard::{ApplyEffects, InMemoryView, ItemShard, Transaction, UserShard, WriteBatch};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;

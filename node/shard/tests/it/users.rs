@@ -5,10 +5,12 @@ use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
     ALL_SLOTS, any_event, apply_users, event, event_counts_by_item, hasher, item_id, user_id, user_shard,
 };
+use docent_feedback::training::{ItemNaming, PositivePair, scan_training_users, training_user};
+use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::hash::user_revision;
-use docent_shard::history::{self, SequencedEvent, UserHistoryView};
-use docent_shard::training::{ItemNaming, PositivePair, scan_training_users};
-use docent_shard::{EventInterpretation, InMemoryView, Interaction, StateView, key};
+use docent_shard::layout::key;
+use docent_shard::reads::export::{self, SequencedEvent};
+use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::schema::Schema;
@@ -25,7 +27,13 @@ type Training = Vec<(Slot, UserId, Vec<Interaction>)>;
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
 fn read_history(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Option<UserHistoryView> {
-    user_shard().history(state, user_id, EventInterpretation { schema, now_ms: NOW_MS }).unwrap()
+    docent_feedback::history::read_history(
+        &user_shard(),
+        state,
+        user_id,
+        EventInterpretation { schema, now_ms: NOW_MS },
+    )
+    .unwrap()
 }
 
 /// Reads the training input. Items are numbered in order of appearance, so numbers are unrelated to the order of ids.
@@ -49,7 +57,7 @@ fn training(state: &InMemoryView) -> Training {
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
         let naming = ItemNaming { product_id: &|_| None, item_number };
-        let read_individually = user_shard().training_user(state, &id, &schema, naming).unwrap();
+        let read_individually = training_user(&user_shard(), state, &id, &schema, naming).unwrap();
         assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
     let mut training = Vec::new();
@@ -68,7 +76,7 @@ fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
     let mut stored = Vec::new();
     let mut after = None;
     loop {
-        let page = history::export_events(state, ALL_SLOTS, after.as_ref(), max_bytes).unwrap();
+        let page = export::export_events(state, ALL_SLOTS, after.as_ref(), max_bytes).unwrap();
         stored.extend(page.events);
         match page.next {
             None => return stored,
@@ -80,7 +88,7 @@ fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
 fn assert_matches_model(state: &InMemoryView, model: &Model) {
     let shard = user_shard();
     let mut known = BTreeSet::new();
-    let visited = history::scan_users(state, ALL_SLOTS, &mut |user, consent| {
+    let visited = export::scan_users(state, ALL_SLOTS, &mut |user, consent| {
         assert_eq!(consent, model.users[&user].consent);
         known.insert(user);
         Ok(ControlFlow::Continue(()))
@@ -348,7 +356,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     let schema = Schema::default();
     let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let user = user_shard().training_user(&state, &user_id(0), &schema, naming).unwrap().unwrap();
+    let user = training_user(&user_shard(), &state, &user_id(0), &schema, naming).unwrap().unwrap();
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 
@@ -357,7 +365,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     assert_eq!((first_view.timestamp_ms, first_view.details), (10, second_view));
     assert!(![0, second_view.session].contains(&purchase.session), "{user:?}");
     let context = user.side_features.context(purchase).unwrap();
-    assert_eq!(context.features, [docent_shard::context_features::context_feature("device", "desktop")]);
+    assert_eq!(context.features, [docent_feedback::context_features::context_feature("device", "desktop")]);
     assert_eq!(user.side_features.contexts.len(), 2, "equal contexts are stored once");
 }
 

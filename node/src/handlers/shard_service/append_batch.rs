@@ -3,8 +3,8 @@
 use super::{AppendRequest, ShardService};
 use docent_proto::internal::shard::{MAX_BATCHED_APPENDS, ShardResponse};
 use docent_runtime::Deadline;
-use docent_shard::event_view::UserCommandView;
-use docent_shard::record::try_decode;
+use docent_shard::layout::event_view::UserCommandView;
+use docent_shard::layout::record::try_decode;
 use docent_types::command::UserOutcome;
 use docent_types::{Error, ErrorKind, LogPosition, Result};
 use futures::future::join_all;

@@ -2,6 +2,7 @@
 
 use super::ShardService;
 use crate::queries::histories::MAX_INLINE_EVENTS;
+use docent_feedback::history_items::history_items;
 use docent_proto::internal::shard::HistoryItemsRequest;
 use docent_runtime::Deadline;
 use docent_serving::products::ProductDirectory;
@@ -24,7 +25,7 @@ impl ShardService {
         let collection = self.collections.get(shard.collection)?;
         let schema = collection.state().schema.clone();
         let read_lists = move |view: &dyn StateView, max_events: usize| {
-            users.machine.history_items(view, &user_id, &selectors, &schema, max_events)
+            history_items(&users.machine, view, &user_id, &selectors, &schema, max_events)
         };
 
         let (mut lists, _) = replica.read_at_leader(deadline, |view| read_lists(view, MAX_INLINE_EVENTS)).await?;

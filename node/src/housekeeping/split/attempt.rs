@@ -9,7 +9,7 @@ use crate::internal_error;
 use crate::models::staging::required_versions;
 use crate::replicas::local_replica::LocalReplica;
 use docent_runtime::Deadline;
-use docent_shard::split::{ChildRecordReader, SplitPhase};
+use docent_shard::lifecycle::split::{ChildRecordReader, SplitPhase};
 use docent_types::collection::CollectionView;
 use docent_types::metadata::ShardPlacement;
 use docent_types::split::{

@@ -1,8 +1,7 @@
 //! Tests that a rewrite removes deleted records from the store's files and loses nothing else.
 
 use crate::support::{TestBackend, batch, open, shard, shard_state};
-use docent_shard::WriteBatch;
-use docent_shard::view::StateView;
+use docent_shard::{StateView, WriteBatch};
 use docent_store::{ShardStore, file_decoder};
 use std::cell::Cell;
 use std::io;

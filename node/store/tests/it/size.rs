@@ -2,7 +2,8 @@
 
 use crate::support::{apply, open, sample_log, shard};
 use bytes::Bytes;
-use docent_shard::{WriteBatch, key};
+use docent_shard::WriteBatch;
+use docent_shard::layout::key;
 use docent_store::size::estimate_bytes;
 use docent_types::{Keyspace, SLOTS, Slot, SlotRange};
 

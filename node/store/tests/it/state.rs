@@ -1,7 +1,7 @@
 //! Tests the store's views, commits, restarts and flushes, and the removal of shards.
 
 use crate::support::{TestBackend, apply, batch, open, sample_log, shard, shard_state};
-use docent_shard::conformance::{self, contents};
+use docent_shard::state::conformance::{self, contents};
 use docent_shard::{StateView, WriteBatch};
 use docent_store::{ShardStore, StateStore, StoreError, StoreOptions};
 
@@ -133,7 +133,7 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     let [a, b] = [0, 1].map(|index| open(dir.path().join(index.to_string()).as_path()).shard(shard(index)).unwrap());
     apply(&a, &log, 0, 20, 7);
     apply(&b, &log, 0, 18, 1);
-    let at_20 = docent_shard::digest::compute_digest(&a.view().unwrap(), &|| false).unwrap();
+    let at_20 = docent_shard::lifecycle::digest::compute_digest(&a.view().unwrap(), &|| false).unwrap();
     // The pin includes two entries that are not committed yet.
     let view = b.view().unwrap();
     let batch = {
@@ -161,7 +161,7 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     b.digests().expire_pins();
     b.digests().expire_pins();
     assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), at_20, "a computed digest should stay cached");
-    let now = docent_shard::digest::compute_digest(&b.view().unwrap(), &|| false).unwrap();
+    let now = docent_shard::lifecycle::digest::compute_digest(&b.view().unwrap(), &|| false).unwrap();
     assert_ne!(now, at_20);
     b.digests().pin(30, &b.view().unwrap(), WriteBatch::default());
     b.digests().expire_pins();

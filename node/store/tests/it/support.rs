@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use docent_placement::SlotHasher;
 use docent_runtime::disk::MemDisk;
-use docent_shard::conformance::contents;
+use docent_shard::state::conformance::contents;
 use docent_shard::{Transaction, UserShard, WriteBatch};
 use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::UserCommand;

@@ -2,6 +2,7 @@
 //! from the history's items to it.
 
 use crate::part;
+use docent_feedback::Interaction;
 use docent_index::{NeighbourEdge, NeighbourIndex, NeighbourScores, ScoredItem, SourceItems};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
@@ -11,7 +12,6 @@ use docent_serving::algorithm::{
     ShardItems, UserFeedback, excluded_item_ids, index_build_error, to_index_exclusions, unsupported_payload_error,
 };
 use docent_serving::slot_set::SlotSet;
-use docent_shard::Interaction;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::{ItemId, Result, Slot};

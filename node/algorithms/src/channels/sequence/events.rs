@@ -84,7 +84,7 @@ pub(super) fn newest_items(feedback: &UserFeedback, length: u16) -> Vec<&ItemId>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::{Interaction, LikeEvent};
+    use docent_feedback::{Interaction, LikeEvent};
     use docent_types::visit::EventMoment;
 
     #[test]

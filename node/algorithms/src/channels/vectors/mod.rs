@@ -17,13 +17,13 @@ pub(crate) use channel::{ContinuedVectorOptions, VectorModelChoice};
 pub use item_vectors::ItemVectors;
 
 use crate::part;
+use docent_feedback::Interaction;
 use docent_model::blend::BlendChannel;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ScoreScale, ServingModel, ShardItems,
     UserFeedback,
 };
-use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::training::{AlgorithmSettings, SettingDefault::Fixed, SettingsTable, integer};

@@ -318,7 +318,7 @@ mod tests {
     use docent_serving::index::ModelIndex;
     use docent_serving::item_table::{IndexedShard, ItemShardHandle, ItemTable};
     use docent_serving::models::LoadedModel;
-    use docent_shard::split::SplitRecord;
+    use docent_shard::lifecycle::split::SplitRecord;
     use docent_shard::{InMemoryView, ItemShard, Transaction};
     use docent_types::SlotRange;
     use docent_types::command::ItemCommand;

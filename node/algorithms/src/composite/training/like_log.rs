@@ -6,9 +6,9 @@
 
 use crate::channels::EventTypeTable;
 use crate::items::like_counts::TimedLikeCounts;
+use docent_feedback::popularity_counts::{BucketLayout, PERIOD_MS, coarsening_times_ms, period_number};
 use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
-use docent_shard::popularity_counts::{BucketLayout, PERIOD_MS, coarsening_times_ms, period_number};
 use docent_train::SLOTS_PER_VIRTUAL_WORKER;
 use docent_train::timeline::UserTimelines;
 use parking_lot::Mutex;

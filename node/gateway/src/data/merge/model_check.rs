@@ -170,7 +170,7 @@ impl ShardStates {
     fn is_consistent(&self) -> bool {
         let users = IDS.map(|id| self.user(id));
         IDS.into_iter().all(|id| {
-            let is_idle = docent_shard::merge::read_merge_activity(&self.0[id]).unwrap().pending.is_empty();
+            let is_idle = docent_shard::users::merge::read_merge_activity(&self.0[id]).unwrap().pending.is_empty();
             let Some(user) = &users[id] else { return is_idle };
             let aliases_point_back = user.merged.iter().all(|alias| {
                 users[id_of(alias)].as_ref().is_some_and(|alias| alias.merged_into.as_ref() == Some(&user.user_id))
@@ -297,7 +297,7 @@ impl UserShards for ScriptedShards<'_> {
             if matches!(step, SnapshotStep::Pin { .. }) {
                 self.pinned.borrow_mut().0[id] = shards.0[id].clone();
             }
-            docent_shard::merge::read_merge_activity(&shards.0[id]).unwrap()
+            docent_shard::users::merge::read_merge_activity(&shards.0[id]).unwrap()
         })
         .await
     }
@@ -400,7 +400,7 @@ impl MergeScenario {
     fn violated_invariant(&self, state: &ModelState) -> Option<String> {
         let mut shards = state.shards.clone();
         for id in IDS {
-            if !docent_shard::merge::read_merge_activity(&shards.0[id]).unwrap().pending.is_empty() {
+            if !docent_shard::users::merge::read_merge_activity(&shards.0[id]).unwrap().pending.is_empty() {
                 shards.run_alone(Recover(id), 20 + id).unwrap();
             }
         }

@@ -1,6 +1,7 @@
 //! Tests the live terms on small random catalogs, from a shard's request to its hits, variants and trials.
 
 use super::*;
+use docent_feedback::exposure::{ExposureEvent, UserExposureCounts};
 use docent_index::ScoredItem;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::ClickSearch;
@@ -8,7 +9,6 @@ use docent_proto::internal::shard::FormulaSearch;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_scoring::terms::clicks::ClickEvidence;
-use docent_shard::exposure::{ExposureEvent, UserExposureCounts};
 use docent_types::query::FeatureContribution;
 use docent_types::rules::{Boost, BusinessRules};
 use proptest::prelude::*;

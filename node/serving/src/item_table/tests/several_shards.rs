@@ -1,7 +1,7 @@
 //! Tests a table whose shards are searched together, and come and go separately.
 
 use super::*;
-use docent_shard::split::SplitPhase;
+use docent_shard::lifecycle::split::SplitPhase;
 
 const HALVES: [SlotRange; 2] = [SlotRange { first: 0, end: SLOTS / 2 }, SlotRange { first: SLOTS / 2, end: SLOTS }];
 

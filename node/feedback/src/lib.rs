@@ -1,0 +1,38 @@
+//! Says what a user's stored events mean, for queries, live counts, results, experiments and training.
+//!
+//! The crate is pure, and only reads the records of `docent-shard`. No replica's bytes depend on the release that reads
+//! them, so a release may change these rules.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `orders` | the order of a purchase or refund |
+//! | `attribution` | one user's clicks, purchases and revenue |
+//! | `signals` | the aggregation of a user's events on an item into a like or dislike |
+//! | [`context_features`] | hashed features from contexts and user attributes |
+//! | [`exposure`] | what users were shown and clicked on, and its counts |
+//! | [`history`] | a user's likes, dislikes and hidden items, for a query |
+//! | [`fatigue`] | the items that a user keeps ignoring |
+//! | [`history_items`] | the items of a user's history that filters name |
+//! | [`purchases`] | the items that a user may buy again |
+//! | [`audience`] | the users who are eligible for an item's audience |
+//! | [`popularity_counts`] | counts of the users who like each item, in buckets of time |
+//! | [`results`] | what lists have earned, by day, scenario and item |
+//! | [`experiments`] | the counts of experiments |
+//! | [`training`] | the input of training |
+
+mod attribution;
+pub mod audience;
+pub mod context_features;
+pub mod experiments;
+pub mod exposure;
+pub mod fatigue;
+pub mod history;
+pub mod history_items;
+mod orders;
+pub mod popularity_counts;
+pub mod purchases;
+pub mod results;
+mod signals;
+pub mod training;
+
+pub use history::{EventInterpretation, Interaction, LikeEvent, UserHistoryView};

@@ -1,0 +1,354 @@
+//! Counts what lists have earned (decision 0149).
+//!
+//! A shard's results are the sum of two parts. This module derives one from the stored events, with the experiments'
+//! attribution, into a [`ResultTable`]. The shard stores the part that no event can tell: the served lists, and
+//! the contributions of events that have expired or were erased.
+
+mod table;
+
+pub use table::{ResultTable, add_stored_results};
+
+use crate::attribution::{AttributableEvent, EventRole, attribute};
+use crate::orders::{OrderReference, add_early_refunds};
+use docent_placement::OriginTag;
+use docent_shard::layout::key::{self, RecordKind};
+use docent_shard::layout::record::{EventRecord, check_stored_id, decode, decode_event_id};
+use docent_shard::{StateView, UserShard};
+use docent_types::command::UserCommand;
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
+use docent_types::goal::ATTRIBUTION_WINDOW_MS;
+use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
+use docent_types::schema::{FeedbackKind, Schema};
+use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+/// The most that one purchase adds to the revenue. It keeps sums far from the end of their range.
+const MAX_PURCHASE_VALUE: f64 = 1e12;
+/// The most counts that one deletion keeps. With the longest ids they have under 2.5 MB, and fit into its log entry.
+const MAX_KEPT_COUNTS: usize = 8_000;
+
+/// Derives results from events.
+#[derive(Clone, Copy)]
+pub struct ResultCounter<'a> {
+    pub shard: &'a UserShard,
+    pub schema: &'a Schema,
+    /// Returns the product of a variant, and any other item unchanged.
+    pub product_id: &'a dyn Fn(ItemId) -> ItemId,
+}
+
+/// A click, a purchase or a refund. Unlike that of an impression, its effect depends on the user's other events.
+struct DependentEvent {
+    event: AttributableEvent,
+    origin: Option<OriginId>,
+    /// Whether the event is among those whose contribution is wanted.
+    is_selected: bool,
+}
+
+/// What the purchases of one order have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum OrderIdentity<'a> {
+    Named(&'a str),
+    Time(i64),
+}
+
+impl<'a> OrderIdentity<'a> {
+    fn of(purchase: &'a AttributableEvent) -> OrderIdentity<'a> {
+        match purchase.order.order_id.as_deref().or(purchase.order.session_id.as_deref()) {
+            Some(name) => OrderIdentity::Named(name),
+            None => OrderIdentity::Time(purchase.timestamp_ms),
+        }
+    }
+}
+
+impl ResultCounter<'_> {
+    /// Counts all events of `slots`.
+    ///
+    /// # Errors
+    /// This and the other methods fail if the store cannot be read or a record is corrupt.
+    pub fn count_slots(&self, view: &dyn StateView, slots: SlotRange) -> Result<ResultTable> {
+        let mut table = ResultTable::default();
+        for slot in slots.first..slots.end {
+            let prefix = key::prefix(Slot(slot), RecordKind::Event);
+            let mut current_user = String::new();
+            let mut events = Vec::new();
+            view.scan_prefix(&prefix, &mut |event_key, value| {
+                let (user_id, _) = key::split_id(&event_key[prefix.len()..])?;
+                if user_id != current_user {
+                    self.count_selected(view, &current_user, std::mem::take(&mut events), &mut table)?;
+                    current_user = user_id.into_owned();
+                }
+                let event: EventRecord<'_> = decode("event", value)?;
+                events.extend(self.read_event(&event, true, &mut table)?);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            self.count_selected(view, &current_user, events, &mut table)?;
+        }
+        Ok(table)
+    }
+
+    /// Adds to `table` the contribution of those events of a user whose sequence number is at least `first_sequence`.
+    pub fn count_user(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        first_sequence: u64,
+        table: &mut ResultTable,
+    ) -> Result<()> {
+        self.count_contribution(view, user_id, &mut |_, event| event.sequence.log_index >= first_sequence, table)
+    }
+
+    /// Returns a command with the same effect that leaves the results unchanged, if `command` is an erasure or an
+    /// expiry. Other deletions correct mistakes, so their events stop counting.
+    pub fn keep_results(&self, view: &dyn StateView, slots: SlotRange, command: UserCommand) -> Result<UserCommand> {
+        let mut contributions: Vec<UserContribution> = Vec::new();
+        match command.innermost() {
+            UserCommand::DeleteUser { user_id, .. } => {
+                contributions.extend(self.contribution_to_keep(view, user_id, &|_| true)?);
+            }
+            UserCommand::ExpireEvents { events, .. } => {
+                for (user_id, event_ids) in events {
+                    let expired: BTreeSet<&str> = event_ids.iter().map(EventId::as_str).collect();
+                    contributions.extend(self.contribution_to_keep(view, user_id, &|id| expired.contains(id))?);
+                }
+            }
+            _ => {}
+        }
+        if contributions.is_empty() {
+            return Ok(command);
+        }
+        // No history may be too long to be erased.
+        limit_counts(&mut contributions, MAX_KEPT_COUNTS);
+        Ok(UserCommand::KeepResults { slot: Slot(slots.first), contributions, command: Box::new(command) })
+    }
+
+    fn contribution_to_keep(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        is_deleted: &dyn Fn(&str) -> bool,
+    ) -> Result<Option<UserContribution>> {
+        // The events of a visitor who is being merged count with the account.
+        if self.shard.user_record(view, user_id)?.is_none_or(|user| user.redirects_writes()) {
+            return Ok(None);
+        }
+        let mut table = ResultTable::default();
+        let mut oldest_ms = i64::MAX;
+        let mut oldest_id = String::new();
+        let mut select = |event_id: &str, event: &EventRecord<'_>| {
+            let is_selected = is_deleted(event_id);
+            if is_selected && event.timestamp_ms <= oldest_ms {
+                oldest_ms = event.timestamp_ms;
+                event_id.clone_into(&mut oldest_id);
+            }
+            is_selected
+        };
+        self.count_contribution(view, user_id, &mut select, &mut table)?;
+        let counts: Vec<_> = table.into_counts().collect();
+        if counts.is_empty() {
+            return Ok(None);
+        }
+        let event_id = check_stored_id(EventId::new(oldest_id))?;
+        Ok(Some(UserContribution { user_id: user_id.clone(), event_id, counts }))
+    }
+
+    /// Adds to `table` a user's results less those that they would have without the selected events.
+    fn count_contribution(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        select: &mut dyn FnMut(&str, &EventRecord<'_>) -> bool,
+        table: &mut ResultTable,
+    ) -> Result<()> {
+        let prefix = self.shard.key(RecordKind::Event, user_id);
+        let mut events = Vec::new();
+        view.scan_prefix(&prefix, &mut |event_key, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            let is_selected = select(decode_event_id(&event_key[prefix.len()..])?, &event);
+            events.extend(self.read_event(&event, is_selected, table)?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        self.count_selected(view, user_id.as_str(), events, table)
+    }
+
+    /// Returns an event whose effect depends on others. Any other event is counted at once, if it is selected.
+    fn read_event(
+        &self,
+        event: &EventRecord<'_>,
+        is_selected: bool,
+        table: &mut ResultTable,
+    ) -> Result<Option<DependentEvent>> {
+        let Some(role) = self.role(event) else {
+            if is_selected && self.is_impression_of_list(event) {
+                self.count_impression(event, table)?;
+            }
+            return Ok(None);
+        };
+        let origin = self.proven_origin(event);
+        let is_counted = if role == EventRole::Click { origin.is_some() } else { !event.is_from_browser() };
+        if !is_counted {
+            if is_selected {
+                let clicks = i64::from(role == EventRole::Click);
+                let counts = ResultCounts { clicks, purchases: 1 - clicks, ..ResultCounts::default() };
+                table.add(total_key(event.timestamp_ms, OriginId::UNCOUNTED), counts);
+            }
+            return Ok(None);
+        }
+        let item_id = check_stored_id(ItemId::new(event.item_id))?;
+        let event = AttributableEvent {
+            timestamp_ms: event.timestamp_ms,
+            role,
+            product_id: (self.product_id)(item_id.clone()),
+            item_id,
+            recommendation_id: origin.and(event.recommendation_id).map(str::to_owned),
+            value: event.value,
+            order: OrderReference::from_event(event),
+        };
+        Ok(Some(DependentEvent { event, origin, is_selected }))
+    }
+
+    fn role(&self, event: &EventRecord<'_>) -> Option<EventRole> {
+        if self.schema.is_purchase(event.event_type) {
+            Some(EventRole::Purchase)
+        } else if DEFAULT_REFUND_TYPES.contains(&event.event_type) {
+            Some(EventRole::Refund)
+        } else if event.recommendation_id.is_some() && self.schema.signal(event.event_type, event.value) > 0.0 {
+            Some(EventRole::Click)
+        } else {
+            None
+        }
+    }
+
+    fn is_impression_of_list(&self, event: &EventRecord<'_>) -> bool {
+        event.recommendation_id.is_some()
+            && self.schema.types.get(event.event_type).map(|declared| declared.meaning)
+                == Some(FeedbackKind::Impression)
+    }
+
+    /// Returns the origin of the event's list. If the list is signed, a page's event must match its user and items.
+    fn proven_origin(&self, event: &EventRecord<'_>) -> Option<OriginId> {
+        let tag = OriginTag::parse(self.shard.hasher(), event.recommendation_id?)?;
+        (!tag.is_signed || event.counts_for_rates()).then_some(tag.origin)
+    }
+
+    fn count_impression(&self, event: &EventRecord<'_>, table: &mut ResultTable) -> Result<()> {
+        let counts = ResultCounts { impressions: 1, ..ResultCounts::default() };
+        let Some(origin) = self.proven_origin(event) else {
+            table.add(total_key(event.timestamp_ms, OriginId::UNCOUNTED), counts);
+            return Ok(());
+        };
+        let item_id = check_stored_id(ItemId::new(event.item_id))?;
+        for key in list_keys(event.timestamp_ms, origin, &item_id) {
+            table.add(key, counts);
+        }
+        Ok(())
+    }
+
+    /// Adds to `table` the difference that the selected ones among a user's `events` make.
+    fn count_selected(
+        &self,
+        view: &dyn StateView,
+        user_id: &str,
+        mut events: Vec<DependentEvent>,
+        table: &mut ResultTable,
+    ) -> Result<()> {
+        if !events.iter().any(|event| event.is_selected) {
+            return Ok(());
+        }
+        let user_id = check_stored_id(UserId::new(user_id))?;
+        table.add_table(self.count_attributed(view, &user_id, &events)?);
+        events.retain(|event| !event.is_selected);
+        table.subtract_table(self.count_attributed(view, &user_id, &events)?);
+        Ok(())
+    }
+
+    fn count_attributed(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        events: &[DependentEvent],
+    ) -> Result<ResultTable> {
+        let mut attributable: Vec<AttributableEvent> = events.iter().map(|event| event.event.clone()).collect();
+        add_early_refunds(self.shard, view, user_id, &mut attributable)?;
+        let attribution = attribute(&mut attributable, ATTRIBUTION_WINDOW_MS);
+
+        let mut origins = BTreeMap::new();
+        for event in events {
+            origins.extend(event.event.recommendation_id.as_deref().zip(event.origin));
+        }
+        // The results name the variant that was clicked, which is the one shown.
+        let keys_of_click = |click: &AttributableEvent, timestamp_ms| {
+            let origin = click.recommendation_id.as_deref().and_then(|id| origins.get(id));
+            origin.map(|origin| list_keys(timestamp_ms, *origin, &click.item_id)).into_iter().flatten()
+        };
+
+        let mut table = ResultTable::default();
+        for click in attribution.clicks {
+            for key in keys_of_click(click, click.timestamp_ms) {
+                table.add(key, ResultCounts { clicks: 1, ..ResultCounts::default() });
+            }
+        }
+        let mut counted_orders = BTreeSet::new();
+        for purchase in attribution.purchases {
+            let timestamp_ms = purchase.event.timestamp_ms;
+            let mut keys = vec![total_key(timestamp_ms, OriginId::SHOP)];
+            if purchase.event.value.is_none() {
+                keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
+            }
+            if let Some(click) = purchase.click {
+                keys.extend(keys_of_click(click, timestamp_ms));
+            }
+            let revenue = (purchase.net_revenue().min(MAX_PURCHASE_VALUE) * REVENUE_SCALE).round() as i64;
+            for key in keys {
+                let is_new_order = counted_orders.insert((key.clone(), OrderIdentity::of(purchase.event)));
+                let orders = i64::from(is_new_order);
+                table.add(key, ResultCounts { orders, purchases: 1, revenue, ..ResultCounts::default() });
+            }
+        }
+        Ok(table)
+    }
+}
+
+/// Keeps at most `limit` counts. The totals of all users come before any count of a single item.
+fn limit_counts(contributions: &mut [UserContribution], limit: usize) {
+    let all_counts = contributions.iter().flat_map(|contribution| &contribution.counts);
+    let mut remaining_totals = all_counts.filter(|(key, _)| key.item_id.is_none()).count().min(limit);
+    let mut remaining_items = limit - remaining_totals;
+    for contribution in contributions {
+        contribution.counts.retain(|(key, _)| {
+            let remaining = if key.item_id.is_none() { &mut remaining_totals } else { &mut remaining_items };
+            let is_kept = *remaining > 0;
+            *remaining = remaining.saturating_sub(1);
+            is_kept
+        });
+    }
+}
+
+fn total_key(timestamp_ms: i64, origin: OriginId) -> ResultKey {
+    ResultKey { day: day_of(timestamp_ms), origin, item_id: None }
+}
+
+/// Returns the keys under which something counts that happened to an item of a list.
+fn list_keys(timestamp_ms: i64, origin: OriginId, item_id: &ItemId) -> [ResultKey; 3] {
+    let item_key = ResultKey { day: day_of(timestamp_ms), origin, item_id: Some(item_id.clone()) };
+    [total_key(timestamp_ms, OriginId::ALL_LISTS), total_key(timestamp_ms, origin), item_key]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_items_of_one_user_do_not_displace_the_totals_of_the_next() {
+        let keys = list_keys(0, OriginId(16), &ItemId::new("lamp").unwrap());
+        for (limit, expected) in [(6, [3, 3]), (5, [3, 2]), (4, [2, 2]), (3, [2, 1])] {
+            let mut contributions = ["ann", "bob"].map(|name| UserContribution {
+                user_id: UserId::new(name).unwrap(),
+                event_id: EventId::new("click").unwrap(),
+                counts: keys.iter().map(|key| (key.clone(), ResultCounts::default())).collect(),
+            });
+            limit_counts(&mut contributions, limit);
+            assert_eq!(contributions.map(|contribution| contribution.counts.len()), expected, "{limit}");
+        }
+    }
+}

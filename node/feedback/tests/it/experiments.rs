@@ -1,0 +1,179 @@
+//! Runs experiments in a simulated shop whose truth is known, through the state machine, attribution and statistics.
+
+use crate::support::{ALL_SLOTS, apply_users, event, hasher, user_id, user_shard};
+use docent_feedback::experiments::{CountContext, count_experiment, sample_traffic};
+use docent_placement::ExperimentHasher;
+use docent_shard::InMemoryView;
+use docent_types::UserId;
+use docent_types::command::UserCommand;
+use docent_types::event::Event;
+use docent_types::experiment::results::ArmCounts;
+use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, ExperimentId, ExperimentMetric};
+use docent_types::merge::{MergeLink, MergeStep};
+use docent_types::schema::Schema;
+use docent_types::statistics::{MeanComparison, Verdict};
+
+const EXPERIMENT: ExperimentId = ExperimentId(1);
+const DAY_MS: i64 = 86_400_000;
+const START_MS: i64 = 20_000 * DAY_MS;
+const RUN_COUNT: usize = 20;
+const NO_ROW: usize = 0;
+const ROW: usize = 1;
+
+fn rules() -> AttributionRules {
+    AttributionRules {
+        window_hours: 24,
+        purchase_types: vec!["purchase".to_owned()],
+        refund_types: vec!["refund".to_owned()],
+        trust_browsers: false,
+    }
+}
+
+fn apply(commands: &[UserCommand]) -> InMemoryView {
+    let mut state = InMemoryView::default();
+    apply_users(&mut state, 1, commands, 100);
+    state
+}
+
+fn count(state: &InMemoryView) -> Vec<ArmCounts> {
+    let request = CountRequest { id: EXPERIMENT, arm_count: 2, attribution: rules(), has_ended: true };
+    let schema = Schema::default();
+    let context = CountContext { request: &request, schema: &schema, counted_at_ms: 0, product_id: &|id| id };
+    let mut counts = count_experiment(&user_shard(), state, ALL_SLOTS, context).unwrap();
+    counts.cap_outliers();
+    counts.arms
+}
+
+/// One user, and what they have done so far.
+struct Shopper {
+    id: UserId,
+    events: Vec<Event>,
+}
+
+impl Shopper {
+    fn add(&mut self, event_type: &str, item: u8, value: Option<f32>, timestamp_ms: i64) -> &mut Event {
+        let template = event(0, self.events.len() as u8, item, 0, value, timestamp_ms);
+        self.events.push(Event { user_id: self.id.clone(), event_type: event_type.into(), ..template });
+        self.events.last_mut().unwrap()
+    }
+
+    fn into_commands(self, arm: usize) -> Vec<UserCommand> {
+        let enrollment = Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS };
+        let mut commands = vec![UserCommand::Enroll { user_id: self.id, enrollment }];
+        if !self.events.is_empty() {
+            commands.push(UserCommand::Append { events: self.events, received_ms: START_MS + DAY_MS });
+        }
+        commands
+    }
+}
+
+/// Returns the next random number from 0 to 1.
+fn uniform(random: &mut blake3::OutputReader) -> f32 {
+    let mut bytes = [0; 2];
+    random.fill(&mut bytes);
+    f32::from(u16::from_le_bytes(bytes)) / 65_536.0
+}
+
+/// Simulates a day on which the row raises the chance of a purchase by the fraction `lift`. Where there is a row, four
+/// purchases in five go through it. A tenth of all purchases is refunded.
+fn simulate(seed: usize, user_count: usize, lift: f32) -> InMemoryView {
+    let experiment_hasher = ExperimentHasher::new(&hasher(), EXPERIMENT);
+    let list_id = experiment_hasher.mark(&"0".repeat(32));
+    let mut commands = Vec::new();
+    for number in 0..user_count {
+        let name = format!("{seed}-{number}");
+        let mut random = blake3::Hasher::new().update(name.as_bytes()).finalize_xof();
+        let mut shopper = Shopper { id: UserId::new(name).unwrap(), events: Vec::new() };
+        let arm = (experiment_hasher.user_hash(&shopper.id) % 2) as usize;
+        let purchase_chance = if arm == ROW { 0.6 * (1.0 + lift) } else { 0.6 };
+        if uniform(&mut random) < purchase_chance {
+            if arm == ROW && uniform(&mut random) < 0.8 {
+                shopper.add("click", 1, None, START_MS + 1).recommendation_id = Some(list_id.as_str().into());
+            }
+            let price = 20.0 + 40.0 * uniform(&mut random).powi(2);
+            shopper.add("purchase", 1, Some(price), START_MS + 2);
+            if uniform(&mut random) < 0.1 {
+                shopper.add("refund", 1, None, START_MS + 3);
+            }
+        }
+        commands.extend(shopper.into_commands(arm));
+    }
+    apply(&commands)
+}
+
+fn compare_total_revenue(arms: &[ArmCounts]) -> MeanComparison {
+    MeanComparison::new(&arms[NO_ROW].total_revenue, &arms[ROW].total_revenue, 1)
+}
+
+#[test]
+fn a_row_that_only_redirects_purchases_has_attributed_revenue_but_no_gain() {
+    let mut winner_count = 0;
+    for seed in 0..RUN_COUNT {
+        let arms = count(&simulate(seed, 2_000, 0.0));
+        assert!(arms[ROW].revenue.total() > 0.7 * arms[ROW].total_revenue.total(), "{arms:?}");
+        assert_eq!(arms[NO_ROW].revenue.total(), 0.0);
+        winner_count += usize::from(compare_total_revenue(&arms).verdict() != Verdict::Undecided);
+    }
+    assert!(winner_count <= RUN_COUNT / 20, "{winner_count}");
+}
+
+#[test]
+fn the_interval_covers_a_gain_of_a_tenth_in_nine_runs_of_ten() {
+    let mut covered_count = 0;
+    let mut found_count = 0;
+    for seed in 0..RUN_COUNT {
+        let comparison = compare_total_revenue(&count(&simulate(seed, 8_000, 0.1)));
+        covered_count += usize::from(comparison.relative_lift_interval.unwrap().contains(0.1));
+        found_count += usize::from(comparison.verdict() == Verdict::Higher);
+    }
+    assert!(covered_count >= RUN_COUNT * 9 / 10, "{covered_count}");
+    assert!(found_count >= RUN_COUNT / 2, "an interval that covers everything proves nothing: {found_count}");
+}
+
+#[test]
+fn total_revenue_has_the_purchases_since_the_enrollment_less_their_own_refunds() {
+    let mut shopper = Shopper { id: user_id(0), events: Vec::new() };
+    shopper.add("purchase", 1, Some(500.0), START_MS - 1).session_id = Some("earlier".into());
+    shopper.add("purchase", 1, Some(40.0), START_MS);
+    shopper.add("refund", 1, Some(100.0), START_MS + 1).session_id = Some("earlier".into());
+    shopper.add("purchase", 1, Some(7.0), START_MS + 2);
+    shopper.add("refund", 1, Some(2.0), START_MS + 3);
+    let arms = count(&apply(&shopper.into_commands(NO_ROW)));
+    assert_eq!(arms[NO_ROW].total_revenue.total(), 45.0);
+}
+
+#[test]
+fn a_sample_of_traffic_counts_what_an_experiment_does_until_the_events_are_old() {
+    let state = simulate(0, 200, 0.0);
+    let request = CountRequest::for_sample(rules());
+    let schema = Schema::default();
+    let sample_at = |counted_at_ms| {
+        let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &|id| id };
+        sample_traffic(&user_shard(), &state, ALL_SLOTS, context).unwrap().backend.arms[0]
+    };
+    let arms = count(&state);
+    let mut expected = arms[NO_ROW];
+    expected += arms[ROW];
+    for metric in ExperimentMetric::ALL {
+        assert_eq!(sample_at(START_MS + DAY_MS).get(metric).total(), expected.get(metric).total());
+        assert_eq!(sample_at(START_MS + 30 * DAY_MS).get(metric).total(), 0.0);
+    }
+}
+
+#[test]
+fn a_merged_account_keeps_its_arm_and_counts_from_the_earlier_enrollment() {
+    for (offset_ms, backdates_enrollments, expected) in [(-5, true, 47.0), (5, true, 7.0), (-5, false, 7.0)] {
+        let mut account = Shopper { id: user_id(0), events: Vec::new() };
+        account.add("purchase", 1, Some(500.0), START_MS - 9);
+        account.add("purchase", 2, Some(40.0), START_MS - 1);
+        account.add("purchase", 3, Some(7.0), START_MS + 1);
+        let mut commands = account.into_commands(ROW);
+        let link = MergeLink { visitor: user_id(1), account: user_id(0), merge_id: 1 };
+        commands.push(UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
+        let profile = user_shard().user(&apply(&commands), &link.visitor).unwrap();
+        let enrollments = vec![Enrollment { experiment: EXPERIMENT, arm: NO_ROW, enrolled_ms: START_MS + offset_ms }];
+        let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments };
+        commands.push(UserCommand::Merge { link, step });
+        assert_eq!(count(&apply(&commands))[ROW].total_revenue.total(), expected);
+    }
+}

@@ -1,0 +1,15 @@
+//! The state machine of an item shard.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`state_machine`] | `apply`: item metadata, take-downs and deletions |
+//! | [`import`] | partial updates by imports, their undo log, and the rows of stores |
+//! | [`deleted_labels`] | what a tombstone keeps of an item |
+//! | `conditional_writes` | writes that need an expected revision, or must not be late |
+//! | `restored_records` | the records of a backup |
+
+mod conditional_writes;
+pub mod deleted_labels;
+pub mod import;
+mod restored_records;
+pub mod state_machine;

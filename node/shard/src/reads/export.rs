@@ -1,0 +1,148 @@
+//! Reads users and pages of events as they are stored, for exports and for the API.
+
+use crate::layout::key::{self, RecordKind};
+use crate::layout::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
+use crate::state::view::StateView;
+use crate::users::state_machine::UserShard;
+use docent_types::event::Event;
+use docent_types::user::Consent;
+use docent_types::{EventId, Result, Slot, SlotRange, UserId};
+use std::ops::ControlFlow;
+
+/// An event with its position in the shard's log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SequencedEvent {
+    /// Orders the events of a shard by arrival.
+    pub sequence: EventSequence,
+    pub event: Event,
+}
+
+/// The position at which an export resumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExportCursor {
+    slot: u16,
+    /// The last key of the previous page.
+    last_key: Vec<u8>,
+}
+
+/// A page of an export.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EventPage {
+    /// Sorted by slot, user id and event id.
+    pub events: Vec<SequencedEvent>,
+    /// Where the next page starts; `None` on the last page.
+    pub next: Option<ExportCursor>,
+}
+
+impl UserShard {
+    /// Returns a page of a user's events in order of event id, starting after `after`, and the cursor for the next page
+    /// (`None` on the last). The page has at most `max_events` events and about `max_bytes` stored bytes.
+    pub fn events_after(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        after: Option<&EventId>,
+        (max_events, max_bytes): (usize, usize),
+    ) -> Result<(Vec<Event>, Option<EventId>)> {
+        let prefix = self.key(RecordKind::Event, user_id);
+        let from = match after {
+            Some(event_id) => key::next_key(&key::event(&prefix, event_id)),
+            None => prefix.clone(),
+        };
+        let mut events = Vec::new();
+        let mut page_bytes = 0;
+        let mut is_full = false;
+        view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
+            if events.len() >= max_events || page_bytes >= max_bytes {
+                is_full = true;
+                return Ok(ControlFlow::Break(()));
+            }
+            page_bytes += key.len() + value.len();
+            events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?.event);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let next = if is_full { events.last().map(|event| event.event_id.clone()) } else { None };
+        Ok((events, next))
+    }
+
+    /// Returns all stored events of a user in order of arrival.
+    pub fn user_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<SequencedEvent>> {
+        let prefix = self.key(RecordKind::Event, user_id);
+        let mut events = Vec::new();
+        view.scan_prefix(&prefix, &mut |key, value| {
+            events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        events.sort_by_key(|event| event.sequence);
+        Ok(events)
+    }
+}
+
+/// Visits each user of `slots` with their consent, ordered by slot and then by id.
+pub fn scan_users(
+    view: &dyn StateView,
+    slots: SlotRange,
+    visit: &mut dyn FnMut(UserId, Consent) -> Result<ControlFlow<()>>,
+) -> Result<()> {
+    for slot in slots.first..slots.end {
+        let prefix = key::prefix(Slot(slot), RecordKind::User);
+        let mut is_stopped = false;
+        view.scan_prefix(&prefix, &mut |key, value| {
+            let (user_id, _) = key::split_id(&key[prefix.len()..])?;
+            let user_id = check_stored_id(UserId::new(user_id))?;
+            let record: UserRecord = decode("user", value)?;
+            let flow = visit(user_id, record.consent)?;
+            is_stopped = flow.is_break();
+            Ok(flow)
+        })?;
+        if is_stopped {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the page of the events in `slots` that follows `after`. A page has about `max_bytes` stored bytes, and at
+/// least one event if any remain.
+pub fn export_events(
+    view: &dyn StateView,
+    slots: SlotRange,
+    after: Option<&ExportCursor>,
+    max_bytes: usize,
+) -> Result<EventPage> {
+    let mut page = EventPage { events: Vec::new(), next: None };
+    let mut page_bytes = 0;
+    let first_slot = after.map_or(slots.first, |cursor| cursor.slot.max(slots.first));
+    for slot in first_slot..slots.end {
+        let prefix = key::prefix(Slot(slot), RecordKind::Event);
+        let from = match after {
+            Some(cursor) if cursor.slot == slot => key::next_key(&cursor.last_key),
+            _ => prefix.clone(),
+        };
+        let mut last_key = Vec::new();
+        view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
+            let (user_id, event_id) = key::split_id(&key[prefix.len()..])?;
+            page.events.push(decode_sequenced_event(check_stored_id(UserId::new(user_id))?, event_id, value)?);
+            page_bytes += key.len() + value.len();
+            if page_bytes < max_bytes {
+                return Ok(ControlFlow::Continue(()));
+            }
+            last_key = key.to_vec();
+            Ok(ControlFlow::Break(()))
+        })?;
+        if !last_key.is_empty() {
+            page.next = Some(ExportCursor { slot, last_key });
+            break;
+        }
+    }
+    Ok(page)
+}
+
+fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Result<SequencedEvent> {
+    let event_id = record::decode_event_id(event_id)?;
+    let record: EventRecord<'_> = decode("event", value)?;
+    Ok(SequencedEvent {
+        sequence: record.sequence,
+        event: record.into_event(user_id, check_stored_id(EventId::new(event_id))?)?,
+    })
+}

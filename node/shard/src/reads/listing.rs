@@ -1,0 +1,213 @@
+//! Reads one page of a shard's items or users, in the order that [`docent_types::listing`] defines.
+
+use crate::items::state_machine::to_item_state;
+use crate::layout::key::{self, RecordKind};
+use crate::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use crate::state::view::StateView;
+use crate::users::state_machine::UserShard;
+use docent_types::item::ItemState;
+use docent_types::listing::{
+    ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, PrefixPage, SampledEvent, ShardPage, UserEventSample,
+};
+use docent_types::user::User;
+use docent_types::{Result, Slot, SlotRange, UserId};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// After this many consecutive records of other kinds, a scan seeks past the rest of them. A seek costs about as much
+/// as reading so many records, so neither many small slots nor a slot with many events makes a page slow.
+const MAX_SKIPPED_RECORDS: usize = 128;
+
+/// A page of users ends early after this many aliases and events have been read, so that it is sent within the deadline
+/// even if the users have very long histories.
+const MAX_USER_RECORDS_READ: u64 = 100_000;
+
+/// The part of a listing that one shard is asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct ListScope<'a> {
+    pub from: &'a ListPosition,
+    /// One past the shard's last slot.
+    pub end_slot: u16,
+    pub budget: PageBudget,
+}
+
+/// Returns a page of items, including stubs and items that are taken down. Their `events` counts are zero.
+pub fn list_items(view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPage<ItemState>> {
+    let mut budget = scope.budget;
+    let mut items = Vec::new();
+    let stopped_at = scan_records(view, scope, RecordKind::Item, &mut |_, value| {
+        if budget.is_exhausted() {
+            return Ok(ControlFlow::Break(()));
+        }
+        let item = to_item_state(decode("item", value)?);
+        budget.charge(&item);
+        items.push(item);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(shard_page(items, stopped_at, scope.end_slot))
+}
+
+/// Returns a page of users. Aliases are left out, because their accounts hold their data and name them in `merged`.
+pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPage<User>> {
+    let mut budget = scope.budget;
+    let mut users = Vec::new();
+    let mut records_read = 0;
+    let stopped_at = scan_records(view, scope, RecordKind::User, &mut |id, value| {
+        if records_read >= MAX_USER_RECORDS_READ {
+            return Ok(ControlFlow::Break(()));
+        }
+        records_read += 1;
+        let record: UserRecord = decode("user", value)?;
+        if record.merged_into().is_some() {
+            return Ok(ControlFlow::Continue(()));
+        }
+        if budget.is_exhausted() {
+            return Ok(ControlFlow::Break(()));
+        }
+        if let Some(user) = shard.user(view, &check_stored_id(UserId::new(id))?)? {
+            records_read += user.events;
+            budget.charge(&user);
+            users.push(user);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(shard_page(users, stopped_at, scope.end_slot))
+}
+
+/// The part of a listing by prefix that one shard is asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct PrefixScope<'a> {
+    /// The shard's slots.
+    pub slots: SlotRange,
+    pub prefix: &'a str,
+    /// The smallest id to return, which starts with `prefix`.
+    pub first_id: &'a str,
+    pub budget: PageBudget,
+}
+
+/// Returns the first items whose ids have a prefix. Their `events` counts are zero.
+///
+/// Keys are sorted by id only within a slot, so this seeks once in every slot. It reads on in a slot only while the ids
+/// are among the smallest so far, so the cost depends on the size of the page and not on that of the catalog.
+pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<PrefixPage> {
+    // The id after those of the page tells where the next page starts.
+    let max_ids = scope.budget.entries + 1;
+    let mut keys_by_id: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    for slot in scope.slots.first..scope.slots.end {
+        let slot_prefix = key::prefix(Slot(slot), RecordKind::Item);
+        let start_key = key::append_id(slot_prefix.clone(), scope.first_id);
+        let end_key = key::successor(&key::append_id_prefix(slot_prefix.clone(), scope.prefix));
+        view.scan(&start_key, end_key.as_deref(), &mut |record_key, _| {
+            let (id, _) = key::split_id(&record_key[slot_prefix.len()..])?;
+            if keys_by_id.len() == max_ids {
+                if keys_by_id.last_key_value().is_some_and(|(largest_id, _)| **largest_id < *id) {
+                    return Ok(ControlFlow::Break(()));
+                }
+                keys_by_id.pop_last();
+            }
+            keys_by_id.insert(id.into_owned(), record_key.to_vec());
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+
+    let mut budget = scope.budget;
+    let mut page = PrefixPage::default();
+    for (id, record_key) in keys_by_id {
+        if budget.is_exhausted() {
+            page.next_id = Some(id);
+            break;
+        }
+        if let Some(value) = view.get(&record_key)? {
+            let item = to_item_state(decode("item", &value)?);
+            budget.charge(&item);
+            page.items.push(item);
+        }
+    }
+    Ok(page)
+}
+
+/// Returns a page of the users who have events, each with some of them. A page may end in the middle of a user's
+/// events, so unlike other listings this one cannot be continued.
+pub fn sample_events(view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPage<UserEventSample>> {
+    let mut budget = scope.budget;
+    let mut users: Vec<UserEventSample> = Vec::new();
+    let mut current_user_id = String::new();
+    let mut records_read = 0;
+    let stopped_at = scan_records(view, scope, RecordKind::Event, &mut |user_id, value| {
+        if user_id != current_user_id {
+            if let Some(previous) = users.last() {
+                budget.charge(previous);
+            }
+            if budget.is_exhausted() {
+                return Ok(ControlFlow::Break(()));
+            }
+            user_id.clone_into(&mut current_user_id);
+            users.push(UserEventSample::default());
+        }
+        let Some(user) = users.last_mut() else { return Ok(ControlFlow::Continue(())) };
+        user.event_count += 1;
+        if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
+            let EventRecord { item_id, event_type, value, timestamp_ms, .. } = decode("event", value)?;
+            let event_type = event_type.to_owned();
+            user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
+        }
+        records_read += 1;
+        Ok(if records_read < MAX_USER_RECORDS_READ { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(shard_page(users, stopped_at, scope.end_slot))
+}
+
+pub fn shard_page<T>(entries: Vec<T>, stopped_at: Option<ListPosition>, end_slot: u16) -> ShardPage<T> {
+    match stopped_at {
+        Some(next) => ShardPage { entries, next, is_full: true },
+        None => ShardPage { entries, next: ListPosition::start_of_slot(end_slot), is_full: false },
+    }
+}
+
+/// Called with the id and the value of a record.
+type RecordVisitor<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<ControlFlow<()>>;
+
+/// Visits the records of one kind in `scope`. Returns the position of the record at which `visit` stopped the scan, or
+/// `None` if it reached the end of the shard.
+pub fn scan_records(
+    view: &dyn StateView,
+    scope: ListScope<'_>,
+    kind: RecordKind,
+    visit: RecordVisitor<'_>,
+) -> Result<Option<ListPosition>> {
+    let ListScope { from, end_slot, .. } = scope;
+    let end_key = key::slot_start(kind.keyspace(), end_slot);
+    let mut seek_key = Some(key::append_id(key::prefix(from.slot, kind), &from.first_id));
+    let mut stopped_at = None;
+    while let Some(start_key) = seek_key.take()
+        && start_key < end_key
+    {
+        let mut skipped_records = 0;
+        view.scan(&start_key, Some(&end_key), &mut |record_key, value| {
+            let Some(parsed) = key::parse(record_key) else { return Ok(ControlFlow::Continue(())) };
+            if parsed.kind == kind {
+                skipped_records = 0;
+                let (id, _) = key::split_id(parsed.suffix)?;
+                let flow = visit(&id, value)?;
+                if flow.is_break() {
+                    stopped_at = Some(ListPosition { slot: parsed.slot, first_id: id.into_owned() });
+                }
+                return Ok(flow);
+            }
+
+            skipped_records += 1;
+            if skipped_records < MAX_SKIPPED_RECORDS {
+                return Ok(ControlFlow::Continue(()));
+            }
+            // Records of other kinds may come before the wanted ones in the same slot.
+            let wanted_prefix = key::prefix(parsed.slot, kind);
+            if record_key < wanted_prefix.as_slice() {
+                seek_key = Some(wanted_prefix);
+            } else {
+                seek_key = Some(key::prefix(Slot(parsed.slot.0 + 1), kind));
+            }
+            Ok(ControlFlow::Break(()))
+        })?;
+    }
+    Ok(stopped_at)
+}

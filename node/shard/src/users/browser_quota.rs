@@ -1,0 +1,198 @@
+//! Bounds the events that browsers can store for one user (decision 0112).
+//!
+//! Beyond the quota, old events give way to new ones, so that a loyal visitor's lists stay fresh. Events that a backend
+//! reported neither count nor are evicted. Replicas must agree on the limits, so changing one needs a new format.
+
+use crate::layout::key::RecordKind;
+use crate::layout::record::{BrowserUsage, EventRecord, EventSequence, decode, encode};
+use crate::state::view::{StateView, Transaction};
+use crate::users::purge;
+use crate::users::state_machine::UserShard;
+use docent_types::command::UserOutcome;
+use docent_types::{Result, UserId};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::{AddAssign, ControlFlow};
+
+const MAX_USAGE: BrowserUsage = BrowserUsage { event_count: 10_000, text_bytes: 2_000_000 };
+/// An eviction reads all of the user's events, so it makes room for many new ones.
+const MAX_USAGE_AFTER_EVICTION: BrowserUsage = BrowserUsage { event_count: 8_000, text_bytes: 1_600_000 };
+/// The dislikes that arrived first are never evicted, up to this amount, so no flood can bring their items back.
+const MAX_PROTECTED_USAGE: BrowserUsage = BrowserUsage { event_count: 4_000, text_bytes: 800_000 };
+
+impl BrowserUsage {
+    /// Returns what an event takes of the quota, or `None` if a backend reported it.
+    pub(crate) fn for_event(event: &EventRecord<'_>) -> Option<BrowserUsage> {
+        if !event.is_from_browser() {
+            return None;
+        }
+        let fields = [Some(event.item_id), Some(event.event_type), event.session_id, event.recommendation_id];
+        let field_bytes: usize = fields.into_iter().flatten().map(str::len).sum();
+        let context_bytes: usize = event.context.iter().map(|(key, value)| key.len() + value.len()).sum();
+        Some(BrowserUsage { event_count: 1, text_bytes: (field_bytes + context_bytes) as u64 })
+    }
+
+    pub(crate) fn is_over_quota(self) -> bool {
+        self.exceeds(MAX_USAGE)
+    }
+
+    fn exceeds(self, limit: BrowserUsage) -> bool {
+        self.event_count > limit.event_count || self.text_bytes > limit.text_bytes
+    }
+}
+
+impl AddAssign for BrowserUsage {
+    fn add_assign(&mut self, other: BrowserUsage) {
+        self.event_count = self.event_count.saturating_add(other.event_count);
+        self.text_bytes = self.text_bytes.saturating_add(other.text_bytes);
+    }
+}
+
+/// A stored event from a browser.
+struct EvictionCandidate {
+    key: Vec<u8>,
+    event_type: String,
+    is_dislike: bool,
+    timestamp_ms: i64,
+    sequence: EventSequence,
+    usage: BrowserUsage,
+}
+
+impl UserShard {
+    /// Evicts events if the user is over the quota, and returns their number.
+    pub(crate) fn enforce_browser_quota(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<u64> {
+        let user = self.user_record(tx, user_id)?;
+        let Some(mut user) = user.filter(|user| user.browser_usage.is_over_quota()) else { return Ok(0) };
+
+        let mut running_total = BrowserUsage::default();
+        let mut evicted_count = 0;
+        user.browser_usage = running_total;
+        for event in events_by_priority(tx, &self.key(RecordKind::Event, user_id))? {
+            running_total += event.usage;
+            if running_total.exceeds(MAX_USAGE_AFTER_EVICTION) {
+                tx.delete(event.key);
+                evicted_count += 1;
+            } else {
+                user.browser_usage = running_total;
+            }
+        }
+        tx.put(self.key(RecordKind::User, user_id), encode(&user));
+        // An evicted event never expires, so without a purge it could stay in the files beyond its retention period.
+        purge::record_removal(tx, evicted_count > 0, &UserOutcome::Done)?;
+        Ok(evicted_count)
+    }
+}
+
+/// Returns a user's events from browsers in the order in which they are kept: the protected dislikes, the newest other
+/// event of each type, the second newest of each type, and so on. Thousands of impressions thus displace no rating.
+fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<EvictionCandidate>> {
+    let mut candidates: Vec<EvictionCandidate> = Vec::new();
+    view.scan_prefix(event_prefix, &mut |key, value| {
+        let event: EventRecord<'_> = decode("event", value)?;
+        if let Some(usage) = BrowserUsage::for_event(&event) {
+            let candidate = EvictionCandidate {
+                key: key.to_vec(),
+                event_type: event.event_type.to_owned(),
+                is_dislike: event.browser_mark().is_some_and(|mark| mark.is_dislike),
+                timestamp_ms: event.timestamp_ms,
+                sequence: event.sequence,
+                usage,
+            };
+            candidates.push(candidate);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+
+    candidates.sort_by_key(|event| event.sequence);
+    let mut protected = Vec::new();
+    let mut dislike_usage = BrowserUsage::default();
+    let mut by_type: BTreeMap<String, Vec<EvictionCandidate>> = BTreeMap::new();
+    for event in candidates {
+        if event.is_dislike {
+            dislike_usage += event.usage;
+        }
+        if event.is_dislike && !dislike_usage.exceeds(MAX_PROTECTED_USAGE) {
+            protected.push(event);
+        } else {
+            by_type.entry(event.event_type.clone()).or_default().push(event);
+        }
+    }
+
+    let mut ranked: Vec<(usize, EvictionCandidate)> = Vec::new();
+    for mut events in by_type.into_values() {
+        events.sort_by_key(|event| Reverse((event.timestamp_ms, event.sequence)));
+        ranked.extend(events.into_iter().enumerate());
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    let others = ranked.into_iter().map(|(_, event)| event);
+    Ok(protected.into_iter().chain(others).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::key;
+    use crate::state::view::InMemoryView;
+    use docent_placement::SlotHasher;
+    use docent_types::command::UserCommand;
+    use docent_types::event::Event;
+    use docent_types::event_source::BrowserMark;
+    use docent_types::{EventId, ItemId};
+
+    fn event(timestamp_ms: i64, event_type: &str, is_sent_by_browser: bool) -> Event {
+        let mut event = Event {
+            event_id: EventId::new(timestamp_ms.to_string()).unwrap(),
+            user_id: UserId::new("ann").unwrap(),
+            item_id: ItemId::new("lamp").unwrap(),
+            event_type: event_type.into(),
+            value: None,
+            timestamp_ms,
+            session_id: None,
+            recommendation_id: None,
+            position: None,
+            context: BTreeMap::new(),
+            import: None,
+        };
+        if is_sent_by_browser {
+            let is_dislike = event_type == "dislike";
+            event.set_browser_mark(BrowserMark { is_dislike, is_listed: false, arrival_ms: timestamp_ms });
+        }
+        event
+    }
+
+    #[test]
+    fn a_flood_of_dislikes_is_bounded_and_evicts_no_earlier_dislike() {
+        let shard = UserShard::new(SlotHasher::new(&[1; 16]));
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        let events = (0..=10_000).map(|time_ms| event(time_ms, "dislike", true)).collect();
+        let command = UserCommand::Append { events, received_ms: 0 };
+        assert_eq!(shard.apply(&mut tx, 1, command).unwrap().1.evicted_event_count, 2_001);
+
+        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
+        for (event_id, is_kept) in [("0", true), ("3999", true), ("4000", false), ("10000", true)] {
+            assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
+        }
+    }
+
+    #[test]
+    fn a_flood_evicts_its_own_oldest_events_but_no_rare_type_and_no_report_of_the_backend() {
+        let shard = UserShard::new(SlotHasher::new(&[1; 16]));
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        let mut append = |log_index: u64, events: Vec<Event>| {
+            let command = UserCommand::Append { events, received_ms: 0 };
+            shard.apply(&mut tx, log_index, command).unwrap().1.evicted_event_count
+        };
+        assert_eq!(append(1, vec![event(0, "view", false), event(1, "dislike", true)]), 0);
+        assert_eq!(append(2, (2..=10_000).map(|time_ms| event(time_ms, "view", true)).collect()), 0);
+        assert_eq!(append(3, vec![event(10_000, "view", true)]), 0, "a duplicate takes no room");
+        assert_eq!(append(4, vec![event(10_001, "view", true)]), 2_001);
+        assert_eq!(append(5, vec![event(10_002, "view", true)]), 0);
+
+        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
+        for (event_id, is_kept) in [("0", true), ("1", true), ("2002", false), ("2003", true), ("10001", true)] {
+            assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
+        }
+    }
+}

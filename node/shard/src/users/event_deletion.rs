@@ -1,0 +1,159 @@
+//! Deletes chosen events of a user, and rejects their repetitions (decision 0111).
+//!
+//! A stored event is its own record of deduplication, so a deleted one leaves a mark in its place. The marks are in the
+//! user's record, which an append reads anyway, and which an alias keeps after a merge.
+
+use crate::ApplyEffects;
+use crate::layout::event_view::EventView;
+use crate::layout::key::{self, RecordKind};
+use crate::layout::record::{DeletedEvent, EventRecord, UserRecord, decode, decode_event_id, encode};
+use crate::state::view::{StateView, Transaction};
+use crate::users::order_lines::LineState;
+use crate::users::state_machine::UserShard;
+use docent_types::command::{DeletionReason, EventSelector, UserOutcome};
+use docent_types::limits::MAX_ERASED_EVENT_IDS;
+use docent_types::{Result, UserId};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+impl UserShard {
+    pub(crate) fn delete_events(
+        &self,
+        tx: &mut Transaction<'_>,
+        user_id: UserId,
+        selector: EventSelector,
+        reason: Option<DeletionReason>,
+    ) -> Result<(UserOutcome, ApplyEffects)> {
+        let keys = select_events(tx, &self.key(RecordKind::Event, &user_id), selector)?;
+        if keys.is_empty() {
+            return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
+        }
+        if let Some(DeletionReason::Unwanted { deleted_ms }) = reason {
+            self.mark_deleted_events(tx, &user_id, &keys, deleted_ms)?;
+        }
+        let outcome = UserOutcome::Deleted(keys.len() as u64);
+        for key in keys {
+            tx.delete(key);
+        }
+        if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &user_id)? {
+            tx.delete(self.key(RecordKind::User, &user_id));
+        }
+        Ok((outcome, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
+    }
+
+    /// Returns true if `event` repeats one of the `deleted` ones. An id can be used again for other content, or with a
+    /// time after the deletion. That time must be the client's own, and not `received_ms`, which each retry gets anew.
+    pub(crate) fn repeats_deleted_event(
+        &self,
+        deleted: &[DeletedEvent],
+        event: &EventView<'_>,
+        received_ms: Option<i64>,
+    ) -> bool {
+        if deleted.is_empty() {
+            return false;
+        }
+        let id_hash = self.erasure_hasher.event_hash(event.event_id);
+        let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
+        let has_own_time = received_ms.is_some_and(|received_ms| received_ms != event.timestamp_ms);
+        let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
+        marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
+    }
+
+    /// Returns true if the order line was removed at a later revision than that of this state.
+    pub(crate) fn predates_removal(&self, deleted: &[DeletedEvent], event_id: &str, line: LineState) -> bool {
+        let Some(revision_ms) = line.revision_ms.filter(|_| !deleted.is_empty()) else { return false };
+        let own = self.removal_mark(event_id, revision_ms);
+        let mut marks = deleted.iter().filter(|mark| mark.id_hash == own.id_hash);
+        marks.any(|mark| mark.content_hash == own.content_hash && revision_ms < mark.deleted_ms)
+    }
+
+    pub(crate) fn mark_removed_line(&self, deleted: &mut Vec<DeletedEvent>, event_id: &str, revision_ms: i64) {
+        if deleted.len() >= MAX_ERASED_EVENT_IDS {
+            deleted.remove(0);
+        }
+        deleted.push(self.removal_mark(event_id, revision_ms));
+    }
+
+    /// The mark of a removed order line has a content that no event has, and the removal's revision as its time.
+    fn removal_mark(&self, event_id: &str, revision_ms: i64) -> DeletedEvent {
+        DeletedEvent {
+            id_hash: self.erasure_hasher.event_hash(event_id),
+            content_hash: self.content_hash(event_id, "", "", None),
+            deleted_ms: revision_ms,
+        }
+    }
+
+    fn content_hash(&self, event_id: &str, item_id: &str, event_type: &str, value: Option<f32>) -> [u8; 4] {
+        let value_bits = value.map_or(u32::MAX, f32::to_bits);
+        self.erasure_hasher.event_hash(&format!("{event_id}\0{item_id}\0{event_type}\0{value_bits}"))
+    }
+
+    fn mark_deleted_events(
+        &self,
+        tx: &mut Transaction<'_>,
+        user_id: &UserId,
+        keys: &[Vec<u8>],
+        deleted_ms: i64,
+    ) -> Result<()> {
+        let prefix_len = self.key(RecordKind::Event, user_id).len();
+        let mut marks = Vec::with_capacity(keys.len());
+        for key in keys {
+            let Some(bytes) = tx.get(key)? else { continue };
+            let event: EventRecord<'_> = decode("event", &bytes)?;
+            let event_id = decode_event_id(&key[prefix_len..])?;
+            let mark = DeletedEvent {
+                id_hash: self.erasure_hasher.event_hash(event_id),
+                content_hash: self.content_hash(event_id, event.item_id, event.event_type, event.value),
+                deleted_ms: deleted_ms.max(event.timestamp_ms),
+            };
+            marks.push((event.sequence, mark));
+        }
+        // The events that arrived last are the most likely to be retried, so their marks are dropped last.
+        marks.sort_by_key(|(sequence, _)| *sequence);
+
+        let mut user = self.record_or_initial(tx, user_id)?;
+        user.deleted_events.extend(marks.into_iter().map(|(_, mark)| mark));
+        let excess_count = user.deleted_events.len().saturating_sub(MAX_ERASED_EVENT_IDS);
+        user.deleted_events.drain(..excess_count);
+        tx.put(self.key(RecordKind::User, user_id), encode(&user));
+        Ok(())
+    }
+
+    /// Returns true if more is stored about a user than that they exist.
+    fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        if self.user_record(view, user_id)? != Some(UserRecord::default())
+            || view.contains(&self.key(RecordKind::Blocks, user_id))?
+            || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?
+            || !self.vectors(view, user_id)?.is_empty()
+        {
+            return Ok(true);
+        }
+        let mut has_events = false;
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
+            has_events = true;
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(has_events)
+    }
+}
+
+/// Returns the keys of the selected events, given the prefix of their user's events.
+fn select_events(view: &dyn StateView, prefix: &[u8], selector: EventSelector) -> Result<Vec<Vec<u8>>> {
+    let mut keys = Vec::new();
+    match selector {
+        EventSelector::Ids(ids) => {
+            for key in ids.iter().map(|id| key::event(prefix, id)).collect::<BTreeSet<_>>() {
+                if view.contains(&key)? {
+                    keys.push(key);
+                }
+            }
+        }
+        EventSelector::Item(item_id) => view.scan_prefix(prefix, &mut |key, value| {
+            if decode::<EventRecord<'_>>("event", value)?.item_id == item_id.as_str() {
+                keys.push(key.to_vec());
+            }
+            Ok(ControlFlow::Continue(()))
+        })?,
+    }
+    Ok(keys)
+}

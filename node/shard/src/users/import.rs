@@ -1,0 +1,115 @@
+//! Partial updates of users by imports.
+//!
+//! An update is merged with the stored attributes and then applied as [`UserCommand::ImportUsers`] in the same log
+//! entry. Only that command handles erased users, merged users, consent and blocks.
+
+use crate::ApplyEffects;
+use crate::layout::record::UserRecord;
+use crate::state::view::Transaction;
+use crate::users::state_machine::UserShard;
+use crate::writes::read_limit::{MAX_COMMAND_READ_BYTES, overload_rejection};
+use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::error::{Error, ErrorKind, Result};
+use docent_types::import::{RejectedUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
+use docent_types::limits::MAX_ATTRIBUTES;
+use std::collections::BTreeMap;
+
+/// Removed attributes keep their times too. All replicas must use the same value.
+const MAX_ATTRIBUTE_TIMES: usize = 2 * MAX_ATTRIBUTES;
+
+impl UserShard {
+    pub(crate) fn import_updates(
+        &self,
+        tx: &mut Transaction<'_>,
+        log_index: u64,
+        updates: Vec<UserUpdate>,
+        options: UpdateOptions,
+    ) -> Result<(UserOutcome, ApplyEffects)> {
+        let mut outcome = UpdateOutcome::default();
+        let mut users_changed = Vec::new();
+        let mut bytes_read = 0;
+        for (index, mut update) in (0..).zip(updates) {
+            if bytes_read > MAX_COMMAND_READ_BYTES {
+                outcome.rejected.push(overload_rejection(index));
+                break;
+            }
+            let stored = self.record_or_initial(tx, &update.user.user_id)?;
+            drop_outdated_changes(&mut update, &stored.attribute_times_ms);
+            let UserUpdate { mut user, removed_attributes, attribute_times_ms } = update;
+            let mut removes_value = false;
+            for (name, value) in stored.attributes {
+                bytes_read += name.len() + value.len();
+                if user.attributes.contains_key(&name) {
+                    continue;
+                }
+                if options.replace || removed_attributes.contains(&name) {
+                    removes_value = true;
+                } else {
+                    user.attributes.insert(name, value);
+                }
+            }
+            if let Err(error) = user.validate() {
+                outcome.rejected.push(RejectedUpdate { index, error });
+                continue;
+            }
+
+            let user_id = user.user_id.clone();
+            let restore_deleted = options.restore_deleted;
+            let command = UserCommand::ImportUsers { users: vec![user], restore_deleted };
+            let (applied, effects) = self.execute(tx, log_index, command)?;
+            users_changed.extend(effects.users_changed);
+            if applied == UserOutcome::Done && !attribute_times_ms.is_empty() {
+                self.update_record(tx, &user_id, |record| record.add_attribute_times(attribute_times_ms))?;
+            }
+            match applied {
+                UserOutcome::Done => outcome.removals += u32::from(removes_value),
+                UserOutcome::Partial { redirected, .. } if !redirected.is_empty() => outcome.redirected.push(index),
+                UserOutcome::Partial { .. } => outcome.skipped.push(index),
+                UserOutcome::Rejected(mut error) => {
+                    // The rejection already carries the update's index, so remove the index within the inner command
+                    // from the field's path.
+                    error.field = error.field.map(|field| field.trim_start_matches("users[0].").to_owned());
+                    outcome.rejected.push(RejectedUpdate { index, error });
+                }
+                _ => {
+                    let error = Error::new(ErrorKind::Internal, "importing the user had an unexpected outcome");
+                    outcome.rejected.push(RejectedUpdate { index, error });
+                }
+            }
+        }
+        users_changed.sort();
+        users_changed.dedup();
+        Ok((UserOutcome::Updated(outcome), ApplyEffects { users_changed, ..ApplyEffects::default() }))
+    }
+}
+
+/// Removes the changes that are older than the stored values.
+fn drop_outdated_changes(update: &mut UserUpdate, stored_times_ms: &BTreeMap<String, i64>) {
+    for (name, stored_ms) in stored_times_ms {
+        if update.attribute_times_ms.get(name).is_some_and(|changed_ms| changed_ms < stored_ms) {
+            update.attribute_times_ms.remove(name);
+            update.user.attributes.remove(name);
+            update.removed_attributes.retain(|removed| removed != name);
+        }
+    }
+}
+
+impl UserRecord {
+    /// Replaces the attributes. The time of one that changes advances, so that a repetition of the collector's latest
+    /// call cannot change it back.
+    pub(crate) fn set_attributes(&mut self, attributes: BTreeMap<String, String>) {
+        for (name, time_ms) in &mut self.attribute_times_ms {
+            if self.attributes.get(name) != attributes.get(name) {
+                *time_ms = time_ms.saturating_add(1);
+            }
+        }
+        self.attributes = attributes;
+    }
+
+    fn add_attribute_times(&mut self, times_ms: BTreeMap<String, i64>) {
+        self.attribute_times_ms.extend(times_ms);
+        if self.attribute_times_ms.len() > MAX_ATTRIBUTE_TIMES {
+            self.attribute_times_ms.retain(|name, _| self.attributes.contains_key(name));
+        }
+    }
+}

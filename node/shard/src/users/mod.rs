@@ -1,0 +1,43 @@
+//! The state machine of a user shard.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `state_machine` | `apply`: profiles, consent, blocks and deduplicated events |
+//! | `profiles` | reads of a user's record and blocks |
+//! | `import` | partial updates of users by imports |
+//! | [`vectors`] | the vectors that were imported for users |
+//! | `conditional_writes` | writes that need an expected revision, or must not be late |
+//! | [`order_lines`] | the replacement and removal of the event of an order line |
+//! | [`early_refunds`] | refunds that arrive before their order |
+//! | `event_deletion` | the deletion of chosen events, and the marks that reject their repetitions |
+//! | [`event_expiry`] | the deletion of events at the end of their retention period |
+//! | [`browser_quota`] | the bound on the events that browsers can store for one user |
+//! | [`recommendation_store`] | stored recommendations and their expiry |
+//! | [`enrollments`] | the arms of users in experiments |
+//! | [`stored_results`] | the results that cannot be derived from events |
+//! | [`merge`] | the steps that merge a visitor into an account |
+//! | `forwarded_writes` | writes under an alias, applied to its account |
+//! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
+//! | [`purge`] | the marks of purges, the receipts of erasures, and the events that a leader rejects |
+//! | [`erasure_list`] | the list of erasures and opt-outs, and its effect on a restore |
+//! | `restored_records` | the records of a backup |
+
+pub mod browser_quota;
+mod conditional_writes;
+pub mod early_refunds;
+pub mod enrollments;
+pub mod erasure;
+pub mod erasure_list;
+mod event_deletion;
+pub mod event_expiry;
+mod forwarded_writes;
+mod import;
+pub mod merge;
+pub mod order_lines;
+mod profiles;
+pub mod purge;
+pub mod recommendation_store;
+mod restored_records;
+pub(crate) mod state_machine;
+pub mod stored_results;
+pub mod vectors;

@@ -1,0 +1,77 @@
+//! Reads a user's record, profile and blocks.
+
+use crate::layout::key::RecordKind;
+use crate::layout::record::{UserRecord, check_stored_id, decode};
+use crate::state::view::StateView;
+use crate::users::state_machine::UserShard;
+use docent_types::user::User;
+use docent_types::{ItemId, Result, UserId};
+use std::ops::ControlFlow;
+
+impl UserShard {
+    /// Returns a user as the API shows it, or `None` if nothing is stored. Scans the user's events to count them.
+    pub fn user(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
+        let Some(user) = self.profile(view, user_id)? else { return Ok(None) };
+        let mut events = 0;
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
+            events += 1;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(Some(User { events, ..user }))
+    }
+
+    /// Returns a user without scanning their events. The `events` count is left at zero.
+    pub(crate) fn profile(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
+        let Some(record) = self.user_record(view, user_id)? else { return Ok(None) };
+        Ok(Some(User {
+            user_id: user_id.clone(),
+            last_erased_ms: self.last_erased_ms(view, user_id, &record)?,
+            merged_into: record.merged_into().cloned(),
+            attributes: record.attributes,
+            consent: record.consent,
+            blocks: self.blocks(view, user_id)?,
+            events: 0,
+            merged: record.visitors.into_keys().collect(),
+        }))
+    }
+
+    /// Returns the time of the latest erasure of a user whose id was used again afterwards, in milliseconds since the
+    /// Unix epoch.
+    pub(crate) fn last_erased_ms(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        record: &UserRecord,
+    ) -> Result<Option<i64>> {
+        if !record.was_erased {
+            return Ok(None);
+        }
+        Ok(self.erasures(view, user_id)?.latest_ms())
+    }
+
+    /// Returns true if at least one event of the user is stored.
+    pub fn has_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        let mut has_events = false;
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
+            has_events = true;
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(has_events)
+    }
+
+    /// Returns a user's record, or `None` if the user is unknown.
+    pub fn user_record(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<UserRecord>> {
+        view.get(&self.key(RecordKind::User, user_id))?.map(|bytes| decode("user", &bytes)).transpose()
+    }
+
+    /// Returns the items that a user has blocked, sorted.
+    pub fn blocks(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<ItemId>> {
+        match view.get(&self.key(RecordKind::Blocks, user_id))? {
+            None => Ok(Vec::new()),
+            Some(bytes) => decode::<Vec<&str>>("block list", &bytes)?
+                .into_iter()
+                .map(|id| check_stored_id(ItemId::new(id)))
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! A user shard's part of purges (decision 0066): the number of the latest purge, whether the next one has anything to
+//! remove, the receipts of erasures, and the events that a leader keeps out of the log.
+
+use crate::layout::event_view::{AppendView, UserCommandView};
+use crate::layout::key::{self, RecordKind};
+use crate::layout::record::{DeletedEvent, UserRecord, decode, encode};
+use crate::state::view::{StateView, Transaction};
+use crate::users::erasure::UserErasures;
+use crate::users::order_lines::LineState;
+use crate::users::state_machine::UserShard;
+use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::event::EventOutcome;
+use docent_types::purge::{ReceiptId, ReceiptRecord};
+use docent_types::{Result, UserId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// Everything that a user shard stores about purges. The children of a split inherit it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeRecord {
+    /// The number of the latest purge that has marked this shard's log.
+    pub marked: u64,
+    /// The number of the first purge that covers every command that may have deleted, replaced or rejected data. It is
+    /// 0 if the shard has only ever accepted events.
+    pub needed: u64,
+}
+
+/// Reads a shard's purge record.
+///
+/// # Errors
+/// Fails if the store cannot be read or the record is corrupt.
+pub fn read_purge_record(view: &dyn StateView) -> Result<PurgeRecord> {
+    match view.get(&key::purge_record())? {
+        Some(bytes) => decode("purge record", &bytes),
+        None => Ok(PurgeRecord::default()),
+    }
+}
+
+/// Reads the receipt of an erasure, if this shard or one of its ancestors stored it.
+///
+/// # Errors
+/// Fails if the store cannot be read or the record is corrupt.
+pub fn read_receipt(view: &dyn StateView, id: ReceiptId) -> Result<Option<ReceiptRecord>> {
+    view.get(&key::receipt(id))?.map(|bytes| decode("receipt of an erasure", &bytes)).transpose()
+}
+
+pub(crate) fn mark_purge(tx: &mut Transaction<'_>, number: u64) -> Result<()> {
+    let record = read_purge_record(tx)?;
+    if number > record.marked {
+        tx.put(key::purge_record(), encode(&PurgeRecord { marked: number, ..record }));
+    }
+    Ok(())
+}
+
+/// Stores a receipt, unless an earlier copy of the command has done so.
+pub(crate) fn store_receipt(tx: &mut Transaction<'_>, id: ReceiptId, erased_ms: i64) -> Result<()> {
+    if read_receipt(tx, id)?.is_none() {
+        let purge = read_purge_record(tx)?.marked + 1;
+        tx.put(key::receipt(id), encode(&ReceiptRecord { erased_ms, purge }));
+    }
+    Ok(())
+}
+
+/// Returns true if the command may delete or replace data. Only the commands that certainly do not are listed, so that
+/// a new kind of command is purged by default.
+pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
+    let UserCommandView::Owned(command) = command else { return false };
+    if let UserCommand::ExpireEvents { events, .. } = command {
+        return !events.is_empty();
+    }
+    !matches!(
+        command,
+        UserCommand::Append { .. }
+            | UserCommand::Digest
+            | UserCommand::MarkPurge { .. }
+            | UserCommand::StoreReceipt { .. }
+            | UserCommand::CountServedLists(_)
+            // A child copies its parent's purge record, and a restore is recorded when it completes.
+            | UserCommand::Split(_)
+            | UserCommand::RestoreErasureList { .. }
+            | UserCommand::Restore(_)
+    )
+}
+
+/// Records that the next purge has work in this shard, if a command may have left data in the replicas' files that is
+/// not part of the state. `may_remove_data` is the result of [`may_remove_data`] for that command.
+///
+/// # Errors
+/// Fails if the store cannot be read or the record is corrupt.
+pub fn record_removal(tx: &mut Transaction<'_>, may_remove_data: bool, outcome: &UserOutcome) -> Result<()> {
+    let is_purge_needed = match outcome {
+        UserOutcome::NotServing => false,
+        // A rejected event is in the log although it is not in the state.
+        UserOutcome::Events(outcomes) if !may_remove_data => {
+            outcomes.iter().any(|outcome| !matches!(outcome, EventOutcome::Accepted | EventOutcome::Duplicate))
+        }
+        _ => may_remove_data,
+    };
+    if is_purge_needed {
+        let record = read_purge_record(tx)?;
+        if record.needed <= record.marked {
+            tx.put(key::purge_record(), encode(&PurgeRecord { needed: record.marked + 1, ..record }));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the form in which an outcome is remembered for retries, or `None` if it need not be. Remembered outcomes
+/// outlive an erasure, so they must hold no ids.
+pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> {
+    match outcome {
+        // A repeated page of a merge changes nothing, and returns the current progress.
+        UserOutcome::Copied(_) => None,
+        UserOutcome::Events(outcomes) => {
+            // A gateway that is told of a pending merge looks up the account by itself.
+            let without_links = outcomes.iter().map(|outcome| match outcome {
+                EventOutcome::Alias(_) => EventOutcome::MergePending,
+                other => other.clone(),
+            });
+            Some(UserOutcome::Events(without_links.collect()))
+        }
+        other => Some(other.clone()),
+    }
+}
+
+/// What decides whether the events of one user are rejected.
+struct UserRestrictions {
+    erasures: UserErasures,
+    deleted_events: Vec<DeletedEvent>,
+    /// The prefix of the user's events, if the user has opted out of collection.
+    opted_out_prefix: Option<Vec<u8>>,
+}
+
+impl UserShard {
+    /// Returns the events that an append would reject because of an erasure, a deletion or an opt-out, by their index
+    /// in the append. The leader drops them, so that they reach no replica's log.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn rejected_events(
+        &self,
+        view: &dyn StateView,
+        append: &AppendView<'_>,
+    ) -> Result<BTreeMap<usize, EventOutcome>> {
+        let mut rejected = BTreeMap::new();
+        // A shard that has only ever accepted events has no erasures and no opt-outs.
+        if read_purge_record(view)?.needed == 0 {
+            return Ok(rejected);
+        }
+
+        let mut users: BTreeMap<&str, UserRestrictions> = BTreeMap::new();
+        for (index, event) in append.events.iter().enumerate() {
+            let user = match users.entry(event.user_id) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.restrictions(view, &UserId::new(event.user_id)?)?),
+            };
+            // A plain append, which states its time of receipt, has no order lines.
+            let line = LineState::read(&event.context, event.timestamp_ms).filter(|_| append.received_ms.is_none());
+            if user.erasures.covers(event.event_id, line.map_or(event.timestamp_ms, |line| line.ordered_ms))
+                || self.repeats_deleted_event(&user.deleted_events, event, append.received_ms)
+            {
+                rejected.insert(index, EventOutcome::Erased);
+            } else if let Some(prefix) = &user.opted_out_prefix
+                // An event that was stored before the opt-out is a duplicate, which the state machine reports.
+                && !view.contains(&key::event_from_text(prefix, event.event_id))?
+            {
+                rejected.insert(index, EventOutcome::NotCollected);
+            }
+        }
+        Ok(rejected)
+    }
+
+    fn restrictions(&self, view: &dyn StateView, user_id: &UserId) -> Result<UserRestrictions> {
+        let stored = self.user_record(view, user_id)?;
+        let erasures = match &stored {
+            Some(user) if !user.was_erased => UserErasures::default(),
+            _ => self.erasures(view, user_id)?,
+        };
+        let user: UserRecord = stored.unwrap_or_else(|| erasures.initial_record());
+        // The consent of an alias is that of its account, which another shard knows.
+        let has_opted_out = !user.consent.collect && user.merge_target.is_none();
+        let opted_out_prefix = has_opted_out.then(|| self.key(RecordKind::Event, user_id));
+        Ok(UserRestrictions { erasures, deleted_events: user.deleted_events, opted_out_prefix })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::InMemoryView;
+    use docent_placement::SlotHasher;
+    use docent_types::event::Event;
+    use docent_types::order_line::{ORDERED_MS_KEY, REVISION_KEY};
+    use docent_types::user::Consent;
+    use docent_types::{EventId, ItemId};
+
+    fn shard() -> UserShard {
+        UserShard::new(SlotHasher::new(&[1; 16]))
+    }
+
+    fn apply(tx: &mut Transaction<'_>, command: UserCommand) -> UserOutcome {
+        let command = UserCommandView::from(command);
+        let may_remove = may_remove_data(&command);
+        let (outcome, _) = shard().apply(tx, 1, command).unwrap();
+        record_removal(tx, may_remove, &outcome).unwrap();
+        outcome
+    }
+
+    fn event(user: &str, id: &str) -> Event {
+        Event {
+            event_id: EventId::new(id).unwrap(),
+            user_id: UserId::new(user).unwrap(),
+            item_id: ItemId::new("lamp").unwrap(),
+            event_type: "view".into(),
+            value: None,
+            timestamp_ms: 5,
+            session_id: None,
+            recommendation_id: None,
+            position: None,
+            context: BTreeMap::new(),
+            import: None,
+        }
+    }
+
+    fn append(events: Vec<Event>) -> UserCommand {
+        UserCommand::Append { events, received_ms: 0 }
+    }
+
+    fn erase(user: &str) -> UserCommand {
+        UserCommand::DeleteUser { user_id: UserId::new(user).unwrap(), erased_ms: 10 }
+    }
+
+    #[test]
+    fn an_erasure_and_its_receipt_need_the_purge_after_the_last_mark() {
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        apply(&mut tx, append(vec![event("ann", "1")]));
+        apply(&mut tx, UserCommand::MarkPurge { number: 3 });
+        apply(&mut tx, UserCommand::MarkPurge { number: 2 });
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 3, needed: 0 });
+
+        let store = UserCommand::StoreReceipt { id: ReceiptId(9), erased_ms: 10 };
+        apply(&mut tx, erase("ann"));
+        apply(&mut tx, store.clone());
+        apply(&mut tx, UserCommand::MarkPurge { number: 4 });
+        apply(&mut tx, store);
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 4, needed: 4 });
+        assert_eq!(read_receipt(&tx, ReceiptId(9)).unwrap().unwrap().purge, 4);
+
+        apply(&mut tx, append(vec![event("ann", "1")]));
+        assert_eq!(read_purge_record(&tx).unwrap().needed, 5, "a rejected event that reached the log needs a purge");
+    }
+
+    #[test]
+    fn the_leader_rejects_the_same_events_as_the_state_machine() {
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        apply(&mut tx, append(vec![event("ann", "1"), event("ben", "1")]));
+        apply(&mut tx, erase("ann"));
+        let consent = Consent { collect: false, ..Consent::default() };
+        let user_id = UserId::new("ben").unwrap();
+        apply(&mut tx, UserCommand::SetConsent { user_id, consent });
+
+        let events = vec![event("ann", "1"), event("ben", "1"), event("ben", "2"), event("eve", "1")];
+        let rejected = shard().rejected_events(&tx, &AppendView::new(&events)).unwrap();
+        assert_eq!(rejected, [(0, EventOutcome::Erased), (2, EventOutcome::NotCollected)].into());
+        let outcomes =
+            [EventOutcome::Erased, EventOutcome::Duplicate, EventOutcome::NotCollected, EventOutcome::Accepted];
+        assert_eq!(apply(&mut tx, append(events)), UserOutcome::Events(outcomes.into()));
+
+        let context = [(REVISION_KEY.to_owned(), String::new()), (ORDERED_MS_KEY.to_owned(), "5".to_owned())].into();
+        let cancelled_later = [Event { timestamp_ms: 20, context, ..event("ann", "2") }];
+        assert_eq!(shard().rejected_events(&tx, &AppendView::new(&cancelled_later)).unwrap().len(), 1);
+    }
+}

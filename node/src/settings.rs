@@ -1,9 +1,9 @@
 //! A node's settings, read from a TOML file and the environment. Keys include their units, and unknown keys are rejected.
 
+use docent_object_storage::Location;
 use docent_runtime::net::parse_host;
 use docent_runtime::threads::NICENESS_IDLE;
 use docent_serving::algorithm::UserFeedback;
-use docent_storage::Location;
 use docent_types::admission::check_node_name;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};

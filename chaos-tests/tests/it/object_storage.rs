@@ -12,7 +12,7 @@ mod proxy;
 mod tables;
 
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
-use docent_storage::{Bucket, FilePurpose, FileWriter, FolderEntry, Location};
+use docent_object_storage::{Bucket, FilePurpose, FileWriter, FolderEntry, Location};
 use proxy::FaultProxy;
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -2,7 +2,7 @@
 
 use docent_backup::error::{BackupError, FailureOrigin};
 use docent_client::AddressError;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::{Error, ErrorKind};
 use std::fmt;
 use std::path::Path;

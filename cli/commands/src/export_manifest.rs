@@ -3,7 +3,7 @@
 use crate::error::{CliError, Result};
 use crate::output_file::OutputFile;
 use crate::settings_file;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use serde::{Deserialize, Serialize};
 
 /// The manifest's name in an export directory.

@@ -1,7 +1,7 @@
 //! A command's output destination: stdout, or a file or object that gets its final name only when complete.
 
 use crate::error::{CliError, Result};
-use docent_storage::{FilePurpose, FileWriter, Location};
+use docent_object_storage::{FilePurpose, FileWriter, Location};
 use std::io::{self, BufWriter, Stdout, Write};
 
 const BUFFER_BYTES: usize = 256 << 10;

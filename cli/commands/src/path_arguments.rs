@@ -7,7 +7,7 @@ use crate::import::inputs::InputLocation;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
-use docent_storage::{Location, has_url_form};
+use docent_object_storage::{Location, has_url_form};
 use std::any::TypeId;
 use std::ffi::OsStr;
 use std::path::PathBuf;

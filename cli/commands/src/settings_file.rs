@@ -1,7 +1,7 @@
 //! Reads the small text files that commands take, such as a schema, without trusting them to be small.
 
 use crate::error::{CliError, Result};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use std::path::Path;
 

@@ -4,9 +4,9 @@ use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, StoredBackup};
 use crate::observer::BackupObserver;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_object_storage::Location;
+use docent_object_storage::collection_folders::{create_collection_folder, find_collection_folders};
 use docent_proto::v1;
-use docent_storage::Location;
-use docent_storage::collection_folders::{create_collection_folder, find_collection_folders};
 use docent_types::collection::{CollectionLimits, CollectionName};
 use serde::{Deserialize, Serialize};
 

@@ -13,10 +13,10 @@ use crate::{
 };
 use docent_api::text::{format_bytes, format_time, pluralize};
 use docent_client::{ClusterClient, GrpcClient, ResponseStream, is_transient};
+use docent_object_storage::Location;
+use docent_object_storage::collection_folders::{COLLECTIONS_FOLDER, collection_folder};
 use docent_proto::v1;
 use docent_runtime::entropy;
-use docent_storage::Location;
-use docent_storage::collection_folders::{COLLECTIONS_FOLDER, collection_folder};
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::BASE_FORMAT;
 use docent_types::{Error, ErrorKind};

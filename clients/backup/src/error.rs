@@ -1,6 +1,6 @@
 //! The error of a backup or a restore: what failed, where the cause lies, and what the operator can do.
 
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::backup::UNFINISHED_RESTORE_FIELD;
 use docent_types::{Error, ErrorKind};
 use std::fmt;

@@ -5,8 +5,8 @@ use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE, StoredBackup};
 use crate::pending::{self, IncompleteBackup};
 use crate::scheduled::SCHEDULED_PREFIX;
-use docent_storage::Location;
-use docent_storage::collection_folders::DELETION_MARKER_SUFFIX;
+use docent_object_storage::Location;
+use docent_object_storage::collection_folders::DELETION_MARKER_SUFFIX;
 
 /// What an expiry does with the backups in a location.
 #[derive(Debug, Default, PartialEq, Eq)]

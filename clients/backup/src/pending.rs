@@ -11,8 +11,8 @@
 use crate::collections;
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, MANIFEST_FILE};
-use docent_storage::Location;
-use docent_storage::collection_folders::COLLECTIONS_FOLDER;
+use docent_object_storage::Location;
+use docent_object_storage::collection_folders::COLLECTIONS_FOLDER;
 use docent_types::collection::CollectionName;
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -3,7 +3,7 @@
 
 use crate::encode_hex;
 use crate::error::{BackupError, Result};
-use docent_storage::{FilePurpose, FileWriter, Location};
+use docent_object_storage::{FilePurpose, FileWriter, Location};
 use std::io::{BufReader, BufWriter, Read, Write};
 
 /// The first bytes of every file. The last of them is the format version.

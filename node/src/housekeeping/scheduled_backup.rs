@@ -5,8 +5,8 @@
 
 use crate::internal_error;
 use docent_gateway::{Gateway, QueryServer};
+use docent_object_storage::Location;
 use docent_runtime::{BlockingExecutor, Supervisor};
-use docent_storage::Location;
 use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, NodeId, Result};

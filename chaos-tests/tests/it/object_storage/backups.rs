@@ -8,7 +8,7 @@ use base64::Engine;
 use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;

@@ -2,12 +2,12 @@
 
 use super::proxy::ProxyAction;
 use super::{SECRET_KEY, TestBucket, list_recursively, random_bytes, real_server, write_file};
+use docent_object_storage::erasure_list::{ErasureListPublisher, find_lists};
+use docent_object_storage::{Bucket, FilePurpose, FileWriter, Location};
 use docent_runtime::disk::RealDisk;
 use docent_security::backup_key::BackupKey;
 use docent_security::data_key::DataKey;
 use docent_security::erasure_list::{ErasureListHeader, ErasureListReader, ErasureListSummary};
-use docent_storage::erasure_list::{ErasureListPublisher, find_lists};
-use docent_storage::{Bucket, FilePurpose, FileWriter, Location};
 use docent_types::ClusterId;
 use docent_types::backup::ClusterLineage;
 use std::collections::BTreeSet;

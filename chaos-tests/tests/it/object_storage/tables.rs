@@ -4,7 +4,7 @@ use super::proxy::ProxyAction;
 use super::{TestBucket, copy_folder, start_small_cluster, write_file};
 use crate::support::must;
 use docent_chaos::test_cluster::TestCluster;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use parquet::basic::Compression;
 use parquet::data_type::ByteArrayType;
 use parquet::file::properties::WriterProperties;

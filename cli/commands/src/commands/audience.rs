@@ -6,8 +6,8 @@ use crate::json_lines::write_line;
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::path_arguments::LocationParser;
+use docent_object_storage::Location;
 use docent_proto::v1;
-use docent_storage::Location;
 use docent_types::audience::{DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_SIZE};
 
 /// The number of steps in which progress is shown.

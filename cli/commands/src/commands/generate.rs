@@ -11,7 +11,7 @@ use crate::output_file::OutputFile;
 use crate::path_arguments::LocationParser;
 use docent_api::users::Profile;
 use docent_ingest::row::ImportSource;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use std::io::Write;
 use std::sync::Arc;
 

@@ -10,8 +10,8 @@ use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge
 use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::escaping::to_escaped_json;
+use docent_object_storage::Location;
 use docent_proto::v1;
-use docent_storage::Location;
 use docent_types::schema::AttributeTypes;
 use docent_types::user::Consent;
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Lets the readers of `docent-ingest` read a bucket as they read a local file system.
 
 use docent_ingest::file_system::{FileSystem, InputPath, PathKind, RandomAccessFile};
-use docent_storage::{FolderEntry, Location, RandomAccessReader, StoredFile};
+use docent_object_storage::{FolderEntry, Location, RandomAccessReader, StoredFile};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read};

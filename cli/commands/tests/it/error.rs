@@ -2,7 +2,7 @@
 
 use docent_backup::error::BackupError;
 use docent_commands::error::{CliError, ExitStatusCode};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::{Error, ErrorKind};
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use docent_commands::commands::export::record_writer::{
     NestedFormat, TableFormat, choose_format, is_unavailable_format,
 };
-use docent_storage::Location;
+use docent_object_storage::Location;
 
 #[test]
 fn the_flag_wins_over_the_extension() {

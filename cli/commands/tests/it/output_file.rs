@@ -1,7 +1,7 @@
 //! The unit tests of `src/output_file.rs`.
 
 use docent_commands::output_file::OutputFile;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use std::io;
 
 #[test]

@@ -4,7 +4,7 @@
 use super::catalog::{DEPARTMENTS, Product, products};
 use crate::error::{CliError, Result};
 use crate::generate::rng::{RandomStream, StreamPurpose};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -5,7 +5,7 @@ use crate::output;
 use crate::output_file::{OutputFile, OutputName};
 use clap::ValueEnum;
 use docent_ingest::parquet::writer::{Column, ParquetWriter};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 

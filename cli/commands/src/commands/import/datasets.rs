@@ -17,7 +17,7 @@ use docent_ingest::datasets::{self, DatasetDefinition, DatasetFileGroup};
 use docent_ingest::entities;
 use docent_ingest::file::InputFile;
 use docent_ingest::gorse;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;

@@ -9,8 +9,8 @@ use docent_ingest::gorse::{CONFIG_FILE, GorseTypes};
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::ImportSource;
 use docent_ingest::type_mapping::{EventTypeMapper, TypeRule};
+use docent_object_storage::Location;
 use docent_proto::v1::Event;
-use docent_storage::Location;
 use docent_types::Error;
 use docent_types::schema::Schema;
 

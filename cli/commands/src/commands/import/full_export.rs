@@ -14,7 +14,7 @@ use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
 use docent_ingest::time::{TimestampParser, TimestampUnit};
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::ErrorKind;
 
 /// Each collection derives a key of its own from the data key.

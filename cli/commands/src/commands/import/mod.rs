@@ -43,7 +43,7 @@ use crate::import::sender::ImportTarget;
 use crate::import::undo;
 use crate::path_arguments::{InputParser, LocationParser};
 use docent_client::ClusterClient;
-use docent_storage::Location;
+use docent_object_storage::Location;
 use docent_types::import::ITEMS_SOURCE_PREFIX;
 use docent_types::limits::MAX_BATCH_SIZE;
 use files::FileCommand;

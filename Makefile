@@ -238,7 +238,7 @@ console-online-retail: node/console/e2e/$(NPM_PACKAGES) $(if $(DOCENT_BINARY),,p
 	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" node node/console/e2e/online-retail.mjs
 
 .PHONY: site test-site site-screenshots
-SITE := cluster/deploy/site
+SITE := docs/site
 target/mkdocs: $(SITE)/requirements.txt
 	rm -rf $@
 	.ci/pip $@ --no-deps --requirement $<

@@ -469,7 +469,7 @@ fn a_decision_record_links_to_the_later_ones_that_change_it() {
 
 /// Counts the words of the guides at or below `path` as `wc -w` does, including those in code blocks.
 fn count_guide_words(path: &Path) -> usize {
-    let other_documents = ["docs/reference.md", "docs/reference", "docs/decisions"];
+    let other_documents = ["docs/reference.md", "docs/reference", "docs/decisions", "docs/site"];
     if other_documents.iter().any(|name| path.ends_with(name)) {
         0
     } else if path.is_dir() {

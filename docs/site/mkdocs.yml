@@ -1,8 +1,10 @@
 # The documentation site, which `make site` builds. Add each new page of docs/ to `nav`.
 site_name: Docent
 site_description: A recommender that you run like a database
-docs_dir: ../../../docs
-site_dir: ../../../target/site
+docs_dir: ..
+# This folder, with its node_modules, is inside docs/ but holds no pages.
+exclude_docs: /site/
+site_dir: ../../target/site
 hooks: [hooks.py]
 
 # Every warning fails the build.

@@ -15,7 +15,7 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 SITE_DIR = Path(__file__).resolve().parent
-ROOT = SITE_DIR.parents[2]
+ROOT = SITE_DIR.parents[1]
 DOCS_DIR = ROOT / "docs"
 # The path of a relative Markdown link, without its anchor.
 LINK_PATH = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")

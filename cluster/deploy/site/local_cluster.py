@@ -1,1 +1,0 @@
-../../../chaos-tests/python/local_cluster.py

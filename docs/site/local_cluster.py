@@ -1,0 +1,1 @@
+../../chaos-tests/python/local_cluster.py

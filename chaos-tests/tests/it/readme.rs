@@ -225,12 +225,9 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
         blocks.iter().filter(|block| block.name == "skip").flat_map(|block| block.text.lines()).collect();
     let listed: Vec<&str> = SKIPPED.iter().map(|(command, _)| *command).collect();
     assert_eq!(skipped, listed, "the commands that are skipped in {PAGES:?} differ from the expected list");
-    let makefile = std::fs::read_to_string(workspace_root().join("Makefile")).unwrap();
+    let make_help = printed(&Command::new("make").arg("help").current_dir(workspace_root()).output().unwrap());
     for target in skipped.iter().filter_map(|command| command.strip_prefix("make ")?.split(' ').next()) {
-        assert!(
-            makefile.lines().any(|line| line.starts_with(&format!("{target}:"))),
-            "the Makefile has no target {target}"
-        );
+        assert!(make_help.contains(&format!("\n  {target} ")), "`make help` lists no target {target}");
     }
     let benchmarks = printed(&Command::new(workspace_root().join("bench/run")).output().unwrap());
     for name in skipped.iter().filter_map(|command| command.strip_prefix("bench/run ")?.split(' ').next()) {

@@ -149,3 +149,17 @@ nav:
       - repository/SECURITY.md
       - reference/release-checks.md
       - decisions/README.md
+      - Paths through the code:
+          - repository/cluster/ingest/README.md
+          - repository/cli/kafka/README.md
+          - repository/cli/database/README.md
+          - repository/node/gateway/README.md
+          - repository/node/serving/README.md
+          - repository/node/feedback/README.md
+          - repository/node/algorithms/README.md
+          - repository/node/README.md
+          - repository/coordinator/README.md
+          - repository/clients/backup/README.md
+          - repository/cluster/runtime/README.md
+          - repository/cluster/deploy/README.md
+          - repository/chaos-tests/README.md

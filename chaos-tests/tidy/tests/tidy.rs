@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod build;
+mod documents;
 mod folders;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
@@ -486,6 +487,13 @@ fn the_guides_have_at_most_45_000_words() {
     let word_count = count_guide_words(&root().join("docs"));
     assert!(word_count > 0, "the guides were not found");
     assert!(word_count <= 45_000, "the guides have {word_count} words; drop a topic, or move it to docs/reference");
+}
+
+#[test]
+fn the_architecture_page_has_at_most_4_500_words() {
+    let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let word_count = text.split_whitespace().count();
+    assert!(word_count <= 4_500, "ARCHITECTURE.md has {word_count} words; move a section to its crate's README.md");
 }
 
 #[test]

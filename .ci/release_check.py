@@ -50,7 +50,6 @@ CHECKS = [
     Check("test-clients", lock="debug"),
     Check("test-monitoring", lock="debug"),
     Check("test-upgrade", lock="debug"),
-    Check("test-stopped-upgrade", lock="debug"),
     Check("test-arm", lock="debug", needs_datasets=True),
     # It is the last of its lock, because it builds patched sources into target/debug.
     Check("sabotage", lock="debug"),

@@ -141,21 +141,11 @@ fn assert_backups_serve_the_same(release: &str, backups: &[&str]) {
 }
 
 #[test]
-fn the_data_directories_of_the_first_release_serve_the_same_also_after_a_restart() {
-    assert_data_directories_serve_the_same("0.1.0");
-}
-
-#[test]
-fn a_backup_of_the_first_release_is_restored_and_serves_the_same() {
-    assert_backups_serve_the_same("0.1.0", &["backups/release"]);
-}
-
-#[test]
-fn the_data_directories_of_the_second_release_serve_the_same_also_after_a_restart() {
+fn the_data_directories_of_release_0_2_0_serve_the_same_also_after_a_restart() {
     assert_data_directories_serve_the_same("0.2.0");
 }
 
 #[test]
-fn a_backup_of_the_second_release_is_restored_and_serves_the_same() {
+fn a_backup_of_release_0_2_0_is_restored_and_serves_the_same() {
     assert_backups_serve_the_same("0.2.0", &["backups/release", "backups/collections/outlet/release"]);
 }

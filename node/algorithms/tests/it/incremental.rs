@@ -10,9 +10,7 @@ use docent_algorithms::channels::{graph::GraphRequest, ials::IalsRequest};
 use docent_algorithms::composite::CompositeGlobal;
 use docent_algorithms::part::{CompositePart, GlobalPart, NeighbourPart};
 use docent_placement::hash::fingerprint;
-use docent_train::{
-    HoldoutStrategy, JobPlan, JobResult, LiveBaseline, ParentVersion, TrainError, TrainRequest, WorkerAssignment,
-};
+use docent_train::{HoldoutStrategy, JobPlan, JobResult, LiveBaseline, TrainError, TrainRequest, WorkerAssignment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -35,15 +33,11 @@ fn before_newest_likes(data: &TestDataset, step: usize) -> Arc<TestDataset> {
 
 /// Turns a plan into job number `job`, which continues from `parent`. That was trained on state number `position`.
 pub(crate) fn continuing(plan: JobPlan, job: u64, parent: &JobResult, position: u64) -> JobPlan {
-    continuing_from(plan, job, as_parent(parent, position))
-}
-
-pub(crate) fn continuing_from(plan: JobPlan, job: u64, parent: ParentVersion) -> JobPlan {
     let mut plan = with_settings(plan, "incremental=true");
     let evaluation = plan.settings.evaluation.as_mut().unwrap();
     evaluation.hold_out = HoldoutStrategy::SinceParent;
     evaluation.retrain = false;
-    JobPlan { job, parent: Some(parent), ..plan }
+    JobPlan { job, parent: Some(as_parent(parent, position)), ..plan }
 }
 
 /// Runs a job and stores its global part, as the driver's node would.

@@ -593,7 +593,7 @@ fn accept_backup_report(mut report: BackupReport, leader_now_ms: i64) -> Result<
 }
 
 /// Hashes a node's nonce, so that a copy of the coordinators' state does not suffice to get the node's certificates.
-pub(crate) fn hash_nonce(nonce: u128) -> u128 {
+fn hash_nonce(nonce: u128) -> u128 {
     let hash = blake3::derive_key("docent 2026-12 hash of a node's nonce", &nonce.to_be_bytes());
     let mut prefix = [0; 16];
     prefix.copy_from_slice(&hash[..16]);

@@ -5,7 +5,6 @@
 
 mod choice;
 
-use crate::handler::hash_nonce;
 use crate::metadata::CoordinatorState;
 use bytes::Bytes;
 use choice::{ChosenMetadata, choose_metadata};
@@ -46,7 +45,6 @@ pub(crate) struct OfferCollector {
     offers: Mutex<BTreeMap<NodeId, ClusterMetadata>>,
     /// The chunks that each node has sent so far.
     assemblers: Mutex<BTreeMap<NodeId, MetadataAssembler>>,
-    nonce_hashes: Mutex<BTreeMap<NodeId, u128>>,
 }
 
 impl OfferCollector {
@@ -64,9 +62,8 @@ impl OfferCollector {
         let generation = chosen.next_generation;
         let source = chosen.node.unwrap_or(coordinator);
         let source_index = chosen.metadata.index;
-        let nonce_hashes: Vec<(NodeId, u128)> = self.nonce_hashes.lock().clone().into_iter().collect();
         let timeline = crate::proposer::draw_timeline_id()?;
-        let state = local.recovered(chosen.metadata, &nonce_hashes, generation, timeline, now_ms)?;
+        let state = CoordinatorState::recovered(chosen.metadata, generation, timeline, now_ms)?;
         let report = RecoveryReport { generation, index: state.metadata().index, source, source_index };
         Ok((state, report))
     }
@@ -85,13 +82,12 @@ impl OfferCollector {
 
     fn record_offer(&self, caller: Caller, body: &[u8]) -> Result<Bytes> {
         let Caller::Member(node) = caller else { return Err(metadata_wanted_error()) };
-        let CoordinatorRequest::OfferMetadata { nonce, metadata } = CoordinatorRequest::decode(body)? else {
+        let CoordinatorRequest::OfferMetadata { metadata, .. } = CoordinatorRequest::decode(body)? else {
             return Err(metadata_wanted_error());
         };
         let complete = self.assemblers.lock().entry(node).or_default().push(&metadata, &ClusterMetadata::default())?;
         let Some(metadata) = complete else { return Ok(CoordinatorResponse::MetadataIndex(0).encode()) };
         let response = CoordinatorResponse::MetadataIndex(metadata.index);
-        self.nonce_hashes.lock().insert(node, hash_nonce(nonce));
         self.offers.lock().insert(node, metadata);
         Ok(response.encode())
     }

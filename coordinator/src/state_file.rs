@@ -23,6 +23,12 @@ pub(crate) fn write<T: Serialize>(disk: &dyn Disk, path: &Path, value: &T) -> Re
 
 /// Reads the file's value, or returns `None` if the file does not exist. `subject` names the value in decoding errors.
 pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, subject: &str) -> Result<Option<T>> {
+    let Some(encoded) = read_encoded(disk, path)? else { return Ok(None) };
+    codec::decode(subject, &encoded).map(Some)
+}
+
+/// Like [`read`], but only verifies the checksum, and returns the value as it is encoded.
+pub(crate) fn read_encoded(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
     let io_error =
         |error: io::Error| Error::new(ErrorKind::Internal, format!("cannot read {}: {error}", path.display()));
     let corrupt = |symptom: &str| {
@@ -45,7 +51,7 @@ pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, subject: &
     if blake3::hash(value) != *checksum {
         return Err(corrupt("fails its checksum"));
     }
-    codec::decode(subject, value).map(Some)
+    Ok(Some(value.to_vec()))
 }
 
 #[cfg(test)]

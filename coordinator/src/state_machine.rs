@@ -49,9 +49,10 @@ struct AppliedMetadata {
 impl MetadataStateMachine {
     /// Loads the state from the file at `path`, or starts empty if the file does not exist.
     pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<MetadataStateMachine, Error> {
-        let stored = state_file::read::<MetadataFileRecord>(disk.as_ref(), &path, "the cluster metadata file")?;
-        let (state, applied) = match stored {
-            Some(stored) => {
+        let (state, applied) = match state_file::read_encoded(disk.as_ref(), &path)? {
+            Some(encoded) => {
+                codec::check_min_cluster_format("this data directory", codec::format_of(&encoded).into())?;
+                let stored: MetadataFileRecord = codec::decode("the cluster metadata file", &encoded)?;
                 (stored.state, AppliedState { last_entry: stored.last_entry, raft_state: stored.raft_state.into() })
             }
             None => (CoordinatorState::default(), AppliedState::default()),
@@ -123,6 +124,10 @@ impl StateMachine for MetadataStateMachine {
                 continue;
             };
             let command: CoordinatorCommand = codec::decode("a metadata command", &payload).map_err(decode_error)?;
+            // A log that 0.1.0 began must not be replayed, because some of its commands had another effect then.
+            if let CoordinatorCommand::InitializeFormat(format) = &command {
+                codec::check_min_cluster_format("the coordinators' log", u32::from(*format)).map_err(decode_error)?;
+            }
             responses.push(codec::encode(&current.state.apply(entry.index, command)));
         }
         current.applied = applied;
@@ -146,6 +151,9 @@ impl StateMachine for MetadataStateMachine {
             if bytes.len() > MAX_SNAPSHOT_BYTES {
                 return Err(StateMachineError::corrupt("a metadata snapshot is over 1 GiB"));
             }
+        }
+        if let Some(&format) = bytes.first() {
+            codec::check_min_cluster_format("a metadata snapshot", format.into()).map_err(decode_error)?;
         }
         let state: CoordinatorState = codec::decode("a metadata snapshot", &bytes).map_err(decode_error)?;
         let next = AppliedMetadata { state, applied };
@@ -277,6 +285,19 @@ mod tests {
         );
         let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::BASE_FORMAT, 0xff])) };
         assert!(matches!(machine.apply(vec![garbage], applied_at(1)), Err(StateMachineError::Corrupt { .. })));
+    }
+
+    #[test]
+    fn the_log_and_the_state_file_of_release_0_1_0_are_refused() {
+        let disk = disk();
+        let first_entry = entry(1, Some(CoordinatorCommand::InitializeFormat(codec::BASE_FORMAT)));
+        let replayed = machine(&disk).apply(vec![first_entry], applied_at(1));
+        assert!(matches!(replayed, Err(StateMachineError::Unsupported { .. })));
+
+        let path = Path::new("/d/catalog.bin");
+        state_file::write(&*disk, path, &"any packed value").unwrap();
+        let error = MetadataStateMachine::open(disk, path.to_owned()).map(drop).unwrap_err();
+        assert!(error.kind == ErrorKind::Unsupported && error.message.contains("docent 0.1.0"), "{error}");
     }
 
     #[test]

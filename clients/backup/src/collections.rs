@@ -7,10 +7,11 @@ use docent_client::{ClusterClient, GrpcClient};
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::{create_collection_folder, find_collection_folders};
 use docent_proto::v1;
+use docent_types::codec::check_min_cluster_format;
 use docent_types::collection::{CollectionLimits, CollectionName};
 use serde::{Deserialize, Serialize};
 
-/// What a backup records about its collection. The default value describes the data of release 0.1.0.
+/// What a backup records about its collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CollectionManifest {
@@ -22,9 +23,7 @@ pub struct CollectionManifest {
 
 impl CollectionManifest {
     pub(crate) fn from_placement(placement: &v1::Placement) -> Result<CollectionManifest> {
-        if placement.collection.is_empty() {
-            return Ok(CollectionManifest::default());
-        }
+        check_min_cluster_format("the cluster", placement.format)?;
         Ok(CollectionManifest {
             name: CollectionName::new(&placement.collection)?,
             pseudonym_scope: CollectionName::new(&placement.pseudonym_scope)?,
@@ -99,7 +98,7 @@ impl CollectionSelection {
     }
 }
 
-/// Returns a client for a collection. It does not name the default one, so that it also works with release 0.1.0.
+/// Returns a client for a collection. The default one needs no name.
 pub fn client_for(cluster: &ClusterClient, name: &CollectionName) -> ClusterClient {
     if *name == CollectionName::default() {
         cluster.without_collection()

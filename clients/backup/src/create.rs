@@ -18,7 +18,6 @@ use docent_object_storage::collection_folders::{COLLECTIONS_FOLDER, collection_f
 use docent_proto::v1;
 use docent_runtime::entropy;
 use docent_types::backup::ClusterLineage;
-use docent_types::codec::BASE_FORMAT;
 use docent_types::{Error, ErrorKind};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -76,9 +75,8 @@ async fn write_backup(
     let imports = cluster.call_idempotent(GrpcClient::list_imports, v1::ListImportsRequest {}).await?.imports;
     let imports = imports.into_iter().map(Into::into).collect();
     // An upgrade may have been finalized during the download, and no record has a newer format than this.
-    let format = fetch_format(cluster).await?;
-    // A backup of a cluster of release 0.1.0 is the only way back to it, so that release must read the manifest.
-    let knows_collections = format > u32::from(BASE_FORMAT) && !placement.is_collection_key;
+    let format = fetch_placement(cluster).await?.format;
+    let knows_collections = !placement.is_collection_key;
     let manifest = BackupManifest {
         format,
         id,
@@ -103,11 +101,6 @@ async fn write_backup(
     list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
     let target = pending.commit(&manifest, &manifest_text)?;
     Ok((target, manifest))
-}
-
-/// Returns the format that the cluster writes. A node of release 0.1.0 does not state it, and writes only its own.
-pub(crate) async fn fetch_format(cluster: &ClusterClient) -> Result<u32> {
-    Ok(fetch_placement(cluster).await?.format.max(BASE_FORMAT.into()))
 }
 
 /// Returns the name of a backup that starts at `now_ms`, such as `2026-11-22T10-00-00Z`.

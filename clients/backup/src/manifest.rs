@@ -10,7 +10,7 @@ use docent_placement::split::initial_shard_count;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_types::backup::ClusterLineage;
-use docent_types::codec::{is_readable_format, unsupported_format_error};
+use docent_types::codec::{check_min_cluster_format, is_readable_format, unsupported_format_error};
 use docent_types::{Keyspace, ShardId, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -42,11 +42,10 @@ pub struct BackupManifest {
     pub name: String,
     /// The id of the cluster that was backed up.
     pub cluster_id: String,
-    /// The collection that was backed up. The default value is left out, so that release 0.1.0 can read the manifest.
+    /// The collection that was backed up. The default value is left out.
     #[serde(default, skip_serializing_if = "CollectionManifest::is_default")]
     pub collection: CollectionManifest,
-    /// The cluster's other collections that were not dropped. It is absent in a backup with a collection's key, and in
-    /// one from before the cluster could have collections.
+    /// The cluster's other collections that were not dropped. It is absent in a backup with a collection's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_collections: Option<Vec<String>>,
     /// Decides which erasure lists belong to the backup.
@@ -392,6 +391,8 @@ pub fn read(location: &Location) -> Result<StoredBackup> {
     if !is_readable_format(header.format) {
         return Err(BackupError::invalid_input(unsupported_format_error(&path.to_string(), header.format).message));
     }
+    check_min_cluster_format(&format!("the backup {location}"), header.format)
+        .map_err(|error| BackupError::invalid_input(error.message))?;
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
     manifest.validate(&path)?;
@@ -427,7 +428,7 @@ fn read_error(file: &Location, error: &std::io::Error) -> BackupError {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use docent_types::codec::FORMAT_VERSION;
+    use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
 
     /// Returns the manifest of a backup with one empty shard.
     pub(crate) fn sample_manifest() -> BackupManifest {
@@ -510,6 +511,14 @@ pub(crate) mod tests {
         write_backup(dir.path(), &BackupManifest { format, ..sample_manifest() });
         let error = read(&dir.path().into()).unwrap_err().to_string();
         assert!(error.contains(&format!("has format {format}")), "{error}");
+    }
+
+    #[test]
+    fn a_backup_of_release_0_1_0_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        write_backup(dir.path(), &BackupManifest { format: BASE_FORMAT.into(), ..sample_manifest() });
+        let error = read(&dir.path().into()).unwrap_err().to_string();
+        assert!(error.contains("is from docent 0.1.0") && error.contains("use docent 0.2.0"), "{error}");
     }
 
     #[test]

@@ -2,7 +2,6 @@
 //! is found to be empty, and no record is sent before the shards hold the erasure list.
 
 use crate::collections::{CollectionManifest, client_for, fetch_placement};
-use crate::create::fetch_format;
 use crate::erasure_list::{self, ErasureListFile, ErasureListOptions};
 use crate::error::{BackupError, Result};
 use crate::manifest::{self, BackupManifest, ShardFile, StoredBackup};
@@ -254,7 +253,7 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
 /// Checks that the cluster writes the backup's format or a newer one. Otherwise a member that goes back to its previous
 /// binary could not read the restored records.
 async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
-    let format = fetch_format(cluster).await?;
+    let format = fetch_placement(cluster).await?.format;
     if format < manifest.format {
         let message =
             format!("the backup has format {}, but the cluster has format {format}; nothing was sent", manifest.format);

@@ -74,6 +74,12 @@ impl LocalMetaStore {
 
     /// Returns the value stored under `key`, or `None` if there is none.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, MetaStoreError> {
+        let Some(bytes) = self.get_encoded(key)? else { return Ok(None) };
+        codec::decode(key, &bytes).map(Some).map_err(|source| MetaStoreError::Record { key: key.to_owned(), source })
+    }
+
+    /// Like [`LocalMetaStore::get`], but returns the value as it is encoded.
+    pub fn get_encoded(&self, key: &str) -> Result<Option<Vec<u8>>, MetaStoreError> {
         let mut bytes = Vec::new();
         for (_, chunk) in self.table.scan(&key_prefix(key)).map_err(|message| self.io_error(message))? {
             if bytes.len() + chunk.len() > MAX_VALUE_BYTES {
@@ -84,7 +90,7 @@ impl LocalMetaStore {
         if bytes.is_empty() {
             return Ok(None);
         }
-        codec::decode(key, &bytes).map(Some).map_err(|source| MetaStoreError::Record { key: key.to_owned(), source })
+        Ok(Some(bytes))
     }
 
     /// Stores `value` under `key` atomically. The write is durable when this returns.

@@ -2,7 +2,7 @@
 //!
 //! A value has one of two layouts, and which one depends only on the value:
 //!
-//! - *packed* (postcard, [`BASE_FORMAT`]), if the first release could express it;
+//! - *packed* (postcard, [`BASE_FORMAT`]), if it uses only the original fields of its types;
 //! - *numbered* (protobuf, a later format), if an [`AddedField`] anywhere in it is set.
 //!
 //! A released type grows only by such fields and by variants at the end of an enum, and neither is used until the
@@ -30,13 +30,13 @@ use serde::{Deserialize, Serialize};
 /// The newest format that this binary reads and writes.
 pub const FORMAT_VERSION: u8 = 34;
 
-/// The oldest format of a running cluster and of its members. Older data is only read (decision 0135).
+/// The oldest format of a cluster, of its members and of a backup. Older ones are refused (decision 0161).
 pub const MIN_CLUSTER_FORMAT: u8 = 34;
 
 /// The first format with field numbers.
 const NUMBERED_FIELDS_FORMAT: u8 = 34;
 
-/// The format of the first release, and the oldest that this binary reads.
+/// The format of the packed layout, and the oldest of a value that this binary reads.
 ///
 /// A value starts with this number unless it uses a field that has been added since. Members of different releases
 /// therefore encode the same value as the same bytes, which the digests of replicas rely on.
@@ -94,6 +94,23 @@ pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
         )
     };
     Error::new(ErrorKind::Unsupported, message)
+}
+
+/// Checks that the format of a cluster or of a backup is not older than [`MIN_CLUSTER_FORMAT`]. `subject` names the data.
+///
+/// It also applies to the [`format_of`] a value that contains the cluster metadata, which only 0.1.0 wrote packed.
+///
+/// # Errors
+/// `Unsupported`, with the steps that migrate the data.
+pub fn check_min_cluster_format(subject: &str, format: u32) -> Result<()> {
+    if format >= u32::from(MIN_CLUSTER_FORMAT) {
+        return Ok(());
+    }
+    let message = format!(
+        "{subject} is from docent 0.1.0, whose data this binary does not read: use docent 0.2.0 to load the data, train \
+         a new model and take a backup, and restore that into a new cluster (docs/upgrades.md)"
+    );
+    Err(Error::new(ErrorKind::Unsupported, message))
 }
 
 /// Decodes a value that must fill `bytes` exactly. `subject` names it in errors, as in "user record".

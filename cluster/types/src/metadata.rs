@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-// `layout` implements the traits, because it also reads the layout of release 0.1.0.
+// `layout` implements the traits, because the encoding wraps these fields in another message.
 #[serde(remote = "Self")]
 pub struct ClusterMetadata {
     /// The index of the last coordinator log entry that was applied to this state.

@@ -4,7 +4,7 @@
 //! *finalizes* the upgrade once all members run the new one, which raises the cluster's format for good. See
 //! `docs/decisions/0088-rolling-upgrades.md`.
 
-use crate::codec::{FORMAT_VERSION, MIN_CLUSTER_FORMAT, format_of, unsupported_format_error};
+use crate::codec::{FORMAT_VERSION, MIN_CLUSTER_FORMAT, check_min_cluster_format, format_of, unsupported_format_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::NodeId;
 use crate::limits::MAX_NAME_BYTES;
@@ -63,24 +63,23 @@ pub struct UpgradeState {
 impl ClusterMetadata {
     /// Returns the newest format in which members may write records and messages.
     pub fn format(&self) -> u8 {
-        self.upgrade.finalized_format.unwrap_or(0).max(MIN_CLUSTER_FORMAT)
+        self.upgrade.finalized_format.unwrap_or(MIN_CLUSTER_FORMAT)
     }
 
-    /// Returns false for the state of a new cluster or of release 0.1.0, until a leader has set its format. The log
-    /// entries of that release are replayed on such a state, and must have the effect that they had then.
+    /// Returns false for the state of a new cluster, until its first leader has set the format.
     pub fn is_format_initialized(&self) -> bool {
-        self.upgrade.finalized_format.is_some_and(|format| format >= MIN_CLUSTER_FORMAT)
+        self.upgrade.finalized_format.is_some()
     }
 
     /// Checks that this binary may be a member of the cluster.
     ///
     /// # Errors
-    /// `Unsupported` if the cluster has been finalized at a newer format than this binary's.
+    /// `Unsupported` if the cluster has been finalized at a newer format than this binary's, or has that of 0.1.0.
     pub fn check_format_is_supported(&self) -> Result<()> {
         if self.format() > FORMAT_VERSION {
             return Err(unsupported_format_error("the cluster, whose upgrade is finalized,", self.format().into()));
         }
-        Ok(())
+        check_min_cluster_format("the cluster metadata", self.format().into())
     }
 
     /// Returns the binary that a member last reported.

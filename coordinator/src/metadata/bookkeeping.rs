@@ -50,7 +50,7 @@ impl Bookkeeping {
     }
 }
 
-/// The layout of release 0.1.0, which has the default collection's fields among the cluster's.
+/// The released layout, which has the default collection's fields among the cluster's.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Bookkeeping")]
 struct EncodedBookkeeping {

@@ -37,7 +37,7 @@ pub enum CoordinatorCommand {
     Join(JoinCommand),
     /// Records the binary that a member runs.
     RecordBuild { member: NodeId, build: BuildInfo },
-    /// Sets the format of a new cluster, or of one that release 0.1.0 has left. Has no effect on any other.
+    /// Sets the format of a new cluster. Has no effect on any other.
     InitializeFormat(u8),
     /// Raises the cluster's format to the newest one among the members, provided that all of them support it.
     FinalizeUpgrade,

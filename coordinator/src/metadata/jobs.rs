@@ -142,13 +142,11 @@ impl CollectionEditor<'_> {
             return Err(Error::invalid("algorithm", "a setting has not been derived from the data yet"));
         }
         settings.validate()?;
-        // The log entries of release 0.1.0 did not keep the request.
-        let keeps_request = self.cluster.is_format_initialized();
         let job = self.job_mut(attempt.job)?;
         if !job.settings.algorithm.is_unresolved() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        if keeps_request && job.requested_algorithm.is_none() {
+        if job.requested_algorithm.is_none() {
             job.requested_algorithm = Some(job.settings.algorithm.clone());
         }
         job.settings = settings;

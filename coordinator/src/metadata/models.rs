@@ -60,7 +60,7 @@ impl CollectionEditor<'_> {
         let schedule = self.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
         if let Some(scheduled) = schedule {
             self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
-            model.is_scheduled = self.cluster.is_format_initialized();
+            model.is_scheduled = true;
         }
         if let Some(upload) = model.settings.upload_id() {
             self.collection_mut().model_uploads.remove(&upload);

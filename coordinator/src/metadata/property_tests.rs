@@ -367,7 +367,6 @@ fn with_large_rollback_target() -> MetadataFixture {
     }
     let collection = log.state.metadata_mut().collections.default_collection_mut();
     collection.models.get_mut(&1).unwrap().parts[0].bytes = 1 << 30;
-    log.state.metadata_mut().upgrade.finalized_format = Some(codec::FORMAT_VERSION);
     log
 }
 
@@ -392,11 +391,11 @@ fn a_large_rollback_target_yields_to_a_job_and_goes_live_only_after_it_is_loaded
     assert!(log.collection().is_version_loaded(log.state.metadata(), 1));
 
     log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
-    assert_eq!(log.collection().evicted_rollback_target(log.state.metadata(),), Some(1));
+    assert_eq!(log.collection().evicted_rollback_target(), Some(1));
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
 
     log.expect_ok(CoordinatorCommand::Stage(1));
-    assert_eq!(log.collection().evicted_rollback_target(log.state.metadata(),), None);
+    assert_eq!(log.collection().evicted_rollback_target(), None);
     assert_eq!(log.apply(CoordinatorCommand::Rollback).unwrap_err().kind, ErrorKind::Conflict);
     log.stage_everywhere(1);
     log.expect_ok(CoordinatorCommand::Rollback);

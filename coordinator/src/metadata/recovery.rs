@@ -5,7 +5,7 @@ use super::collections::edit_affected_collections;
 use super::{Bookkeeping, CommandEffect, CommandOutput, CoordinatorState};
 use docent_types::collection::{CollectionState, DeletionStep};
 use docent_types::metadata::{ClusterMetadata, GENERATION_SHIFT};
-use docent_types::{NodeId, Result, codec};
+use docent_types::{Result, codec};
 use std::sync::Arc;
 
 /// A recovery skips this many node ids, job ids, model versions and import numbers, because the lost coordinators may
@@ -27,30 +27,13 @@ impl CoordinatorState {
     }
 
     /// Returns the first state of `generation`, which continues `metadata`.
-    ///
-    /// Metadata in the format of 0.1.0 has no bookkeeping. That is then put together from this state, if it belongs to
-    /// the same cluster, and from the `nonce_hashes` that the nodes have reported.
     pub(crate) fn recovered(
-        &self,
         mut metadata: ClusterMetadata,
-        nonce_hashes: &[(NodeId, u128)],
         generation: u64,
         timeline: u64,
         now_ms: i64,
     ) -> Result<CoordinatorState> {
-        let mut bookkeeping = Bookkeeping::default();
-        if metadata.bookkeeping.is_empty() {
-            if self.metadata.cluster == metadata.cluster {
-                bookkeeping = self.bookkeeping.clone();
-            }
-            bookkeeping.node_nonces.extend(nonce_hashes.iter().copied());
-            bookkeeping.node_nonces.retain(|node, _| metadata.nodes.contains_key(node));
-            let collection = metadata.collections.default_collection();
-            let version_schedules = &mut bookkeeping.collection_mut(collection.id).version_schedules;
-            version_schedules.retain(|version, _| collection.models.contains_key(version));
-        } else {
-            bookkeeping = codec::decode("the coordinators' bookkeeping", &metadata.bookkeeping)?;
-        }
+        let mut bookkeeping: Bookkeeping = codec::decode("the coordinators' bookkeeping", &metadata.bookkeeping)?;
         bookkeeping.skip_numbers(&metadata);
         edit_affected_collections(&mut metadata, |collection| collection.dropped.is_some(), suspend_deletion);
 
@@ -107,33 +90,29 @@ mod tests {
     use super::*;
     use crate::metadata::CoordinatorCommand;
     use crate::metadata::property_tests::MetadataFixture;
+    use docent_types::NodeId;
     use docent_types::import::ImportEntry;
     use docent_types::training::TrainSettings;
 
     #[test]
     fn a_recovered_state_keeps_its_format_and_its_nodes_and_reuses_no_number() {
         let import = ImportEntry { source: "csv f".to_owned(), ..ImportEntry::default() };
-        for format in [codec::BASE_FORMAT, codec::FORMAT_VERSION] {
-            let mut lost = MetadataFixture::with_nodes(2);
-            lost.expect_ok(CoordinatorCommand::InitializeFormat(format));
-            lost.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
-            let mut on_node = ClusterMetadata::clone(lost.state.metadata());
-            if format == codec::BASE_FORMAT {
-                on_node.bookkeeping.clear();
-            }
-            let position = on_node.position();
-            let lost_version = lost.train(TrainSettings::default());
+        let mut lost = MetadataFixture::with_nodes(2);
+        lost.expect_ok(CoordinatorCommand::InitializeFormat(codec::FORMAT_VERSION));
+        lost.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
+        let on_node = ClusterMetadata::clone(lost.state.metadata());
+        let position = on_node.position();
+        let lost_version = lost.train(TrainSettings::default());
 
-            let state = CoordinatorState::default().recovered(on_node, &[(NodeId(101), 1)], 1, 7, 0).unwrap();
+        let state = CoordinatorState::recovered(on_node, 1, 7, 0).unwrap();
 
-            assert_eq!(state.metadata().upgrade.finalized_format, Some(format));
-            assert!(state.metadata().includes(position));
-            assert!(state.authenticate_node(NodeId(101), 1).is_ok());
-            assert_eq!(state.authenticate_node(NodeId(102), 2).is_ok(), format == codec::FORMAT_VERSION);
-            let mut recovered = MetadataFixture { index: state.metadata().index, state };
-            assert!(recovered.train(TrainSettings::default()) > lost_version);
-            let next_import = recovered.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
-            assert_eq!(next_import, CommandOutput::Import(2 + SKIPPED_NUMBERS));
-        }
+        assert_eq!(state.metadata().upgrade.finalized_format, Some(codec::FORMAT_VERSION));
+        assert!(state.metadata().includes(position));
+        assert!(state.authenticate_node(NodeId(101), 1).is_ok());
+        assert!(state.authenticate_node(NodeId(102), 2).is_ok());
+        let mut recovered = MetadataFixture { index: state.metadata().index, state };
+        assert!(recovered.train(TrainSettings::default()) > lost_version);
+        let next_import = recovered.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
+        assert_eq!(next_import, CommandOutput::Import(2 + SKIPPED_NUMBERS));
     }
 }

@@ -17,7 +17,7 @@ impl CoordinatorState {
     }
 
     pub(super) fn initialize_format(&mut self, format: u8) -> CommandEffect {
-        if self.metadata.is_format_initialized() || self.metadata.upgrade.finalized_format == Some(format) {
+        if self.metadata.is_format_initialized() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         self.metadata_mut().upgrade.finalized_format = Some(format);
@@ -46,7 +46,7 @@ impl CoordinatorState {
 mod tests {
     use super::super::CoordinatorCommand;
     use super::*;
-    use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
+    use docent_types::codec::FORMAT_VERSION;
     use docent_types::metadata::ClusterMember;
     use docent_types::placement::NodeState;
 
@@ -80,9 +80,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_leader_raises_the_format_of_the_first_release() {
+    fn the_first_leader_sets_the_format() {
         let mut state = CoordinatorState::default();
-        state.apply(1, CoordinatorCommand::InitializeFormat(BASE_FORMAT)).unwrap();
         assert!(!state.metadata.is_format_initialized());
         for command in crate::upgrades::leader_commands(&state.metadata, NodeId(1), &BuildInfo::with_commit("abc")) {
             state.apply(2, command).unwrap();

@@ -165,7 +165,7 @@ fn a_dropped_collection_can_return_until_it_is_deleted_with_its_keys_and_replica
 #[test]
 fn a_recovery_from_an_old_copy_reuses_no_collection_id() {
     let old_copy = ClusterMetadata::clone(MetadataFixture::with_collections(3, 0).state.metadata());
-    let state = CoordinatorState::default().recovered(old_copy, &[], 1, 7, 0).unwrap();
+    let state = CoordinatorState::recovered(old_copy, 1, 7, 0).unwrap();
     let mut log = MetadataFixture { index: state.metadata().index, state };
     log.expect_ok(create_command("shop"));
     assert!(log.state.metadata().collections.iter().last().unwrap().id > CollectionId(60_000));
@@ -231,7 +231,7 @@ fn a_watcher_gets_only_the_changed_collections_and_shares_the_others() {
 fn a_recovery_suspends_a_deletion_until_the_collection_is_dropped_again() {
     let mut log = MetadataFixture::with_collections(3, 1);
     change(&mut log, CollectionChange::Drop { id: FIRST, keep_ms: 100 }).unwrap();
-    log.state = log.state.recovered(ClusterMetadata::clone(log.state.metadata()), &[], 1, 7, 50).unwrap();
+    log.state = CoordinatorState::recovered(ClusterMetadata::clone(log.state.metadata()), 1, 7, 50).unwrap();
     let next_command = |log: &MetadataFixture| {
         let metadata = log.state.metadata();
         crate::metadata::next_deletion_command(metadata, metadata.collections.get(FIRST).unwrap(), 900)

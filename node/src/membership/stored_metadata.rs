@@ -1,7 +1,6 @@
 //! Keeps the node's copy of the cluster metadata on disk, with one record for each collection.
 //!
-//! An update rewrites only the records that have changed, in one atomic write. Release 0.1.0 kept everything in one
-//! record, which the first update replaces.
+//! An update rewrites only the records that have changed, in one atomic write.
 
 use crate::internal_error;
 use bytes::Bytes;
@@ -29,18 +28,19 @@ fn collection_key(id: CollectionId) -> String {
 }
 
 /// Returns the cluster metadata that this node last stored, which is empty if the node is new.
+///
+/// # Errors
+/// `Unsupported` if release 0.1.0 or a newer binary stored it, and `Corrupt` if a record is missing.
 pub fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> {
-    let mut metadata: ClusterMetadata = meta_store.get(CLUSTER_KEY).map_err(internal_error)?.unwrap_or_default();
-    let manifest: Option<MetadataManifest> = if metadata.is_format_initialized() {
-        Some(read_record(meta_store, MANIFEST_KEY)?)
-    } else {
-        meta_store.get(MANIFEST_KEY).map_err(internal_error)?
+    let Some(encoded) = meta_store.get_encoded(CLUSTER_KEY).map_err(internal_error)? else {
+        return Ok(ClusterMetadata::default());
     };
-    if let Some(manifest) = manifest {
-        metadata.index = manifest.index;
-        for id in manifest.collections {
-            metadata.collections.insert(read_record(meta_store, &collection_key(id))?);
-        }
+    codec::check_min_cluster_format("this data directory", codec::format_of(&encoded).into())?;
+    let mut metadata: ClusterMetadata = codec::decode("the stored cluster metadata", &encoded)?;
+    let manifest: MetadataManifest = read_record(meta_store, MANIFEST_KEY)?;
+    metadata.index = manifest.index;
+    for id in manifest.collections {
+        metadata.collections.insert(read_record(meta_store, &collection_key(id))?);
     }
     Ok(metadata)
 }

@@ -287,7 +287,7 @@ impl ModelStager {
 
     /// Downloads the parts of an evicted rollback target for this node's replicas, so that they survive moves.
     async fn download_evicted_parts(&self, view: &CollectionView) -> Result<()> {
-        let Some(version) = view.collection.evicted_rollback_target(&view.cluster) else { return Ok(()) };
+        let Some(version) = view.collection.evicted_rollback_target() else { return Ok(()) };
         let Some(model) = view.collection.models.get(&version) else { return Ok(()) };
         let mut parts = vec![&model.global];
         for replica in self.replicas.in_collection(self.collection.id) {
@@ -333,7 +333,7 @@ pub struct EvictionTimer {
 impl EvictionTimer {
     /// Returns the required versions, and the rollback target if it was evicted only moments before `now`.
     pub fn versions_to_keep_loaded(&mut self, view: &CollectionView, now: Instant) -> BTreeSet<u64> {
-        let evicted_version = view.collection.evicted_rollback_target(&view.cluster);
+        let evicted_version = view.collection.evicted_rollback_target();
         if self.evicted_version != evicted_version {
             self.evicted_version = evicted_version;
             self.unload_at = Some(now + EVICTION_DELAY);
@@ -364,7 +364,7 @@ pub(crate) fn required_versions(view: &CollectionView) -> BTreeSet<u64> {
         .collect();
     if let Some(live) = view.collection.live {
         required.insert(live.version);
-        if view.collection.evicted_rollback_target(&view.cluster).is_none() {
+        if view.collection.evicted_rollback_target().is_none() {
             required.extend(live.previous);
         }
     }

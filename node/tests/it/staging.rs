@@ -3,7 +3,6 @@
 use crate::part_store::in_memory_store;
 use docent_node::models::part_cleanup::remove_unused_parts;
 use docent_node::models::staging::EvictionTimer;
-use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
 use docent_types::collection::CollectionState;
 use docent_types::collection::CollectionView;
 use docent_types::metadata::{ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel};
@@ -42,20 +41,19 @@ fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
 }
 
 /// Returns metadata in which version 1 is the rollback target, 2 is live, and 3 waits to go live.
-fn three_versions(target_state: ModelState, bytes: u64, format: u8) -> CollectionView {
+fn three_versions(target_state: ModelState, bytes: u64) -> CollectionView {
     let mut metadata = ClusterMetadata::default();
     for (version, state) in [(1, target_state), (2, ModelState::Live), (3, ModelState::Validated)] {
         metadata.collections.default_collection_mut().models.insert(version, model(version, state, bytes));
     }
     metadata.collections.default_collection_mut().live =
         Some(ModelActivation { version: 2, epoch: 2, previous: Some(1), auto_activate_above: 0 });
-    metadata.upgrade.finalized_format = Some(format);
     CollectionView::new(Arc::new(metadata), CollectionId::DEFAULT).unwrap()
 }
 
 #[test]
 fn an_evicted_target_is_unloaded_after_a_delay_keeps_its_parts_and_is_reloaded_on_request() {
-    let evicted = three_versions(ModelState::Retired, 1 << 30, FORMAT_VERSION);
+    let evicted = three_versions(ModelState::Retired, 1 << 30);
     let mut timer = EvictionTimer::default();
     let start = Instant::now();
     let later = start + Duration::from_secs(60);
@@ -63,16 +61,14 @@ fn an_evicted_target_is_unloaded_after_a_delay_keeps_its_parts_and_is_reloaded_o
     assert_eq!(timer.versions_to_keep_loaded(&evicted, later), BTreeSet::from([2, 3]));
     assert_eq!(Vec::from_iter(evicted.collection.stored_models().map(|model| model.version)), [1, 2, 3]);
 
-    let requested = three_versions(ModelState::Staged, 1 << 30, FORMAT_VERSION);
+    let requested = three_versions(ModelState::Staged, 1 << 30);
     assert_eq!(timer.versions_to_keep_loaded(&requested, later), BTreeSet::from([1, 2, 3]));
 }
 
 #[test]
-fn a_target_is_not_evicted_if_it_is_small_or_the_state_is_from_the_first_release() {
-    for (bytes, format) in [(1 << 20, FORMAT_VERSION), (1 << 30, BASE_FORMAT)] {
-        let view = three_versions(ModelState::Retired, bytes, format);
-        assert_eq!(view.collection.evicted_rollback_target(&view.cluster), None);
-    }
+fn a_small_target_is_not_evicted() {
+    let view = three_versions(ModelState::Retired, 1 << 20);
+    assert_eq!(view.collection.evicted_rollback_target(), None);
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use docent_meta::LocalMetaStore;
 use docent_node::membership::stored_metadata::{changed_records, read_stored_metadata, store_metadata};
 use docent_runtime::disk::MemDisk;
-use docent_types::codec::FORMAT_VERSION;
+use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
 use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{CollectionId, CollectionName};
+use docent_types::{CollectionId, CollectionName, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -38,4 +38,20 @@ fn only_changed_records_are_written_and_every_state_is_read_back() {
     next.collections.remove(id);
     assert_written(&mut next, &["catalog/collection/1", "catalog/manifest"]);
     assert!(meta_store.get::<CollectionState>("catalog/collection/1").unwrap().is_none());
+}
+
+#[test]
+fn the_metadata_of_release_0_1_0_is_refused() {
+    let meta_store = LocalMetaStore::open_in_memory(Arc::new(MemDisk::default()), Path::new("/meta")).unwrap();
+    meta_store.put("catalog", &"any packed value").unwrap();
+    let error = read_stored_metadata(&meta_store).unwrap_err();
+    assert!(error.kind == ErrorKind::Unsupported && error.message.contains("docent 0.1.0"), "{error}");
+}
+
+#[test]
+fn metadata_whose_upgrade_from_0_1_0_was_interrupted_is_refused() {
+    let mut metadata = ClusterMetadata::default();
+    metadata.upgrade.finalized_format = Some(BASE_FORMAT);
+    let error = metadata.check_format_is_supported().unwrap_err();
+    assert!(error.message.contains("docent 0.1.0"), "{error}");
 }

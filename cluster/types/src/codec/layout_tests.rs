@@ -56,10 +56,40 @@ type NestedValue = (
     (u128, i128, u64, char),
 );
 
-/// Returns metadata in which every option is set and every list and map has an entry.
-fn full_metadata(format: u8) -> ClusterMetadata {
-    let mut metadata: ClusterMetadata = postcard::from_bytes(&[1; 10_000]).unwrap();
-    metadata.upgrade.finalized_format = Some(format);
+/// Returns a value in which every option is set and every list and map has an entry.
+fn full_value<T: DeserializeOwned>() -> T {
+    postcard::from_bytes(&[1; 10_000]).unwrap()
+}
+
+/// Fills the metadata field by field, because [`full_value`] would give a collection an invalid name.
+fn full_metadata() -> ClusterMetadata {
+    let mut metadata = ClusterMetadata {
+        cluster: full_value(),
+        data_key_fingerprint: full_value(),
+        upgrade: full_value(),
+        coordinators: full_value(),
+        nodes: full_value(),
+        admission: full_value(),
+        pending_deletions: full_value(),
+        api_keys: full_value(),
+        purges: full_value(),
+        backups: full_value(),
+        ..ClusterMetadata::default()
+    };
+    let collection = metadata.collections.default_collection_mut();
+    collection.shards = full_value();
+    collection.shard_splits = full_value();
+    collection.retired_shards = full_value();
+    collection.schema = full_value();
+    collection.imports = full_value();
+    collection.models = full_value();
+    collection.live = full_value();
+    collection.jobs = full_value();
+    collection.progress_history = full_value();
+    collection.schedules = full_value();
+    collection.studies = full_value();
+    collection.scenarios = full_value();
+    collection.experiments = full_value();
     metadata
 }
 
@@ -119,9 +149,8 @@ fn a_value_needs_the_newest_format_among_the_fields_that_are_set() {
 }
 
 #[test]
-fn metadata_is_numbered_even_if_it_comes_from_the_first_release() {
-    for format in [BASE_FORMAT, NUMBERED_FIELDS_FORMAT] {
-        let metadata = full_metadata(format);
+fn metadata_is_always_numbered() {
+    for metadata in [ClusterMetadata::default(), full_metadata()] {
         let bytes = encode(&metadata);
         assert_eq!(format_of(&bytes), NUMBERED_FIELDS_FORMAT);
         assert_eq!(decode("metadata", &bytes), Ok(metadata));
@@ -130,7 +159,7 @@ fn metadata_is_numbered_even_if_it_comes_from_the_first_release() {
 
 #[test]
 fn damaged_metadata_never_causes_a_panic() {
-    let bytes = encode(&full_metadata(NUMBERED_FIELDS_FORMAT));
+    let bytes = encode(&full_metadata());
     for position in 1..bytes.len() {
         assert_eq!(decode::<ClusterMetadata>("metadata", &bytes[..position]).unwrap_err().kind, ErrorKind::Corrupt);
         let mut damaged = bytes.to_vec();

@@ -1,7 +1,7 @@
-//! The two encoded layouts of [`ClusterMetadata`], the only type whose fields were rearranged after release 0.1.0.
+//! The encoded layout of [`ClusterMetadata`].
 //!
-//! It is encoded as a message with one of two fields: that release wrote [`PackedMetadata`] as field 1, and later ones
-//! write its own fields as the added field 2. Adding a field needs no change here.
+//! It is a message whose added field 2 holds the metadata's own fields, so it is never packed. Field 1 held the metadata
+//! of release 0.1.0, which is not read. Adding a field needs no change here.
 
 use super::{
     ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement,
@@ -24,14 +24,14 @@ use crate::shard::{ShardId, SlotRange};
 use crate::split::ShardSplit;
 use crate::study::StudyState;
 use crate::upgrade::UpgradeState;
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
-/// The metadata as release 0.1.0 encodes it, without a collection. This struct never changes.
+/// The retired field 1. Only the test of the released layouts uses it.
+#[allow(dead_code, reason = "it only describes a layout")]
 #[derive(Deserialize)]
 pub struct PackedMetadata {
     index: u64,
@@ -68,53 +68,13 @@ pub struct PackedMetadata {
 /// Release 0.1.0 encodes the state of backups and that of the restore together.
 #[derive(Deserialize)]
 #[serde(rename = "BackupState")]
+#[allow(dead_code, reason = "it only describes a layout")]
 struct PackedBackupState {
     restored_lineage: Vec<ClusterId>,
     list_writers: BTreeMap<NodeId, Option<String>>,
     list_written_for_purge: u64,
     is_restoring: bool,
     activity: BackupActivity,
-}
-
-impl PackedMetadata {
-    fn into_metadata(self) -> ClusterMetadata {
-        let mut metadata = ClusterMetadata {
-            index: self.index,
-            cluster: self.cluster,
-            data_key_fingerprint: self.data_key_fingerprint,
-            upgrade: self.upgrade,
-            coordinators: self.coordinators,
-            nodes: self.nodes,
-            admission: self.admission,
-            pending_deletions: self.pending_deletions,
-            api_keys: self.api_keys,
-            purges: self.purges,
-            ..ClusterMetadata::default()
-        };
-        metadata.backups.list_writers = self.backups.list_writers;
-        metadata.backups.list_written_for_purge = self.backups.list_written_for_purge;
-        metadata.backups.activity = self.backups.activity;
-
-        let collection = metadata.collections.default_collection_mut();
-        collection.jobs = self.jobs;
-        collection.progress_history = self.progress_history;
-        collection.last_experiment_id = self.last_experiment_id;
-        collection.restore.lineage = self.backups.restored_lineage;
-        collection.restore.is_restoring = self.backups.is_restoring;
-        collection.shards = self.shards;
-        collection.shard_splits = self.shard_splits;
-        collection.retired_shards = self.retired_shards;
-        collection.schema = self.schema;
-        collection.earlier_schemas = self.earlier_schemas;
-        collection.imports = self.imports;
-        collection.models = self.models;
-        collection.live = self.live;
-        collection.schedules = self.schedules;
-        collection.studies = self.studies;
-        collection.scenarios = self.scenarios;
-        collection.experiments = self.experiments;
-        metadata
-    }
 }
 
 /// The metadata with its fields as they are declared.
@@ -153,24 +113,10 @@ impl<'de> Deserialize<'de> for ClusterMetadata {
         if deserializer.is_human_readable() {
             return Ok(DeclaredLayout::deserialize(deserializer)?.0.into_owned());
         }
-        deserializer.deserialize_tuple(2, EitherLayoutVisitor)
-    }
-}
-
-struct EitherLayoutVisitor;
-
-impl<'de> Visitor<'de> for EitherLayoutVisitor {
-    type Value = ClusterMetadata;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("cluster metadata")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<ClusterMetadata, A::Error> {
-        if let Some(DeclaredLayoutField(Some(declared))) = fields.next_element()? {
-            return Ok(declared.0.into_owned());
+        let (DeclaredLayoutField(declared),) = <(DeclaredLayoutField<'_>,)>::deserialize(deserializer)?;
+        match declared {
+            Some(declared) => Ok(declared.0.into_owned()),
+            None => Err(D::Error::missing_field("metadata")),
         }
-        let packed: PackedMetadata = fields.next_element()?.ok_or_else(|| Error::invalid_length(1, &self))?;
-        Ok(packed.into_metadata())
     }
 }

@@ -40,19 +40,16 @@ impl CollectionState {
     }
 
     /// Returns the rollback target if it is one that nodes may unload.
-    fn large_rollback_target(&self, cluster: &ClusterMetadata) -> Option<&RegisteredModel> {
+    fn large_rollback_target(&self) -> Option<&RegisteredModel> {
         let model = self.models.get(&self.live?.previous?)?;
         let bytes = model.parts.iter().map(|part| part.bytes).fold(0, u64::saturating_add);
-        // The log entries of release 0.1.0 activate the version without checking that it is loaded.
-        let can_unload = bytes >= MIN_LARGE_MODEL_BYTES
-            && cluster.is_format_initialized()
-            && !self.experiment_versions().contains(&model.version);
+        let can_unload = bytes >= MIN_LARGE_MODEL_BYTES && !self.experiment_versions().contains(&model.version);
         can_unload.then_some(model)
     }
 
     /// Returns the rollback target if nodes are to unload it, because a new version is in training or waits to go live.
-    pub fn evicted_rollback_target(&self, cluster: &ClusterMetadata) -> Option<u64> {
-        let target = self.large_rollback_target(cluster)?;
+    pub fn evicted_rollback_target(&self) -> Option<u64> {
+        let target = self.large_rollback_target()?;
         let live_version = self.live?.version;
         let is_training = self.jobs.values().any(|job| !job.state.is_finished());
         let mut newer = self.models.values().filter(|model| model.version > live_version);
@@ -63,7 +60,7 @@ impl CollectionState {
     /// Returns true if `version` is a rollback target that is evicted, or that some shard has not loaded again. As for a
     /// new version, two replicas of each shard are enough.
     pub fn is_unloaded_rollback_target(&self, cluster: &ClusterMetadata, version: u64) -> bool {
-        let Some(target) = self.large_rollback_target(cluster).filter(|target| target.version == version) else {
+        let Some(target) = self.large_rollback_target().filter(|target| target.version == version) else {
             return false;
         };
         for shard in self.shards.values() {
@@ -73,6 +70,6 @@ impl CollectionState {
                 return true;
             }
         }
-        self.evicted_rollback_target(cluster).is_some()
+        self.evicted_rollback_target().is_some()
     }
 }

@@ -50,7 +50,7 @@ impl CatalogStatistics {
 
     /// Returns the analysis that produced the vocabulary's terms.
     pub(crate) fn text_analysis(&self) -> TextAnalysis {
-        if self.vocabulary.extension.is_some() { TextAnalysis::Subwords } else { TextAnalysis::FirstRelease }
+        if self.vocabulary.extension.is_some() { TextAnalysis::Subwords } else { TextAnalysis::WholeWords }
     }
 
     /// Returns the priors of those `features` that have one.

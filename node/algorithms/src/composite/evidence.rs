@@ -22,7 +22,6 @@ impl ModelParameters {
 
     pub(super) fn query_evidence(&self, query: &CompositeQuery) -> QueryEvidence {
         let has_just_bought = query.past_likes.iter().any(|item| item.likes_since == 0 && item.is_purchased);
-        // A model of 0.1.0 has no facts about its catalog, and its lists must not change.
         let catalog = self.similarity.as_ref().map(|similarity| &similarity.catalog);
         QueryEvidence {
             history_len: query.history_len,

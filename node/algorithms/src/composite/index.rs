@@ -512,12 +512,7 @@ impl IndexSearch<'_> {
         let mut features = Vec::with_capacity(numbers.len());
         let mut evidence = Vec::with_capacity(numbers.len());
         for &number in numbers {
-            let mut scores = self.channel_scores(number);
-            if model.is_of_first_release
-                && let Some(trend) = &mut scores.trend
-            {
-                trend.max_supported_likes = f32::INFINITY;
-            }
+            let scores = self.channel_scores(number);
             let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
             features.push(model.features.compute(&input, &model.statistics.windows));
             evidence.push(model.item_evidence(self.query, input.item, &input.scores));
@@ -711,7 +706,7 @@ impl Retriever for CompositeIndex {
         let id = labels.item_id.as_str();
         let lacks_content = |entry: &ItemEntry| entry.digest == 0 && !entry.has_deleted_labels();
         let is_needed = self.state.read().items.get(id).map_or(is_recent, lacks_content);
-        // A model without term priors has no content, or is one of 0.1.0, whose lists must not change.
+        // A model without term priors has no content.
         if !is_needed || self.model.term_priors.is_none() {
             return;
         }

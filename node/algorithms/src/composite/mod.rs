@@ -14,12 +14,10 @@
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index` | retrieval and ranking on one item shard |
 //! | `similarity` | the score of similar items |
-//! | `first_release` | the frozen layouts of 0.1.0, whose models and queries contain no names |
 //! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
 mod evidence;
-mod first_release;
 mod index;
 mod memory;
 mod parameters;

@@ -1,7 +1,6 @@
 //! The global part of a composite model, which every node holds.
 
 use super::CompositePreset;
-use super::first_release::PositionalGlobal;
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
 use crate::channels::fresh::FreshChannel;
@@ -84,16 +83,12 @@ impl CompositeGlobal {
         Ok(CompositeGlobal { statistics, search_limits, channels, features, ranker })
     }
 
-    /// Decodes and validates a part of any release.
+    /// Decodes and validates a part, and completes its vocabulary from the content channel's section.
     ///
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
-    pub fn decode_any_format(bytes: &[u8]) -> Result<CompositeGlobal, PartFormatError> {
-        let mut global = if algorithm_code(bytes)? == PositionalGlobal::CODE {
-            PositionalGlobal::decode(bytes)?.into_named()
-        } else {
-            CompositeGlobal::decode(bytes)?
-        };
+    pub fn decode_with_vocabulary(bytes: &[u8]) -> Result<CompositeGlobal, PartFormatError> {
+        let mut global = CompositeGlobal::decode(bytes)?;
         if let Some(section) = global.channels.non_empty(ContentChannel.name()) {
             global.statistics.vocabulary.extension = Some(decode_exact(section)?);
         }
@@ -175,18 +170,16 @@ pub struct ModelParameters {
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
     pub(crate) imported: Option<ImportedParameters>,
-    /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
+    /// `None` for a model that uses only ids.
     pub(super) term_priors: Option<TermPriors>,
-    /// `None` if the ranker scores similar items, as in 0.1.0.
+    /// `None` for a blend with softmax, whose ranker scores similar items.
     pub(super) similarity: Option<SimilarityScorer>,
-    /// True for a model of 0.1.0, whose lists must not change.
-    pub(super) is_of_first_release: bool,
 }
 
 impl ModelParameters {
     /// Loads a global part. Fails if the model has a channel or a feature that `preset` lacks.
     pub(super) fn decode(preset: &CompositePreset, bytes: &[u8]) -> Result<Arc<ModelParameters>, PartFormatError> {
-        let global = CompositeGlobal::decode_any_format(bytes)?;
+        let global = CompositeGlobal::decode_with_vocabulary(bytes)?;
         if global.ranker.kind() != preset.ranker {
             return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker"));
         }
@@ -195,7 +188,6 @@ impl ModelParameters {
         }
         let windows = &global.statistics.windows;
         let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
-        let is_positional = algorithm_code(bytes)? == PositionalGlobal::CODE;
         let mut ranker = global.ranker.load(&features)?;
         ranker.set_terms(global.term_parameters()?);
         Ok(Arc::new(ModelParameters {
@@ -205,8 +197,7 @@ impl ModelParameters {
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
-            similarity: if is_positional { None } else { global.similarity_scorer()? },
-            is_of_first_release: is_positional,
+            similarity: global.similarity_scorer()?,
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,
             channels: global.channels,

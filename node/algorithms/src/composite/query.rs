@@ -238,9 +238,7 @@ impl CompositeQuery {
         if ranker == RankerKind::Blend {
             query.recent = Default::default();
         }
-        if ranker == RankerKind::Learned || !model.is_of_first_release {
-            query.add_own_history(&feedback.liked, ranker);
-        }
+        query.add_own_history(&feedback.liked, ranker);
         Ok(query)
     }
 

@@ -110,8 +110,7 @@ fn read_sections(bytes: &[u8]) -> Option<CompositeQuery> {
     Some(query)
 }
 
-/// Finds [`CompositeQuery::counts_time_ms`] without decoding the other fields, which the first release's layout does
-/// not allow.
+/// Finds [`CompositeQuery::counts_time_ms`] without decoding the other fields.
 pub(super) fn find_query_time(encoded: &EncodedQuery) -> Option<QueryTime> {
     let [SECTIONS_FORMAT, sections @ ..] = encoded.as_bytes() else { return None };
     let mut reader = ByteReader(sections);

@@ -1,7 +1,7 @@
 //! The item part of a composite model, which holds the parts of its trained channels.
 use super::{
-    ChannelSections, KIND_ITEMS, LAYOUT_COMPOSITE, LAYOUT_POSITIONAL_COMPOSITE, PartFormatError, PartItem,
-    decode_exact, header, parse_header, truncated,
+    ChannelSections, KIND_ITEMS, LAYOUT_COMPOSITE, PartFormatError, PartItem, decode_exact, header, parse_header,
+    truncated,
 };
 use bytes::Bytes;
 use docent_model::content::TermFrequencies;
@@ -81,7 +81,7 @@ impl CompositePart {
     /// Any [`PartFormatError`]; never panics.
     pub fn decode(bytes: &Bytes) -> Result<Self, PartFormatError> {
         let (layout, body) = parse_header(bytes, KIND_ITEMS)?;
-        if layout != LAYOUT_COMPOSITE && layout != LAYOUT_POSITIONAL_COMPOSITE {
+        if layout != LAYOUT_COMPOSITE {
             return Err(PartFormatError::Kind { kind: KIND_ITEMS, algorithm: layout });
         }
         let mut reader = ByteReader(body);
@@ -90,13 +90,9 @@ impl CompositePart {
             return Err(PartFormatError::Corrupt("it has too many channels"));
         }
         let mut channels = ChannelSections::default();
-        for index in 0..channel_count {
-            let name = if layout == LAYOUT_COMPOSITE {
-                let name = std::str::from_utf8(read_length_prefixed(&mut reader)?);
-                name.map_err(|_| PartFormatError::Corrupt("the name of a channel is not UTF-8"))?
-            } else {
-                item_section_names(channel_count)?[index]
-            };
+        for _ in 0..channel_count {
+            let name = std::str::from_utf8(read_length_prefixed(&mut reader)?);
+            let name = name.map_err(|_| PartFormatError::Corrupt("the name of a channel is not UTF-8"))?;
             channels.insert(name, bytes.slice_ref(read_length_prefixed(&mut reader)?));
         }
         let (activity, repeaters): (Vec<ItemActivity>, Vec<u32>) = decode_exact(reader.0)?;
@@ -140,14 +136,6 @@ impl PartRange<'_> {
 fn read_length_prefixed<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], PartFormatError> {
     let len = reader.u64().and_then(|len| usize::try_from(len).ok()).ok_or_else(truncated)?;
     reader.take(len).ok_or_else(truncated)
-}
-
-/// Returns the channels of an item part of 0.1.0 that has `count` sections, in their stored order.
-fn item_section_names(count: usize) -> Result<&'static [&'static str], PartFormatError> {
-    const HYBRID_ITEM_SECTIONS: &[&str] = &["graph", "transitions", "orders", "sequence", "vectors"];
-    const BLEND_ITEM_SECTIONS: &[&str] = &["graph", "vectors"];
-    let names = [HYBRID_ITEM_SECTIONS, BLEND_ITEM_SECTIONS].into_iter().find(|names| names.len() == count);
-    names.ok_or(PartFormatError::Corrupt("it has the channels of neither a hybrid nor a blend"))
 }
 
 #[cfg(test)]

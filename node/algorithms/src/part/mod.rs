@@ -6,7 +6,6 @@
 //! ```text
 //! item part    "DOCM" version=1 kind=0 layout 0, followed by, for each layout:
 //!   1 (vectors)     item table | count x dim f32
-//!   8 (composite)   as 11, but without the names (0.1.0)
 //!  10 (neighbours)  item table | count x (pairs u64, factor f64)
 //!                   | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
 //!  11 (composite)   count u32 | count x (length u64 | name of a trained channel | length u64 | its part)
@@ -38,9 +37,10 @@ const VERSION: u8 = 1;
 const KIND_ITEMS: u8 = 0;
 const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
-const LAYOUT_POSITIONAL_COMPOSITE: u8 = 8;
 const LAYOUT_NEIGHBOURS: u8 = 10;
 const LAYOUT_COMPOSITE: u8 = 11;
+/// The code of both kinds of part in a composite model of 0.1.0. It must not be used again.
+const RETIRED_COMPOSITE_CODE: u8 = 8;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 
@@ -54,6 +54,9 @@ pub enum PartFormatError {
     /// The part was written by a newer version of Docent.
     #[error("the model part has format {found}, but this node reads only formats up to {VERSION}; upgrade this node")]
     Version { found: u8 },
+    /// The part belongs to a hybrid or a blend of release 0.1.0.
+    #[error("the model is from docent 0.1.0, which this binary cannot load; train a new version with `docent train`")]
+    RetiredLayout,
     /// The part belongs to an unknown algorithm, or is not the kind of part that was expected.
     #[error("the model part has an unexpected type (kind {kind}, algorithm {algorithm})")]
     Kind {
@@ -96,6 +99,9 @@ fn parse_header(bytes: &[u8], expected_kind: u8) -> Result<(u8, &[u8]), PartForm
     if kind != expected_kind || reserved != 0 {
         return Err(PartFormatError::Kind { kind, algorithm });
     }
+    if algorithm == RETIRED_COMPOSITE_CODE {
+        return Err(PartFormatError::RetiredLayout);
+    }
     Ok((algorithm, body))
 }
 
@@ -126,7 +132,9 @@ pub(crate) fn decode_all<T>(
 impl PartFormatError {
     fn error_kind(&self) -> ErrorKind {
         match self {
-            Self::UnknownChannel(_) | Self::UnknownFeature(_) | Self::TooManyFeatures => ErrorKind::Unsupported,
+            Self::RetiredLayout | Self::UnknownChannel(_) | Self::UnknownFeature(_) | Self::TooManyFeatures => {
+                ErrorKind::Unsupported
+            }
             _ => ErrorKind::Corrupt,
         }
     }

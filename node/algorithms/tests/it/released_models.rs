@@ -1,5 +1,6 @@
 //! Tests that models outlive the code that wrote them, with presets that have one more channel and one more feature.
 use crate::fixture::{TestDataset, TrainingFixture, blend_plan, hybrid_plan, with_settings};
+use bytes::Bytes;
 use docent_algorithms::channels::transitions::TransitionsChannel;
 use docent_algorithms::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
@@ -7,6 +8,7 @@ use docent_algorithms::channels::{
 };
 use docent_algorithms::composite::CompositePreset;
 use docent_algorithms::items::IndexedItems;
+use docent_algorithms::part::{CompositePart, PartFormatError};
 use docent_algorithms::presets::{BLEND, HYBRID};
 use docent_algorithms::ranker::features::ExtraFeature;
 use docent_feedback::Interaction;
@@ -147,4 +149,14 @@ async fn a_model_with_an_unknown_channel_or_feature_is_refused_with_its_name() {
         let error = preset.load(&global).unwrap_err();
         assert!(error.kind == ErrorKind::Unsupported && error.message.contains(name), "{error}");
     }
+}
+
+#[test]
+fn a_model_of_release_0_1_0_is_refused() {
+    let global_header = b"DOCM\x01\x01\x08\x00";
+    let error = HYBRID.load(global_header).unwrap_err();
+    assert!(error.kind == ErrorKind::Unsupported && error.message.contains("docent 0.1.0"), "{error}");
+
+    let item_header = Bytes::from_static(b"DOCM\x01\x00\x08\x00");
+    assert_eq!(CompositePart::decode(&item_header), Err(PartFormatError::RetiredLayout));
 }

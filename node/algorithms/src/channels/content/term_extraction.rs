@@ -34,7 +34,7 @@ const NUMBER_WEIGHT: f32 = 0.06;
 fn whole_term(kind: &str, text: &str, analysis: TextAnalysis) -> u64 {
     let kind = fingerprint(kind);
     match analysis {
-        TextAnalysis::FirstRelease => term_hash(kind, fingerprint(text)),
+        TextAnalysis::WholeWords => term_hash(kind, fingerprint(text)),
         TextAnalysis::Subwords => term_hash(kind, fingerprint(&fold(text))) & !FRAGMENT_BIT,
     }
 }
@@ -65,7 +65,7 @@ impl TermBag {
 
     fn add_word(&mut self, word: &str) {
         let count = match self.analysis {
-            TextAnalysis::FirstRelease => 1.0,
+            TextAnalysis::WholeWords => 1.0,
             TextAnalysis::Subwords if word.chars().any(char::is_alphabetic) => WORD_WEIGHT,
             TextAnalysis::Subwords => NUMBER_WEIGHT,
         };
@@ -87,7 +87,7 @@ impl TermBag {
         let has_fragments =
             self.analysis == TextAnalysis::Subwords && text.chars().count() <= MAX_FRAGMENTED_TEXT_CHARS;
         let text = match self.analysis {
-            TextAnalysis::FirstRelease => text.to_lowercase(),
+            TextAnalysis::WholeWords => text.to_lowercase(),
             TextAnalysis::Subwords => fold(text),
         };
         let mut previous = None;

@@ -21,7 +21,7 @@ impl CompositeWorker {
             }
             ImportedFiles::Version { global, .. } => {
                 let bytes = session.fetch_file(global).await?;
-                match session.compute(move || CompositeGlobal::decode_any_format(&bytes)).await??.ranker {
+                match session.compute(move || CompositeGlobal::decode_with_vocabulary(&bytes)).await??.ranker {
                     StoredRanker::Imported(_, imported) if imported.trees.is_valid() => imported.trees,
                     _ => return Err(TrainError::Invalid("the version in ranker_from has no imported ranker".into())),
                 }

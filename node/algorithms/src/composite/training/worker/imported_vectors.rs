@@ -60,7 +60,7 @@ impl CompositeWorker {
     pub(super) async fn imported_section(&self, source: VectorSource<'_>) -> Result<Bytes, TrainError> {
         let global = Bytes::from(self.session.fetch_file(source.global).await?);
         if source.is_composite {
-            let global = self.session.compute(move || CompositeGlobal::decode_any_format(&global)).await??;
+            let global = self.session.compute(move || CompositeGlobal::decode_with_vocabulary(&global)).await??;
             return Ok(global.channels.require(ImportedChannel.name())?.clone());
         }
         Ok(global)

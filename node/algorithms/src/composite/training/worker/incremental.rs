@@ -45,7 +45,7 @@ impl CompositeWorker {
     pub(super) async fn update_global_part(&self, sections: ChannelSections) -> Result<TrainResponse, TrainError> {
         let session = &self.session;
         let parent = session.fetch_parent_global().await?;
-        let mut global = session.compute(move || CompositeGlobal::decode_any_format(&parent)).await??;
+        let mut global = session.compute(move || CompositeGlobal::decode_with_vocabulary(&parent)).await??;
         // The parent's ranker knows only the parent's channels, so a newer channel waits for the next full run.
         global.channels.update(&sections);
 

@@ -36,7 +36,7 @@ impl CompositeWorker {
     /// Returns the global section of the parent's sequence model, which is empty if it has none.
     pub(super) async fn parent_sequence_global(&self) -> Result<Bytes, TrainError> {
         let parent = self.session.fetch_parent_global().await?;
-        let global = self.session.compute(move || CompositeGlobal::decode_any_format(&parent)).await??;
+        let global = self.session.compute(move || CompositeGlobal::decode_with_vocabulary(&parent)).await??;
         Ok(global.channels.get(SequenceChannel.name()).cloned().unwrap_or_default())
     }
 

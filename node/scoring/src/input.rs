@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// What a job has fitted for the terms of one model version.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TermParameters {
-    /// `None` in a model of 0.1.0, and in one that was trained without likes.
+    /// `None` in a model that was trained without likes.
     pub freshness: Option<FreshnessWeights>,
     /// `None` unless users stay near the items that they liked before.
     pub travel_range: Option<TravelRange>,

@@ -32,7 +32,6 @@ pub const PLANS: &[ScoringPlan] = &[
     WITHOUT_MODEL,
     BOUGHT_TOGETHER,
     SIMILAR,
-    SIMILAR_BY_RANKER,
     POPULAR,
     BUY_AGAIN,
     PERSONAL_SEARCH,
@@ -78,13 +77,6 @@ pub const SIMILAR: ScoringPlan = ScoringPlan {
     lists: "similar items",
     base_score: "the model's similarity",
     model_terms: &[],
-    live_terms: COMMON_LIVE_TERMS,
-};
-
-pub const SIMILAR_BY_RANKER: ScoringPlan = ScoringPlan {
-    lists: "similar items of a model of 0.1.0",
-    base_score: "a ranker with fixed weights",
-    model_terms: &[cold_start::TERM],
     live_terms: COMMON_LIVE_TERMS,
 };
 

@@ -72,7 +72,7 @@ impl<'a> RequestScorer<'a> {
                 let plan = match kind {
                     ListKind::Personal => &plan::PERSONAL,
                     ListKind::BoughtTogether => &plan::BOUGHT_TOGETHER,
-                    ListKind::Similar => &plan::SIMILAR_BY_RANKER,
+                    ListKind::Similar => &plan::SIMILAR,
                 };
                 let scorer = scorer_for(fitted, kind, evidence);
                 let terms = ModelScorer::new(plan.model_terms, scorer.term_context(evidence, &fitted.terms), 1.0);

@@ -325,14 +325,9 @@ fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
     output::build_table(&header, &["", "score"], rows)
 }
 
-/// Returns the text of an item's main reason. A node of 0.1.0 sends none, so its strongest history item is named.
+/// Returns the text of an item's main reason.
 fn format_reason(item: &v1::RecommendedItem) -> Option<String> {
-    if let Some(main_reason) = &item.main_reason {
-        return Some(main_reason.text.clone());
-    }
-    let strongest = item.reasons.first()?;
-    let name = if strongest.title.is_empty() { &strongest.item_id } else { &strongest.title };
-    Some(format!("Because of {name}"))
+    item.main_reason.as_ref().map(|reason| reason.text.clone())
 }
 
 /// Summarizes a response's model version, coverage and latency in one line. Each warning adds another line.

@@ -193,7 +193,7 @@ fn check_the_stated_time_shows_no_unavailable_item(client: &NodeClient, now_ms: 
 fn check_buy_again_restrictions(client: &NodeClient, now_ms: i64) {
     let goods = goods_of(2);
     client
-        .ingest(&[event("customer-2", &goods[0], "return", now_ms), event("guest", "ink", "purchase", now_ms)])
+        .ingest(&[event("customer-2", &goods[0], "dislike", now_ms), event("guest", "ink", "purchase", now_ms)])
         .unwrap();
     must(client.put("/v1/users/customer-2/blocks", &json!({ "item_ids": [goods[1]] })));
     must(client.post(&format!("/v1/items/{}:take-down", goods[2]), &json!({})));

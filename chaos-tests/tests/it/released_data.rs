@@ -121,7 +121,7 @@ fn assert_data_directories_serve_the_same(release: &str) {
         let status = must(cluster.client(0).get("/v1/cluster"));
         ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
     });
-    assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("nothing to finalize"));
+    assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("finalized the upgrade"));
 
     cluster.kill_all_and_restart().unwrap();
     assert_serves_as_recorded(&cluster, &fixtures, "restarted");

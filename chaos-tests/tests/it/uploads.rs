@@ -139,7 +139,8 @@ fn orders_find_the_catalog_and_are_stored_alike_by_the_command_and_by_an_upload(
     // The catalog is imported first, wherever it is named.
     let printed = docent("docent import orders.csv products.csv");
     assert!(printed.contains("\"GW\" matches nothing"), "{printed}");
-    assert_eq!(texts(&must(client.get("/v1/users/kim/buy-again"))["items"], "id"), ["coat"]);
+    // The second cap was refunded, but the first was kept.
+    assert_eq!(texts(&must(client.get("/v1/users/kim/buy-again"))["items"], "id"), ["cap", "coat"]);
     assert_eq!(must(client.get("/v1/items/GW"))["title"], "Gift wrap");
     let imported = must(client.get("/v1/users/kim/events"));
 

@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The newest format that this binary reads and writes.
-pub const FORMAT_VERSION: u8 = 34;
+pub const FORMAT_VERSION: u8 = 35;
 
 /// The oldest format of a cluster, of its members and of a backup. Older ones are refused (decision 0161).
 pub const MIN_CLUSTER_FORMAT: u8 = 34;

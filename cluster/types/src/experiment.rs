@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::event;
 use crate::list_kind::ListKind;
 use crate::metadata::{ClusterMetadata, ModelState};
+use crate::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
 use crate::rules::{check_range, validate_list};
 use crate::schedule::check_name;
 use crate::schema::MAX_TYPES;
@@ -33,7 +34,7 @@ pub const MAX_ATTRIBUTION_WINDOW_HOURS: u32 = 90 * 24;
 /// The attribution window of an experiment that declares none.
 pub const DEFAULT_ATTRIBUTION_WINDOW_HOURS: u32 = 7 * 24;
 /// The event types that take a purchase back, unless an experiment names others.
-pub const DEFAULT_REFUND_TYPES: [&str; 3] = ["cancel", "refund", "return"];
+pub const DEFAULT_REFUND_TYPES: [&str; 3] = [CANCELLATION_TYPE, "refund", RETURN_TYPE];
 /// The key under which the context of a purchase or a refund may name its order.
 pub const ORDER_ID_KEY: &str = "order_id";
 /// The entry in a refund's context which says that its session is an order. Unlike a context, a session id is stored as

@@ -12,7 +12,8 @@ const MAX_HISTORY_ID_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HistorySelector {
     /// An item counts if it has an event of one of these types, whatever came later: a course stays completed after a
-    /// bad rating. If there are no types, it counts if it has a like that no dislike has followed.
+    /// bad rating. Only a purchase that is refunded in full does not count.
+    /// If there are no types, it counts if it has a like that no dislike has followed.
     pub event_types: BTreeSet<String>,
 }
 

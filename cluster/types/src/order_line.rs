@@ -2,6 +2,11 @@
 
 use crate::event::Event;
 
+/// The type of an event that undoes an order line. It is never feedback, whatever the schema declares.
+pub const CANCELLATION_TYPE: &str = "cancel";
+/// The type under which imports store a returned or refunded line.
+pub const RETURN_TYPE: &str = "return";
+
 /// An event with this key that is sent with `replace` replaces all of the stored one. The value is the time of the
 /// line's last change in milliseconds since 1970, or empty if that is unknown.
 pub const REVISION_KEY: &str = "docent.revision";
@@ -9,7 +14,7 @@ pub const REVISION_KEY: &str = "docent.revision";
 pub const REMOVED_KEY: &str = "docent.removed";
 /// The value of [`REMOVED_KEY`] if the line lives on under another user.
 pub const MOVED_TO_OTHER_USER: &str = "moved";
-/// The time of a cancelled line's order in milliseconds since 1970, or 0 if that is unknown.
+/// The time of a cancelled or returned line's order in milliseconds since 1970, or 0 if that is unknown.
 pub const ORDERED_MS_KEY: &str = "docent.ordered_ms";
 /// The product as the line names it, if the catalog's item has another id.
 pub const PRODUCT_KEY: &str = "docent.product";

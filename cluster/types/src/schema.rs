@@ -27,6 +27,7 @@ use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::MAX_ID_BYTES;
+use crate::order_line::CANCELLATION_TYPE;
 use crate::retention::validate_keep_days;
 use attribute::AttributeType;
 use collector::CollectorMappings;
@@ -267,9 +268,17 @@ impl Schema {
         Err(Error::invalid("product_attribute", message))
     }
 
+    /// Returns the declaration by which events of this type are feedback or hide their item.
+    ///
+    /// A cancellation has none, although the default schema lists it among the dislikes. Replicas create that schema
+    /// when they apply a command, so it must stay the same in all releases that can run together.
+    pub fn feedback_type(&self, event_type: &str) -> Option<&EventType> {
+        self.types.get(event_type).filter(|_| event_type != CANCELLATION_TYPE)
+    }
+
     /// Returns an event's signed weight: positive for a like, negative for a dislike, and otherwise 0.
     pub fn signal(&self, event_type: &str, value: Option<f32>) -> f32 {
-        self.types.get(event_type).map_or(0.0, |declared| declared.signal(value))
+        self.feedback_type(event_type).map_or(0.0, |declared| declared.signal(value))
     }
 
     /// Returns the number of visits after which an ignored item is fatigued, or `None` if fatigue is off.
@@ -296,7 +305,7 @@ impl Schema {
 
     /// Returns true if an event counts towards its item's popularity.
     pub fn counts_as_popular(&self, event_type: &str, value: Option<f32>) -> bool {
-        self.types.get(event_type).is_some_and(|declared| declared.makes_popular(value))
+        self.feedback_type(event_type).is_some_and(|declared| declared.makes_popular(value))
     }
 
     /// Describes the differences between this schema and `new`, one line each.
@@ -465,7 +474,8 @@ impl EventType {
         (until_ms > now_ms).then_some(until_ms)
     }
 
-    fn makes_popular(&self, value: Option<f32>) -> bool {
+    /// Returns true if an event with this value counts towards its item's popularity.
+    pub fn makes_popular(&self, value: Option<f32>) -> bool {
         self.counts_as_popular && (self.meaning != FeedbackKind::Positive || self.signal(value) > 0.0)
     }
 

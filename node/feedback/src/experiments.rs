@@ -2,9 +2,12 @@
 //!
 //! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction.
 
-use crate::attribution::{AttributableEvent, EventRole, attribute, user_totals};
-use crate::orders::{OrderReference, add_early_refunds};
+use crate::attribution::AttributionWindow;
+use crate::meaning::{ClassifiedEvent, OrderTypes};
+use crate::orders::OrderEvent;
+use crate::sales::{SalesEvent, UserSales};
 use docent_placement::ExperimentHasher;
+use docent_placement::hash::fingerprint;
 use docent_shard::layout::key::{self, RecordKind};
 use docent_shard::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
 use docent_shard::users::enrollments::{FULL_CONSENT, scan_enrollments};
@@ -16,7 +19,6 @@ use docent_types::schema::Schema;
 use docent_types::{ItemId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
-const HOUR_MS: i64 = 3_600_000;
 /// A sample of traffic ends with the slot in which it has read this many users and events.
 const MAX_SAMPLED_RECORDS: usize = 200_000;
 
@@ -34,8 +36,8 @@ pub struct CountContext<'a> {
 /// A user's events that may matter to an experiment, by how far it trusts them.
 #[derive(Default)]
 struct EventsByTrust {
-    trusted: Vec<AttributableEvent>,
-    untrusted: Vec<AttributableEvent>,
+    trusted: Vec<SalesEvent>,
+    untrusted: Vec<SalesEvent>,
     /// The number of stored events that were read to find these.
     read_count: usize,
 }
@@ -45,14 +47,14 @@ impl EventsByTrust {
     fn add_to_sample(mut self, rules: &AttributionRules, sample: &mut TrafficSample) {
         let start_ms = sample.start_ms();
         for event in self.trusted.iter_mut().chain(&mut self.untrusted) {
-            if event.recommendation_id.is_some() {
+            if event.list.is_some() {
                 sample.first_click_ms = sample.first_click_ms.min(event.timestamp_ms);
             }
-            if event.role == EventRole::Purchase && event.value.is_some_and(|price| price > 0.0) {
+            if event.as_purchase().is_some_and(|purchase| purchase.value > Some(0.0)) {
                 sample.first_revenue_ms = sample.first_revenue_ms.min(event.timestamp_ms);
             }
             if event.timestamp_ms < start_ms {
-                event.recommendation_id = None;
+                event.list = None;
             }
         }
         let trusted = [self.trusted.as_slice(), self.untrusted.as_slice()].concat();
@@ -65,29 +67,24 @@ impl EventsByTrust {
     /// sees the click, and a stranger gains nothing by it without paying.
     fn into_totals(self, rules: &AttributionRules, enrolled_ms: i64) -> PerMetric<f64> {
         let EventsByTrust { mut trusted, untrusted, .. } = self;
-        let window_ms = i64::from(rules.window_hours) * HOUR_MS;
-        let total_revenue = revenue_since(&trusted, enrolled_ms);
-        if untrusted.is_empty() {
-            return PerMetric { total_revenue, ..user_totals(trusted, window_ms) };
+        let window = AttributionWindow::from_hours(rules.window_hours);
+        let mut user = UserSales::new(&trusted, window);
+        let mut totals = PerMetric { clicks: user.clicks.len() as f64, ..PerMetric::default() };
+        if !untrusted.is_empty() {
+            trusted.extend(untrusted.into_iter().filter(|event| event.order_event.is_none()));
+            user = UserSales::new(&trusted, window);
         }
-        let clicks = user_totals(trusted.clone(), window_ms).clicks;
-        trusted.extend(untrusted.into_iter().filter(|event| event.role == EventRole::Click));
-        PerMetric { clicks, total_revenue, ..user_totals(trusted, window_ms) }
-    }
-}
-
-/// Returns the value of all purchases from `start_ms` on, less their refunds.
-///
-/// Earlier purchases are matched too, so that their refunds are not subtracted from later ones.
-fn revenue_since(events: &[AttributableEvent], start_ms: i64) -> f64 {
-    let mut orders: Vec<_> = events.iter().filter(|event| event.role != EventRole::Click).cloned().collect();
-    let mut revenue = 0.0;
-    for purchase in attribute(&mut orders, 0).purchases {
-        if purchase.event.timestamp_ms >= start_ms {
-            revenue += purchase.net_revenue();
+        for sale in user.sales {
+            if sale.click.is_some() {
+                totals.purchases += 1.0;
+                totals.revenue += sale.revenue;
+            }
+            if sale.purchase.timestamp_ms >= enrolled_ms {
+                totals.total_revenue += sale.revenue;
+            }
         }
+        totals
     }
-    revenue
 }
 
 /// Counts an experiment over the users of `slots`, and returns the counts of each arm. It reads all events of the
@@ -113,7 +110,7 @@ pub fn count_experiment(
             None => EventsByTrust::default(),
             // A visitor who is being merged is counted with the account.
             Some(user) if user.consent != FULL_CONSENT || user.redirects_writes() => return Ok(()),
-            Some(_) => attributable_events(shard, view, &user_id, context, Some(&hasher))?,
+            Some(user) => read_sales_events(shard, view, &user_id, &user, context, Some(&hasher))?,
         };
         counts.untrusted_event_count += events.untrusted.len() as u64;
         counts.add_user(enrollment.arm, events.into_totals(&request.attribution, enrollment.enrolled_ms));
@@ -143,7 +140,7 @@ pub fn sample_traffic(
             if user.consent == FULL_CONSENT && !user.redirects_writes() {
                 let (user_id, _) = key::split_id(&key[prefix.len()..])?;
                 let user_id = check_stored_id(UserId::new(user_id))?;
-                let events = attributable_events(shard, view, &user_id, context, None)?;
+                let events = read_sales_events(shard, view, &user_id, &user, context, None)?;
                 read_count += events.read_count;
                 events.add_to_sample(&context.request.attribution, &mut sample);
             }
@@ -159,46 +156,36 @@ pub fn sample_traffic(
 
 /// Reads a user's purchases and refunds, and their positive events on the lists that `hasher` has marked, or
 /// without one on all lists.
-fn attributable_events(
+fn read_sales_events(
     shard: &UserShard,
     view: &dyn StateView,
     user_id: &UserId,
+    user: &UserRecord,
     CountContext { request, schema, product_id, .. }: CountContext<'_>,
     hasher: Option<&ExperimentHasher>,
 ) -> Result<EventsByTrust> {
-    let AttributionRules { purchase_types, refund_types, .. } = &request.attribution;
+    let order_types = OrderTypes::Experiment(&request.attribution);
+    let early_refunds = shard.early_refunds(user);
     let mut events = EventsByTrust::default();
     view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
         events.read_count += 1;
-        let event: EventRecord<'_> = decode("event", value)?;
+        let record: EventRecord<'_> = decode("event", value)?;
         // In a sample, an import without dates would look like the traffic of a single day.
-        if hasher.is_none() && event.trusted_time_ms().is_none() {
+        if hasher.is_none() && record.trusted_time_ms().is_none() {
             return Ok(ControlFlow::Continue(()));
         }
-        let recommendation_id = event.recommendation_id.filter(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
-        let role = if purchase_types.iter().any(|name| name == event.event_type) {
-            EventRole::Purchase
-        } else if refund_types.iter().any(|name| name == event.event_type) {
-            EventRole::Refund
-        } else if recommendation_id.is_some() && schema.signal(event.event_type, event.value) > 0.0 {
-            EventRole::Click
-        } else {
+        let is_marked = record.recommendation_id.is_some_and(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
+        let event = ClassifiedEvent::new(&record, schema, order_types);
+        let list = event.clicked_list().filter(|_| is_marked);
+        let order_event = OrderEvent::new(&event, &early_refunds);
+        if list.is_none() && order_event.is_none() {
             return Ok(ControlFlow::Continue(()));
-        };
-        let is_trusted = request.attribution.trust_browsers || !event.is_from_browser();
+        }
+        let product = fingerprint(product_id(check_stored_id(ItemId::new(record.item_id))?).as_str());
+        let is_trusted = request.attribution.trust_browsers || !record.is_from_browser();
         let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
-        let item_id = check_stored_id(ItemId::new(event.item_id))?;
-        group.push(AttributableEvent {
-            timestamp_ms: event.timestamp_ms,
-            role,
-            product_id: product_id(item_id.clone()),
-            item_id,
-            recommendation_id: recommendation_id.map(str::to_owned),
-            value: event.value,
-            order: OrderReference::from_event(&event),
-        });
+        group.push(SalesEvent { timestamp_ms: record.timestamp_ms, product, list, order_event });
         Ok(ControlFlow::Continue(()))
     })?;
-    add_early_refunds(shard, view, user_id, &mut events.trusted)?;
     Ok(events)
 }

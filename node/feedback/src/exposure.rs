@@ -6,21 +6,24 @@
 //! | module | contents |
 //! |---|---|
 //! | `showings` | joins impressions, served lists and likes |
+//! | `conversions` | the showings whose clicks have led to the goal |
 //! | `counts` | a user's contribution to the live counts of items and of the catalog |
 //! | `regression` | a clicked list's contribution to the fit of the click model |
 //! | `user_summary` | what a user's own queries need |
 
+mod conversions;
 mod counts;
 mod regression;
 mod showings;
 mod user_summary;
 
+pub use conversions::GoalEvent;
 pub use counts::{
     Additive, COUNT_UNIT, CatalogExposure, ClickSums, DailyExposure, ExposureCell, ExposureCounts, ExposureGroup,
     POSITION_BUCKETS, SparseSums, UserExposureCounts, VersionOutcomes,
 };
 pub use regression::RegressionSums;
-pub use showings::{ExposureEvent, GoalEvent, Showing, ShowingSource, join_showings};
+pub use showings::{ExposureEvent, Showing, ShowingSource, join_showings};
 pub use user_summary::{RecentExposureEvents, ShownItem};
 
 use docent_types::click_model::EXPOSURE_DAYS;

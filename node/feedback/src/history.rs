@@ -5,20 +5,20 @@
 use crate::context_features::attribute_features;
 use crate::exposure::{ExposureEvent, RecentExposureEvents, day_number, window_start_ms};
 use crate::fatigue::{self, IgnoredItems};
-use crate::signals::{LikeStrengths, aggregate_dislikes};
-use docent_placement::hash::fingerprint;
-use docent_shard::layout::key::RecordKind;
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode};
+use crate::meaning::{ClassifiedEvent, OrderRole};
+use crate::signals::aggregate_dislikes;
+use crate::user_events::{UserEvent, UserEvents, scan_user_events};
+use docent_shard::layout::record::check_stored_id;
+use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::context::ContextFeature;
 use docent_types::error::Result;
 use docent_types::query::EventSignal;
-use docent_types::schema::{FeedbackKind, Schema};
+use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::visit::EventMoment;
 use docent_types::{ItemId, UserId};
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 /// The aggregate of a user's events on one item.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,6 +107,8 @@ pub struct UserHistoryView {
     pub ignored_items: Option<IgnoredItems>,
     /// Empty unless the user has a recent impression event, or a recent like with a recommendation id.
     pub exposure: RecentExposureEvents,
+    /// True if the user has refunds. Only then does the history depend on [`EventInterpretation::products`].
+    pub has_refunds: bool,
     /// False if the user has more events than the reader's limit. `hidden`, `positives` and `negatives` are then empty.
     pub is_complete: bool,
 }
@@ -125,6 +127,7 @@ impl Default for UserHistoryView {
             negatives: Vec::new(),
             ignored_items: None,
             exposure: RecentExposureEvents::default(),
+            has_refunds: false,
             is_complete: false,
         }
     }
@@ -133,30 +136,40 @@ impl Default for UserHistoryView {
 impl UserHistoryView {
     /// Builds a history from events that are not stored.
     pub fn from_signals(signals: &[EventSignal]) -> Result<UserHistoryView> {
-        let mut aggregator = HistoryAggregator::default();
+        let mut user = UserEvents::new(EarlyRefunds::default());
         for event in signals {
-            let item_id_range = aggregator.push_item_id(event.item_id.as_str());
-            aggregator.events.push(HistoryEvent {
-                item_id_range,
-                signal: event.weight,
-                timestamp_ms: event.timestamp_ms,
-                session: 0,
-                is_purchase: event.is_purchase,
-                is_recent_impression: false,
-                hidden_until_ms: None,
-            });
+            let fields = HistoryFields {
+                order_role: event.is_purchase.then_some(OrderRole::Purchase),
+                ..HistoryFields::default()
+            };
+            user.add_signal(event.item_id.as_str(), event.timestamp_ms, event.weight, fields);
         }
-        aggregator.finish()
+        aggregate_by_item(user, None)
+    }
+}
+
+/// Tells which items are variants of one product. A function implements it, and `fingerprint` is the one for a catalog
+/// without variants.
+pub trait ProductLookup: Sync {
+    /// Returns the fingerprint of the item's product, or of the item itself if it is no variant.
+    fn product_of(&self, item_id: &str) -> u64;
+}
+
+impl<F: Fn(&str) -> u64 + Sync> ProductLookup for F {
+    fn product_of(&self, item_id: &str) -> u64 {
+        self(item_id)
     }
 }
 
 /// What a reader needs in order to interpret stored events.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct EventInterpretation<'a> {
     /// The schema, which defines what each event type means.
     pub schema: &'a Schema,
     /// The current time in milliseconds since the Unix epoch. It decides whether an event still hides its item.
     pub now_ms: i64,
+    /// It decides whether a user who returned one item has kept another of the same product.
+    pub products: &'a dyn ProductLookup,
 }
 
 /// Reads the user data that a query needs, in one scan of the history; `None` if nothing is stored.
@@ -179,19 +192,24 @@ pub fn read_bounded_history(
     max_events: usize,
 ) -> Result<Option<UserHistoryView>> {
     let Some(record) = shard.user_record(view, user_id)? else { return Ok(None) };
-    let fatigue_threshold = interpretation.schema.fatigue_threshold();
-    let mut aggregator = HistoryAggregator { fatigue_threshold, ..HistoryAggregator::default() };
-    let mut is_complete = true;
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        if aggregator.events.len() >= max_events {
-            is_complete = false;
-            return Ok(ControlFlow::Break(()));
+    let EventInterpretation { schema, now_ms, products } = interpretation;
+    let mut user = UserEvents::new(shard.early_refunds(&record));
+    // Until they are numbered, the item of an exposure event is the index of the same event in `user`.
+    let mut exposure_events = Vec::new();
+    let exposure_start_ms = window_start_ms(day_number(now_ms));
+    let is_complete = scan_user_events(shard, view, user_id, schema, max_events, |event| {
+        if event.record.timestamp_ms >= exposure_start_ms {
+            exposure_events.extend(ExposureEvent::new(event, user.events.len() as u32));
         }
-        aggregator.add(&decode("event", value)?, interpretation);
-        Ok(ControlFlow::Continue(()))
+        user.add(event, schema, HistoryFields::new(event, now_ms));
     })?;
 
-    let interactions = if is_complete { aggregator.finish()? } else { UserHistoryView::default() };
+    let mut interactions = UserHistoryView::default();
+    if is_complete {
+        user.correct_signals(&|item_id| products.product_of(item_id));
+        let exposure = recent_exposure(&user, exposure_events)?;
+        interactions = UserHistoryView { exposure, ..aggregate_by_item(user, schema.fatigue_threshold())? };
+    }
     Ok(Some(UserHistoryView {
         consent: record.consent,
         merged_into: record.merged_into().cloned(),
@@ -203,29 +221,35 @@ pub fn read_bounded_history(
     }))
 }
 
-/// Aggregates one user's events by item. Item ids share one buffer, which avoids an allocation for each event.
-#[derive(Default)]
-struct HistoryAggregator {
-    item_id_buffer: String,
-    events: Vec<HistoryEvent>,
-    strengths: LikeStrengths,
-    /// The recent impressions and likes. An item's number is the index of the same event in `events`.
-    exposure_events: Vec<ExposureEvent>,
-    /// See [`Schema::fatigue_threshold`].
-    fatigue_threshold: Option<u32>,
-}
+type HistoryEvent = UserEvent<HistoryFields>;
 
-struct HistoryEvent {
-    item_id_range: std::ops::Range<usize>,
-    signal: f32,
-    timestamp_ms: i64,
+#[derive(Default)]
+struct HistoryFields {
     /// See [`EventMoment::session`].
     session: u32,
-    is_purchase: bool,
+    order_role: Option<OrderRole>,
     /// True for an impression event that is recent enough to count towards fatigue.
     is_recent_impression: bool,
-    /// Until when the event hides its item, if it currently does.
+    /// Until when the event hides its item, if its type currently does.
     hidden_until_ms: Option<i64>,
+}
+
+impl HistoryFields {
+    fn new(event: &ClassifiedEvent<'_>, now_ms: i64) -> HistoryFields {
+        let age_ms = now_ms.saturating_sub(event.record.timestamp_ms);
+        HistoryFields {
+            session: event.session(),
+            order_role: event.order_role,
+            is_recent_impression: event.is_impression() && age_ms < fatigue::FADE_END_MS,
+            hidden_until_ms: event.hidden_until(now_ms),
+        }
+    }
+}
+
+/// Returns until when an event hides its item, given the time of the item's newest like.
+fn hides_until(event: &HistoryEvent, newest_like_ms: Option<i64>) -> Option<i64> {
+    let is_overridden = event.signal < 0.0 && Some(event.timestamp_ms) < newest_like_ms;
+    event.fields.hidden_until_ms.filter(|_| !event.is_void && !is_overridden)
 }
 
 /// Returns those of an item's likes that are newer than all of its dislikes.
@@ -233,103 +257,67 @@ fn unretracted_likes(events: &[HistoryEvent]) -> impl Iterator<Item = LikeEvent>
     let newest_dislike_ms = events.iter().filter(|event| event.signal < 0.0).map(|event| event.timestamp_ms).max();
     let likes = events.iter().filter(move |event| event.signal > 0.0 && Some(event.timestamp_ms) > newest_dislike_ms);
     likes.map(|event| LikeEvent {
-        moment: EventMoment { time_ms: event.timestamp_ms, session: event.session },
+        moment: EventMoment { time_ms: event.timestamp_ms, session: event.fields.session },
         weight: event.signal,
-        is_purchase: event.is_purchase,
+        is_purchase: event.fields.order_role == Some(OrderRole::Purchase),
     })
 }
 
 /// Returns the times of the visits in which an item was shown since its newest like, according to its events.
 fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i64> {
-    let ignored = events.iter().filter(|event| event.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
-    let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.session });
+    let ignored =
+        events.iter().filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
+    let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.fields.session });
     fatigue::visits_of_impressions(moments.collect())
 }
 
-impl HistoryAggregator {
-    /// Appends an item id to the shared buffer and returns its byte range.
-    fn push_item_id(&mut self, item_id: &str) -> std::ops::Range<usize> {
-        let start = self.item_id_buffer.len();
-        self.item_id_buffer.push_str(item_id);
-        start..self.item_id_buffer.len()
+fn recent_exposure(user: &UserEvents<HistoryFields>, events: Vec<ExposureEvent>) -> Result<RecentExposureEvents> {
+    if !events.iter().any(|event| event.is_impression || event.recommendation != 0) {
+        return Ok(RecentExposureEvents::default());
     }
+    let with_ids = events.into_iter().map(|event| (user.item_ids.of(&user.events[event.item as usize]), event));
+    RecentExposureEvents::new(with_ids.collect())
+}
 
-    fn add(&mut self, event: &EventRecord<'_>, interpretation: EventInterpretation<'_>) {
-        let event_type = interpretation.schema.types.get(event.event_type);
-        let item_id_range = self.push_item_id(event.item_id);
-        let is_impression = event_type.is_some_and(|event_type| event_type.meaning == FeedbackKind::Impression);
-        let age_ms = interpretation.now_ms.saturating_sub(event.timestamp_ms);
-        if event.timestamp_ms >= window_start_ms(day_number(interpretation.now_ms)) {
-            let index = self.events.len() as u32;
-            self.exposure_events.extend(ExposureEvent::new(event, index, interpretation.schema));
+/// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
+fn aggregate_by_item(user: UserEvents<HistoryFields>, fatigue_threshold: Option<u32>) -> Result<UserHistoryView> {
+    let mut history = UserHistoryView { has_refunds: user.has_refunds(), ..UserHistoryView::default() };
+    let UserEvents { item_ids, mut events, .. } = user;
+    events.sort_by(|a, b| {
+        let by_item = item_ids.of(a).cmp(item_ids.of(b));
+        by_item.then((a.timestamp_ms, a.fields.session).cmp(&(b.timestamp_ms, b.fields.session)))
+    });
+
+    for item_events in events.chunk_by(|a, b| item_ids.of(a) == item_ids.of(b)) {
+        let likes = item_events.iter().filter(|event| event.signal > 0.0);
+        let newest_like_ms = likes.map(|event| event.timestamp_ms).max();
+        if let Some(threshold) = fatigue_threshold
+            && item_events.iter().any(|event| event.fields.is_recent_impression)
+        {
+            let ignored_items = history.ignored_items.get_or_insert_default();
+            let visit_times = ignored_visits(item_events, newest_like_ms);
+            // Visits only fade, so an item below the threshold cannot reach it without a new event.
+            if visit_times.len() >= threshold as usize {
+                ignored_items.insert(check_stored_id(ItemId::new(item_ids.of(&item_events[0])))?, visit_times);
+            }
         }
-        self.strengths.add(self.events.len(), event, interpretation.schema);
-        self.events.push(HistoryEvent {
-            item_id_range,
-            signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
-            timestamp_ms: event.timestamp_ms,
-            session: event.session_id.map_or(0, |id| (fingerprint(id) as u32).max(1)),
-            is_purchase: interpretation.schema.is_purchase(event.event_type),
-            is_recent_impression: is_impression && age_ms < fatigue::FADE_END_MS,
-            hidden_until_ms: event_type
-                .and_then(|event_type| event_type.hidden_until(event.value, event.timestamp_ms, interpretation.now_ms)),
-        });
+
+        let hidden_until_ms = item_events.iter().filter_map(|event| hides_until(event, newest_like_ms)).max();
+        let signals = item_events.iter().map(|event| (event.signal, event.timestamp_ms));
+        let dislike = aggregate_dislikes(signals);
+        if hidden_until_ms.is_none() && newest_like_ms.is_none() && dislike.is_none() {
+            continue;
+        }
+
+        let item_id = check_stored_id(ItemId::new(item_ids.of(&item_events[0])))?;
+        history.positives.extend(Interaction::from_likes(item_id.clone(), unretracted_likes(item_events)));
+        if let Some((confidence, last_ms)) = dislike {
+            history.negatives.push(Interaction::new(item_id.clone(), confidence, last_ms));
+        }
+        if let Some(until_ms) = hidden_until_ms {
+            history.hidden_until_ms = history.hidden_until_ms.min(until_ms);
+            history.hidden.push(item_id);
+        }
     }
-
-    /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
-    fn finish(self) -> Result<UserHistoryView> {
-        let HistoryAggregator { item_id_buffer, mut events, strengths, exposure_events, fatigue_threshold } = self;
-        for (index, factor) in strengths.into_factors() {
-            events[index].signal *= factor;
-        }
-        let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
-        let mut history = UserHistoryView::default();
-        if exposure_events.iter().any(|event| event.is_impression || event.recommendation != 0) {
-            let with_ids = exposure_events.into_iter().map(|event| (item_id_str(&events[event.item as usize]), event));
-            history.exposure = RecentExposureEvents::new(with_ids.collect())?;
-        }
-        events.sort_by(|a, b| {
-            let by_item = item_id_str(a).cmp(item_id_str(b));
-            by_item.then((a.timestamp_ms, a.session).cmp(&(b.timestamp_ms, b.session)))
-        });
-
-        for item_events in events.chunk_by(|a, b| item_id_str(a) == item_id_str(b)) {
-            let likes = item_events.iter().filter(|event| event.signal > 0.0);
-            let newest_like_ms = likes.map(|event| event.timestamp_ms).max();
-            if let Some(threshold) = fatigue_threshold
-                && item_events.iter().any(|event| event.is_recent_impression)
-            {
-                let ignored_items = history.ignored_items.get_or_insert_default();
-                let visit_times = ignored_visits(item_events, newest_like_ms);
-                // Visits only fade, so an item below the threshold cannot reach it without a new event.
-                if visit_times.len() >= threshold as usize {
-                    ignored_items.insert(check_stored_id(ItemId::new(item_id_str(&item_events[0])))?, visit_times);
-                }
-            }
-
-            // A dislike stops hiding its item once a later like has overridden it.
-            let hidden_until_ms = item_events
-                .iter()
-                .filter(|event| event.signal >= 0.0 || Some(event.timestamp_ms) >= newest_like_ms)
-                .filter_map(|event| event.hidden_until_ms)
-                .max();
-
-            let signals = item_events.iter().map(|event| (event.signal, event.timestamp_ms));
-            let dislike = aggregate_dislikes(signals);
-            if hidden_until_ms.is_none() && newest_like_ms.is_none() && dislike.is_none() {
-                continue;
-            }
-
-            let item_id = check_stored_id(ItemId::new(item_id_str(&item_events[0])))?;
-            history.positives.extend(Interaction::from_likes(item_id.clone(), unretracted_likes(item_events)));
-            if let Some((confidence, last_ms)) = dislike {
-                history.negatives.push(Interaction::new(item_id.clone(), confidence, last_ms));
-            }
-            if let Some(until_ms) = hidden_until_ms {
-                history.hidden_until_ms = history.hidden_until_ms.min(until_ms);
-                history.hidden.push(item_id);
-            }
-        }
-        Ok(history)
-    }
+    Ok(history)
 }

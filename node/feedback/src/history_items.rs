@@ -1,18 +1,23 @@
 //! Reads the items of a user's history that filters name.
 
-use docent_shard::layout::key::RecordKind;
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode};
+use crate::history::EventInterpretation;
+use crate::user_events::{UserEvents, scan_user_events};
+use docent_shard::layout::record::check_stored_id;
 use docent_shard::{StateView, UserShard};
 use docent_types::error::Result;
 use docent_types::history_items::{HistoryChange, HistorySelector};
-use docent_types::schema::Schema;
 use docent_types::{ItemId, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 /// The time and the effect of the newest event of each item that matters to a selector.
-type NewestChanges = BTreeMap<String, (i64, HistoryChange)>;
+type NewestChanges<'a> = BTreeMap<&'a str, (i64, HistoryChange)>;
+
+struct SelectorFields<'a> {
+    /// The event's type, if a selector names it.
+    named_type: Option<&'a str>,
+    is_purchase: bool,
+}
 
 /// Returns the items of each selector, newest first.
 ///
@@ -23,38 +28,45 @@ pub fn history_items(
     view: &dyn StateView,
     user_id: &UserId,
     selectors: &[HistorySelector],
-    schema: &Schema,
+    EventInterpretation { schema, products, .. }: EventInterpretation<'_>,
     max_events: usize,
 ) -> Result<Option<Vec<Vec<ItemId>>>> {
     let record = shard.user_record(view, user_id)?;
-    if !record.is_some_and(|record| record.consent.recommend && record.merged_into().is_none()) {
+    let Some(record) = record.filter(|record| record.consent.recommend && record.merged_into().is_none()) else {
         return Ok(Some(vec![Vec::new(); selectors.len()]));
+    };
+
+    let mut user = UserEvents::new(shard.early_refunds(&record));
+    let is_complete = scan_user_events(shard, view, user_id, schema, max_events, |event| {
+        let named_type = selectors.iter().find_map(|selector| selector.event_types.get(event.event_type));
+        if named_type.is_some() || event.signal != 0.0 || event.order_role.is_some() {
+            let fields =
+                SelectorFields { named_type: named_type.map(String::as_str), is_purchase: event.is_purchase() };
+            user.add(event, schema, fields);
+        }
+    })?;
+    if !is_complete {
+        return Ok(None);
     }
+    user.correct_signals(&|item_id| products.product_of(item_id));
 
     let mut changes_by_selector = vec![NewestChanges::new(); selectors.len()];
-    let mut event_count = 0;
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        event_count += 1;
-        if event_count > max_events {
-            return Ok(ControlFlow::Break(()));
+    for event in &user.events {
+        // A void refund has no signal, but a selector may still ask for it by its type.
+        if event.is_void && event.fields.is_purchase {
+            continue;
         }
-        let event: EventRecord<'_> = decode("event", value)?;
-        let signal = schema.signal(event.event_type, event.value);
         for (selector, changes) in selectors.iter().zip(&mut changes_by_selector) {
-            let Some(change) = selector.change_for(Some(event.event_type), signal) else { continue };
+            let Some(change) = selector.change_for(event.fields.named_type, event.signal) else { continue };
             let timed_change = (event.timestamp_ms, change);
-            let newest = changes.entry(event.item_id.to_owned()).or_insert(timed_change);
+            let newest = changes.entry(user.item_ids.of(event)).or_insert(timed_change);
             *newest = timed_change.max(*newest);
         }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    if event_count > max_events {
-        return Ok(None);
     }
     changes_by_selector.into_iter().map(added_items).collect::<Result<Vec<_>>>().map(Some)
 }
 
-fn added_items(changes: NewestChanges) -> Result<Vec<ItemId>> {
+fn added_items(changes: NewestChanges<'_>) -> Result<Vec<ItemId>> {
     let mut added: Vec<_> = changes.into_iter().filter(|(_, (_, change))| *change == HistoryChange::Add).collect();
     added.sort_by_key(|(_, (timestamp_ms, _))| Reverse(*timestamp_ms));
     added.into_iter().map(|(item_id, _)| check_stored_id(ItemId::new(item_id))).collect()

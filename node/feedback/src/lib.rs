@@ -1,12 +1,15 @@
 //! Says what a user's stored events mean, for queries, live counts, results, experiments and training.
 //!
 //! The crate is pure, and only reads the records of `docent-shard`. No replica's bytes depend on the release that reads
-//! them, so a release may change these rules.
+//! them, so a release may change these rules. The first three modules hold the rules, and all others apply them.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `orders` | the order of a purchase or refund |
-//! | `attribution` | one user's clicks, purchases and revenue |
+//! | `meaning` | **what one event means:** its signal, its role in an order, and its list |
+//! | `orders` | **what was kept:** the matching of cancellations and returns with purchases |
+//! | [`attribution`] | **what led to what:** the credit of a click, and its window |
+//! | `sales` | a user's clicks and net revenue under those rules |
+//! | `user_events` | a user's likes and dislikes under those rules |
 //! | `signals` | the aggregation of a user's events on an item into a like or dislike |
 //! | [`context_features`] | hashed features from contexts and user attributes |
 //! | [`exposure`] | what users were shown and clicked on, and its counts |
@@ -20,7 +23,7 @@
 //! | [`experiments`] | the counts of experiments |
 //! | [`training`] | the input of training |
 
-mod attribution;
+pub mod attribution;
 pub mod audience;
 pub mod context_features;
 pub mod experiments;
@@ -28,11 +31,14 @@ pub mod exposure;
 pub mod fatigue;
 pub mod history;
 pub mod history_items;
+mod meaning;
 mod orders;
 pub mod popularity_counts;
 pub mod purchases;
 pub mod results;
+mod sales;
 mod signals;
 pub mod training;
+mod user_events;
 
-pub use history::{EventInterpretation, Interaction, LikeEvent, UserHistoryView};
+pub use history::{EventInterpretation, Interaction, LikeEvent, ProductLookup, UserHistoryView};

@@ -5,25 +5,14 @@
 //! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
 
 mod segment;
-mod user_exposure;
+mod user_signals;
 
 pub use segment::{decode_segments, encode_segment};
-pub use user_exposure::exposure_counts;
+pub use user_signals::{ScannedUsers, SignalChange, SignalReader, UserSignals};
 
-use crate::exposure::{ExposureCounts, ExposureEvent, GoalEvent};
-use crate::signals::{ListClickTimes, extent_in_time};
-use docent_placement::hash::fingerprint;
-use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode};
-use docent_shard::{StateView, UserShard};
+use crate::exposure::ExposureCounts;
 use docent_types::burst::HistoryDepth;
-use docent_types::error::Result;
-use docent_types::goal::EventTypeRoles;
-use docent_types::schema::{FeedbackKind, Schema};
-use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 /// The length of a *period*, which is the unit of time of the counts: five minutes.
 pub const PERIOD_MS: i64 = 300_000;
@@ -107,7 +96,8 @@ pub struct BucketCounts {
     /// these counts can be compared between two spans of time.
     pub first_likes: i32,
     /// Users who still like the item, and whose newest *organic* like is in this bucket: one that Docent's lists did
-    /// not cause, of a type that [makes trends](EventTypeRoles::makes_trends). Only [`encode_segment`] encodes it.
+    /// not cause, of a type that [makes trends](docent_types::goal::EventTypeRoles::makes_trends).
+    /// Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub organic_likes: i32,
     /// How much history these users have now. Only [`encode_segment`] encodes it.
@@ -262,315 +252,13 @@ pub enum TimedFeedback {
     Dislike { newest_ms: i64 },
 }
 
-/// The fields of an event that popularity depends on.
-#[derive(Clone, Copy)]
-struct PopularityEvent {
-    item: u32,
-    /// For a purchase or a dislike, the fingerprint of the item's own id. The variants of a product share their `item`.
-    variant: Option<u64>,
-    timestamp_ms: i64,
-    /// See [`EventRecord::trusted_time_ms`].
-    trusted_time_ms: Option<i64>,
-    is_from_browser: bool,
-    /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
-    is_like: Option<bool>,
-    /// True for any like or dislike, also of a type that does not count towards popularity.
-    is_feedback: bool,
-    /// True for an impression, and for a like with a recommendation id.
-    shows_exposure: bool,
-    /// See [`EventTypeRoles::makes_trends`].
-    makes_trends: bool,
-}
-
-impl PopularityEvent {
-    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> PopularityEvent {
-        let event_type = schema.types.get(event.event_type);
-        let signal = event_type.map_or(0.0, |declared| declared.signal(event.value));
-        let is_impression = event_type.is_some_and(|declared| declared.meaning == FeedbackKind::Impression);
-        let is_like = if signal < 0.0 {
-            Some(false)
-        } else if schema.counts_as_popular(event.event_type, event.value) {
-            Some(true)
-        } else {
-            None
-        };
-        let is_purchase_or_dislike = signal < 0.0 || schema.is_purchase(event.event_type);
-        PopularityEvent {
-            item,
-            variant: is_purchase_or_dislike.then(|| fingerprint(event.item_id)),
-            timestamp_ms: event.timestamp_ms,
-            trusted_time_ms: event.trusted_time_ms(),
-            is_from_browser: event.is_from_browser(),
-            is_like,
-            is_feedback: is_like.is_some() || signal > 0.0,
-            shows_exposure: is_impression || (signal > 0.0 && event.recommendation_id.is_some()),
-            makes_trends: roles.makes_trends(event.event_type),
-        }
-    }
-
-    fn decode(
-        value: &[u8],
-        schema: &Schema,
-        roles: &EventTypeRoles,
-        item_number: &mut dyn FnMut(&str) -> Result<u32>,
-    ) -> Result<PopularityEvent> {
-        let event: EventRecord<'_> = decode("event", value)?;
-        Ok(PopularityEvent::new(&event, item_number(event.item_id)?, schema, roles))
-    }
-
-    fn shows_exposure_since(&self, since_ms: i64) -> bool {
-        self.shows_exposure && self.timestamp_ms >= since_ms
-    }
-}
-
-/// The result of [`item_signals`].
-#[derive(Debug)]
-pub struct UserSignals {
-    /// In ascending order of item number.
-    pub items: Vec<(u32, UserItemSignal)>,
-    /// The impressions and likes, which save [`exposure_counts`] a second scan of the events.
-    exposure_events: Vec<ExposureEvent>,
-    goals: Vec<GoalEvent>,
-}
-
-impl UserSignals {
-    fn new(events: &[CountedEvent]) -> Result<UserSignals> {
-        let mut popularity_events: Vec<PopularityEvent> = events.iter().map(|event| event.popularity).collect();
-        let mut items = Vec::new();
-        flush_user_signals(&mut popularity_events, &mut |item, signal| {
-            items.push((item, signal));
-            Ok(())
-        })?;
-        Ok(UserSignals {
-            items,
-            exposure_events: events.iter().filter_map(|event| event.exposure).collect(),
-            goals: events.iter().filter_map(|event| event.goal).collect(),
-        })
-    }
-}
-
-/// What one event means for the counts of likes and of exposure.
-struct CountedEvent {
-    sequence: u64,
-    popularity: PopularityEvent,
-    exposure: Option<ExposureEvent>,
-    goal: Option<GoalEvent>,
-}
-
-impl CountedEvent {
-    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> CountedEvent {
-        CountedEvent {
-            sequence: event.sequence.log_index,
-            popularity: PopularityEvent::new(event, item, schema, roles),
-            exposure: if event.counts_for_rates() { ExposureEvent::new(event, item, schema) } else { None },
-            // A goal needs no signed id, because it counts only after a click that has one.
-            goal: GoalEvent::new(event, item, schema, roles),
-        }
-    }
-}
-
-/// The result of [`signal_change`].
-#[derive(Debug)]
-pub struct SignalChange {
-    pub old: UserSignals,
-    pub new: UserSignals,
-}
-
-/// The result of [`scan_user_item_signals`].
-#[derive(Debug)]
-pub struct ScannedUsers {
-    /// The number of users who have events.
-    pub user_count: u64,
-    /// The users, with or without events, for whom [`exposure_counts`] may find something.
-    pub with_exposure: BTreeSet<UserId>,
-}
-
-/// Returns one user's signals, by the number that `item_number` assigns to each item's id.
-///
-/// # Errors
-/// Fails if the store cannot be read, or with the first error from `item_number`.
-pub fn item_signals(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
-    schema: &Schema,
-    roles: &EventTypeRoles,
-    item_number: &mut dyn FnMut(&str) -> Result<u32>,
-) -> Result<UserSignals> {
-    let mut events = Vec::new();
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        let event: EventRecord<'_> = decode("event", value)?;
-        events.push(CountedEvent::new(&event, item_number(event.item_id)?, schema, roles));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    UserSignals::new(&events)
-}
-
-/// Returns one user's signals without and with the events whose sequence numbers exceed `old_sequence`, from
-/// a single scan. `item_number` is also told whether the event is one of those.
-///
-/// # Errors
-/// Fails if the store cannot be read.
-pub fn signal_change(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
-    old_sequence: u64,
-    schema: &Schema,
-    roles: &EventTypeRoles,
-    item_number: &mut dyn FnMut(&str, bool) -> u32,
-) -> Result<SignalChange> {
-    let mut events: Vec<CountedEvent> = Vec::new();
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        let event: EventRecord<'_> = decode("event", value)?;
-        let item = item_number(event.item_id, event.sequence.log_index > old_sequence);
-        events.push(CountedEvent::new(&event, item, schema, roles));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    let new = UserSignals::new(&events)?;
-    events.retain(|event| event.sequence <= old_sequence);
-    Ok(SignalChange { old: UserSignals::new(&events)?, new })
-}
-
-/// Visits each pair of a user in `slots` and an item on which that user has events. Items are identified by the number
-/// that `item_number` assigns to their id. Events before `exposure_since_ms` are no sign of exposure.
-///
-/// # Errors
-/// Fails if the store cannot be read, or with the first error from `item_number` or `visit`.
-pub fn scan_user_item_signals(
-    view: &dyn StateView,
-    slots: SlotRange,
-    schema: &Schema,
-    roles: &EventTypeRoles,
-    exposure_since_ms: i64,
-    item_number: &mut dyn FnMut(&str) -> Result<u32>,
-    visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
-) -> Result<ScannedUsers> {
-    let mut with_exposure = BTreeSet::new();
-    let mut current_user_has_exposure = false;
-    let mut user_count = 0;
-    let mut current_slot = Slot(slots.first);
-    let mut current_user_key: Vec<u8> = Vec::new();
-    let mut user_events: Vec<PopularityEvent> = Vec::new();
-    let (from, to) = key::slot_bounds(Keyspace::Users, slots);
-    view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parsed) = key::parse(key) else {
-            return Ok(ControlFlow::Continue(()));
-        };
-        if parsed.kind == RecordKind::RecommendationWindow {
-            with_exposure.insert(user_of_key(parsed.suffix)?);
-        }
-        if parsed.kind != RecordKind::Event {
-            return Ok(ControlFlow::Continue(()));
-        }
-
-        // The user's key includes the id's terminator, so it is not a prefix of any other user's keys.
-        let is_same_user =
-            parsed.slot == current_slot && !current_user_key.is_empty() && parsed.suffix.starts_with(&current_user_key);
-        if !is_same_user {
-            flush_user_signals(&mut user_events, visit)?;
-            user_count += 1;
-            current_user_has_exposure = false;
-            let (_, event_id) = key::split_id(parsed.suffix)?;
-            current_slot = parsed.slot;
-            current_user_key.clear();
-            current_user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
-        }
-
-        let event = PopularityEvent::decode(value, schema, roles, item_number)?;
-        if !current_user_has_exposure && event.shows_exposure_since(exposure_since_ms) {
-            current_user_has_exposure = true;
-            with_exposure.insert(user_of_key(parsed.suffix)?);
-        }
-        user_events.push(event);
-        Ok(ControlFlow::Continue(()))
-    })?;
-    flush_user_signals(&mut user_events, visit)?;
-    Ok(ScannedUsers { user_count, with_exposure })
-}
-
-fn user_of_key(suffix: &[u8]) -> Result<UserId> {
-    let (user_id, _) = key::split_id(suffix)?;
-    check_stored_id(UserId::new(user_id))
-}
-
-/// Classifies a user by all of their events, which must be sorted by item.
-fn history_depth(events: &[PopularityEvent]) -> HistoryDepth {
-    let mut extent = extent_in_time(events.iter().map(|event| event.trusted_time_ms));
-    for item_events in events.chunk_by(|a, b| a.item == b.item) {
-        let has_reported_feedback = item_events.iter().any(|event| event.is_feedback && !event.is_from_browser);
-        extent.items += 1;
-        extent.feedback_items += usize::from(item_events.iter().any(|event| event.is_feedback));
-        extent.reported_items += usize::from(has_reported_feedback);
-    }
-    extent.depth()
-}
-
-/// Aggregates one user's events by item, visits each aggregate, and empties `user_events`.
-fn flush_user_signals(
-    user_events: &mut Vec<PopularityEvent>,
-    visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
-) -> Result<()> {
-    user_events.sort_unstable_by_key(|event| event.item);
-    let depth = history_depth(user_events);
-    for item_events in user_events.chunk_by(|a, b| a.item == b.item) {
-        let signal =
-            UserItemSignal { event_count: item_events.len() as u64, feedback: timed_feedback(item_events), depth };
-        visit(item_events[0].item, signal)?;
-    }
-    user_events.clear();
-    Ok(())
-}
-
-/// Returns the feedback in one user's events on one item.
-fn timed_feedback(events: &[PopularityEvent]) -> Option<TimedFeedback> {
-    let newest_like_ms = timestamps_ms(events, true).max();
-    let newest_dislike_ms = timestamps_ms(events, false).max();
-    if newest_like_ms > newest_dislike_ms || keeps_a_variant(events) {
-        Some(TimedFeedback::Like {
-            first_ms: timestamps_ms(events, true).min()?,
-            newest_ms: newest_like_ms?,
-            organic_ms: newest_organic_like_ms(events),
-        })
-    } else {
-        Some(TimedFeedback::Dislike { newest_ms: newest_dislike_ms? })
-    }
-}
-
-/// See [`BucketCounts::organic_likes`].
-fn newest_organic_like_ms(events: &[PopularityEvent]) -> Option<i64> {
-    let clicks = events.iter().filter(|event| event.is_feedback && event.shows_exposure);
-    let clicks = ListClickTimes::new(clicks.map(|event| event.timestamp_ms));
-    let likes = events.iter().filter(|event| event.is_like == Some(true) && event.makes_trends);
-    likes.map(|like| like.timestamp_ms).filter(|time_ms| !clicks.have_caused(*time_ms)).max()
-}
-
-/// Returns true if the user has bought a variant and has not rejected it since. Whoever returns one size and keeps
-/// another likes the product.
-fn keeps_a_variant(events: &[PopularityEvent]) -> bool {
-    let mut newest_by_variant = BTreeMap::new();
-    for event in events {
-        let (Some(variant), Some(is_like)) = (event.variant, event.is_like) else { continue };
-        // A dislike wins a tie.
-        let time_and_is_dislike = (event.timestamp_ms, !is_like);
-        let newest = newest_by_variant.entry(variant).or_insert(time_and_is_dislike);
-        *newest = time_and_is_dislike.max(*newest);
-    }
-    newest_by_variant.values().any(|(_, is_dislike)| !is_dislike)
-}
-
-/// Returns the times of the likes, or of the dislikes.
-fn timestamps_ms(events: &[PopularityEvent], is_like: bool) -> impl Iterator<Item = i64> {
-    events.iter().filter(move |event| event.is_like == Some(is_like)).map(|event| event.timestamp_ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NOW: i32 = 20_000 * PERIODS_PER_DAY + 100;
+    pub(super) const NOW: i32 = 20_000 * PERIODS_PER_DAY + 100;
 
-    fn time_ms(period: i32) -> i64 {
+    pub(super) fn time_ms(period: i32) -> i64 {
         i64::from(period) * PERIOD_MS + 5
     }
 
@@ -581,43 +269,6 @@ mod tests {
             organic_ms: Some(time_ms(period)),
         };
         UserItemSignal { event_count: 1, feedback: Some(feedback), depth: HistoryDepth::Established }
-    }
-
-    /// Counts one user's events, each a period and whether it is a like. Returns the start, likes, dislikes and first
-    /// likes of each bucket.
-    fn count(events: &[(i32, Option<bool>)]) -> Vec<[i32; 4]> {
-        let mut user_events = Vec::new();
-        for &(period, is_like) in events {
-            user_events.push(PopularityEvent {
-                item: 7,
-                variant: None,
-                timestamp_ms: time_ms(period),
-                trusted_time_ms: Some(time_ms(period)),
-                makes_trends: true,
-                is_from_browser: false,
-                is_like,
-                is_feedback: is_like.is_some(),
-                shows_exposure: false,
-            });
-        }
-        let mut counts = PopularityCounts::default();
-        let mut visit = |_, signal| {
-            counts.add_signal(signal, BucketLayout::at(time_ms(NOW)));
-            Ok(())
-        };
-        flush_user_signals(&mut user_events, &mut visit).unwrap();
-        assert_eq!(counts.event_count, events.len() as i64);
-        counts.buckets.iter().map(|bucket| [bucket.start, bucket.likes, bucket.dislikes, bucket.first_likes]).collect()
-    }
-
-    #[test]
-    fn a_user_counts_once_per_item_at_the_time_of_the_newest_signal() {
-        assert_eq!(count(&[(NOW, Some(true)); 5_000]), [[NOW, 1, 0, 1]]);
-        assert_eq!(count(&[(NOW - 3, Some(true)), (NOW, Some(true))]), [[NOW - 3, 0, 0, 1], [NOW, 1, 0, 0]]);
-        assert_eq!(count(&[(NOW - 3, Some(true)), (NOW - 1, Some(false))]), [[NOW - 1, 0, 1, 0]]);
-        assert_eq!(count(&[(NOW - 1, Some(true)), (NOW - 3, Some(false))]), [[NOW - 1, 1, 0, 1]]);
-        assert_eq!(count(&[(NOW, Some(true)), (NOW, Some(false))]), [[NOW, 0, 1, 0]]);
-        assert!(count(&[(NOW, None)]).is_empty(), "an impression should count as neither a like nor a dislike");
     }
 
     /// Counts one like in every period of the 200 days up to [`NOW`].

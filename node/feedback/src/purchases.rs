@@ -1,15 +1,15 @@
 //! Reads the items that a user has bought, for the list of items to buy again.
 
 use crate::history::EventInterpretation;
-use docent_shard::layout::key::RecordKind;
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode};
+use crate::meaning::ClassifiedEvent;
+use crate::user_events::{UserEvents, scan_user_events};
+use docent_shard::layout::record::check_stored_id;
 use docent_shard::{StateView, UserShard};
 use docent_types::error::Result;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{ItemId, UserId};
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 /// The age at which a purchase counts half as much as the user's newest one: 90 days.
 const HALF_WEIGHT_AGE_MS: f64 = 90.0 * 86_400_000.0;
@@ -28,21 +28,15 @@ pub fn purchased_items(
     max_events: usize,
 ) -> Result<Option<Vec<ScoredItem>>> {
     let record = shard.user_record(view, user_id)?;
-    if !record.is_some_and(|record| record.consent.recommend && record.merged_into().is_none()) {
+    let Some(record) = record.filter(|record| record.consent.recommend && record.merged_into().is_none()) else {
         return Ok(Some(Vec::new()));
-    }
+    };
 
-    let mut purchases = PurchaseAggregator { event_types, interpretation, by_item: BTreeMap::new() };
-    let mut event_count = 0;
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        event_count += 1;
-        if event_count > max_events {
-            return Ok(ControlFlow::Break(()));
-        }
-        purchases.add(&decode("event", value)?);
-        Ok(ControlFlow::Continue(()))
-    })?;
-    if event_count > max_events {
+    let user = UserEvents::new(shard.early_refunds(&record));
+    let mut purchases = PurchaseAggregator { event_types, interpretation, user };
+    let is_complete =
+        scan_user_events(shard, view, user_id, interpretation.schema, max_events, |event| purchases.add(event))?;
+    if !is_complete {
         return Ok(None);
     }
     purchases.finish().map(Some)
@@ -52,50 +46,70 @@ pub fn purchased_items(
 struct PurchaseAggregator<'a> {
     event_types: Option<&'a [String]>,
     interpretation: EventInterpretation<'a>,
-    by_item: BTreeMap<String, ItemPurchases>,
+    user: UserEvents<BuyAgainRole>,
+}
+
+/// What an event means for the list of items to buy again, unless it is void.
+enum BuyAgainRole {
+    Purchase,
+    /// A dislike, or an event that is no like and currently hides the item.
+    Rejection,
+    /// It is needed only to match refunds.
+    Other,
 }
 
 #[derive(Default)]
 struct ItemPurchases {
     purchase_times_ms: Vec<i64>,
-    /// The time of the newest event that speaks against the item: a dislike, such as a return, or an event that is no
-    /// like and currently hides the item.
     newest_rejection_ms: Option<i64>,
 }
 
 impl PurchaseAggregator<'_> {
-    fn add(&mut self, event: &EventRecord<'_>) {
-        let EventInterpretation { schema, now_ms } = self.interpretation;
-        let Some(declared) = schema.types.get(event.event_type) else { return };
-        let signal = declared.signal(event.value);
+    fn add(&mut self, event: &ClassifiedEvent<'_>) {
         let has_purchase_type = match self.event_types {
             Some(names) => names.iter().any(|name| name == event.event_type),
-            None => schema.is_purchase(event.event_type),
+            None => event.is_purchase(),
         };
-        let hides_item = declared.hidden_until(event.value, event.timestamp_ms, now_ms).is_some();
-
-        if has_purchase_type && signal >= 0.0 {
-            self.by_item.entry(event.item_id.to_owned()).or_default().purchase_times_ms.push(event.timestamp_ms);
-        } else if signal < 0.0 || (signal == 0.0 && hides_item) {
-            let item = self.by_item.entry(event.item_id.to_owned()).or_default();
-            item.newest_rejection_ms = item.newest_rejection_ms.max(Some(event.timestamp_ms));
-        }
+        let hides_item = event.hidden_until(self.interpretation.now_ms).is_some();
+        let role = if has_purchase_type && event.signal >= 0.0 {
+            BuyAgainRole::Purchase
+        } else if event.signal < 0.0 || (event.signal == 0.0 && hides_item) {
+            BuyAgainRole::Rejection
+        } else if event.order_role.is_some() {
+            BuyAgainRole::Other
+        } else {
+            return;
+        };
+        self.user.add(event, self.interpretation.schema, role);
     }
 
     /// Scores the items whose newest purchase is later than any rejection. Ages are measured from the user's newest
     /// purchase, so the order does not change while the user is away.
-    fn finish(self) -> Result<Vec<ScoredItem>> {
-        let all_times_ms = self.by_item.values().flat_map(|item| &item.purchase_times_ms);
+    fn finish(mut self) -> Result<Vec<ScoredItem>> {
+        self.user.correct_signals(&|item_id| self.interpretation.products.product_of(item_id));
+        let mut by_item: BTreeMap<&str, ItemPurchases> = BTreeMap::new();
+        for event in self.user.events.iter().filter(|event| !event.is_void) {
+            let item = by_item.entry(self.user.item_ids.of(event)).or_default();
+            match event.fields {
+                BuyAgainRole::Purchase => item.purchase_times_ms.push(event.timestamp_ms),
+                BuyAgainRole::Rejection => {
+                    item.newest_rejection_ms = item.newest_rejection_ms.max(Some(event.timestamp_ms))
+                }
+                BuyAgainRole::Other => {}
+            }
+        }
+
+        let all_times_ms = by_item.values().flat_map(|item| &item.purchase_times_ms);
         let Some(&newest_ms) = all_times_ms.max() else { return Ok(Vec::new()) };
 
         let mut ranking = Vec::new();
-        for (item_id, item) in &self.by_item {
+        for (item_id, item) in by_item {
             let newest_purchase_ms = item.purchase_times_ms.iter().copied().max();
             if newest_purchase_ms <= item.newest_rejection_ms {
                 continue;
             }
             let score: f64 = item.purchase_times_ms.iter().map(|time_ms| recency_weight(newest_ms - time_ms)).sum();
-            ranking.push(ScoredItem { item_id: check_stored_id(ItemId::new(item_id.as_str()))?, score: score as f32 });
+            ranking.push(ScoredItem { item_id: check_stored_id(ItemId::new(item_id))?, score: score as f32 });
         }
         ranking.sort_by(compare_by_rank);
         ranking.truncate(MAX_RESPONSE_ITEMS as usize);
@@ -111,17 +125,21 @@ fn recency_weight(age_ms: i64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_shard::layout::record::EventSequence;
+    use crate::meaning::OrderTypes;
+    use docent_placement::hash::fingerprint;
+    use docent_shard::layout::record::{EventRecord, EventSequence};
     use docent_types::schema::Schema;
 
     const DAY_MS: i64 = 86_400_000;
 
     /// Ranks events, each an item, a type and a day.
     fn ranking(events: &[(&str, &str, i64)], event_types: Option<&[String]>) -> Vec<String> {
-        let interpretation = EventInterpretation { schema: &Schema::default(), now_ms: 1_000 * DAY_MS };
-        let mut purchases = PurchaseAggregator { event_types, interpretation, by_item: BTreeMap::new() };
+        let interpretation =
+            EventInterpretation { schema: &Schema::default(), now_ms: 1_000 * DAY_MS, products: &fingerprint };
+        let mut purchases =
+            PurchaseAggregator { event_types, interpretation, user: UserEvents::new(Default::default()) };
         for &(item_id, event_type, day) in events {
-            purchases.add(&EventRecord {
+            let record = EventRecord {
                 sequence: EventSequence { log_index: 1, offset: 0 },
                 timestamp_ms: day * DAY_MS,
                 item_id,
@@ -132,7 +150,8 @@ mod tests {
                 position: None,
                 context: Vec::new(),
                 import: None,
-            });
+            };
+            purchases.add(&ClassifiedEvent::new(&record, interpretation.schema, OrderTypes::Preference));
         }
         purchases.finish().unwrap().into_iter().map(|item| item.item_id.into()).collect()
     }

@@ -1,26 +1,28 @@
 //! Counts what lists have earned (decision 0149).
 //!
-//! A shard's results are the sum of two parts. This module derives one from the stored events, with the experiments'
-//! attribution, into a [`ResultTable`]. The shard stores the part that no event can tell: the served lists, and
-//! the contributions of events that have expired or were erased.
+//! A shard's results are the sum of two parts. This module derives one from the stored events into a [`ResultTable`].
+//! The shard stores the part that no event can tell: the served lists, and the contributions of events that have expired
+//! or were erased.
 
 mod table;
 
 pub use table::{ResultTable, add_stored_results};
 
-use crate::attribution::{AttributableEvent, EventRole, attribute};
-use crate::orders::{OrderReference, add_early_refunds};
+use crate::attribution::AttributionWindow;
+use crate::meaning::{ClassifiedEvent, OrderTypes};
+use crate::orders::OrderEvent;
+use crate::sales::{SalesEvent, UserSales};
 use docent_placement::OriginTag;
+use docent_placement::hash::fingerprint;
 use docent_shard::layout::key::{self, RecordKind};
 use docent_shard::layout::record::{EventRecord, check_stored_id, decode, decode_event_id};
+use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::command::UserCommand;
-use docent_types::experiment::DEFAULT_REFUND_TYPES;
-use docent_types::goal::ATTRIBUTION_WINDOW_MS;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
-use docent_types::schema::{FeedbackKind, Schema};
+use docent_types::schema::Schema;
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// The most that one purchase adds to the revenue. It keeps sums far from the end of their range.
@@ -39,22 +41,47 @@ pub struct ResultCounter<'a> {
 
 /// A click, a purchase or a refund. Unlike that of an impression, its effect depends on the user's other events.
 struct DependentEvent {
-    event: AttributableEvent,
+    event: SalesEvent,
+    item_id: ItemId,
     origin: Option<OriginId>,
     /// Whether the event is among those whose contribution is wanted.
     is_selected: bool,
 }
 
+/// The dependent events of the user who is being read.
+#[derive(Default)]
+struct DependentEvents {
+    user_id: String,
+    /// Read at the first purchase or refund, which most users do not have.
+    early_refunds: Option<EarlyRefunds>,
+    events: Vec<DependentEvent>,
+}
+
+impl DependentEvents {
+    fn new(user_id: &str) -> DependentEvents {
+        DependentEvents { user_id: user_id.to_owned(), ..DependentEvents::default() }
+    }
+
+    /// Adds to `table` the difference that the selected events make.
+    fn count_selected(&mut self, table: &mut ResultTable) {
+        if self.events.iter().any(|event| event.is_selected) {
+            table.add_table(count_sales(&self.events));
+            self.events.retain(|event| !event.is_selected);
+            table.subtract_table(count_sales(&self.events));
+        }
+    }
+}
+
 /// What the purchases of one order have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum OrderIdentity<'a> {
-    Named(&'a str),
+enum OrderIdentity {
+    Named(u64),
     Time(i64),
 }
 
-impl<'a> OrderIdentity<'a> {
-    fn of(purchase: &'a AttributableEvent) -> OrderIdentity<'a> {
-        match purchase.order.order_id.as_deref().or(purchase.order.session_id.as_deref()) {
+impl OrderIdentity {
+    fn of(purchase: &OrderEvent) -> OrderIdentity {
+        match purchase.order.name() {
             Some(name) => OrderIdentity::Named(name),
             None => OrderIdentity::Time(purchase.timestamp_ms),
         }
@@ -70,19 +97,17 @@ impl ResultCounter<'_> {
         let mut table = ResultTable::default();
         for slot in slots.first..slots.end {
             let prefix = key::prefix(Slot(slot), RecordKind::Event);
-            let mut current_user = String::new();
-            let mut events = Vec::new();
+            let mut user = DependentEvents::default();
             view.scan_prefix(&prefix, &mut |event_key, value| {
                 let (user_id, _) = key::split_id(&event_key[prefix.len()..])?;
-                if user_id != current_user {
-                    self.count_selected(view, &current_user, std::mem::take(&mut events), &mut table)?;
-                    current_user = user_id.into_owned();
+                if user_id != user.user_id {
+                    user.count_selected(&mut table);
+                    user = DependentEvents::new(&user_id);
                 }
-                let event: EventRecord<'_> = decode("event", value)?;
-                events.extend(self.read_event(&event, true, &mut table)?);
+                self.read_event(view, &decode("event", value)?, true, &mut user, &mut table)?;
                 Ok(ControlFlow::Continue(()))
             })?;
-            self.count_selected(view, &current_user, events, &mut table)?;
+            user.count_selected(&mut table);
         }
         Ok(table)
     }
@@ -161,68 +186,63 @@ impl ResultCounter<'_> {
         table: &mut ResultTable,
     ) -> Result<()> {
         let prefix = self.shard.key(RecordKind::Event, user_id);
-        let mut events = Vec::new();
+        let mut user = DependentEvents::new(user_id.as_str());
         view.scan_prefix(&prefix, &mut |event_key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             let is_selected = select(decode_event_id(&event_key[prefix.len()..])?, &event);
-            events.extend(self.read_event(&event, is_selected, table)?);
+            self.read_event(view, &event, is_selected, &mut user, table)?;
             Ok(ControlFlow::Continue(()))
         })?;
-        self.count_selected(view, user_id.as_str(), events, table)
+        user.count_selected(table);
+        Ok(())
     }
 
-    /// Returns an event whose effect depends on others. Any other event is counted at once, if it is selected.
+    /// Adds an event whose effect depends on others to `user`. Any other event is counted at once, if it is selected.
     fn read_event(
         &self,
-        event: &EventRecord<'_>,
+        view: &dyn StateView,
+        record: &EventRecord<'_>,
         is_selected: bool,
+        user: &mut DependentEvents,
         table: &mut ResultTable,
-    ) -> Result<Option<DependentEvent>> {
-        let Some(role) = self.role(event) else {
-            if is_selected && self.is_impression_of_list(event) {
-                self.count_impression(event, table)?;
+    ) -> Result<()> {
+        // Most events have neither a list nor an order, and a full count would spend its time on their declarations.
+        if record.recommendation_id.is_none() && OrderTypes::Revenue.role(record, self.schema).is_none() {
+            return Ok(());
+        }
+        let event = ClassifiedEvent::new(record, self.schema, OrderTypes::Revenue);
+        let is_of_order = event.order_role.is_some();
+        if !is_of_order && !event.is_like() {
+            if is_selected && event.is_impression() {
+                self.count_impression(record, table)?;
             }
-            return Ok(None);
-        };
-        let origin = self.proven_origin(event);
-        let is_counted = if role == EventRole::Click { origin.is_some() } else { !event.is_from_browser() };
+            return Ok(());
+        }
+        let origin = self.proven_origin(record);
+        let is_counted = if is_of_order { !record.is_from_browser() } else { origin.is_some() };
         if !is_counted {
             if is_selected {
-                let clicks = i64::from(role == EventRole::Click);
-                let counts = ResultCounts { clicks, purchases: 1 - clicks, ..ResultCounts::default() };
-                table.add(total_key(event.timestamp_ms, OriginId::UNCOUNTED), counts);
+                let purchases = i64::from(is_of_order);
+                let counts = ResultCounts { clicks: 1 - purchases, purchases, ..ResultCounts::default() };
+                table.add(total_key(record.timestamp_ms, OriginId::UNCOUNTED), counts);
             }
-            return Ok(None);
+            return Ok(());
         }
-        let item_id = check_stored_id(ItemId::new(event.item_id))?;
-        let event = AttributableEvent {
-            timestamp_ms: event.timestamp_ms,
-            role,
-            product_id: (self.product_id)(item_id.clone()),
-            item_id,
-            recommendation_id: origin.and(event.recommendation_id).map(str::to_owned),
-            value: event.value,
-            order: OrderReference::from_event(event),
+
+        if is_of_order && user.early_refunds.is_none() {
+            let user_id = check_stored_id(UserId::new(user.user_id.as_str()))?;
+            let user_record = self.shard.user_record(view, &user_id)?.unwrap_or_default();
+            user.early_refunds = Some(self.shard.early_refunds(&user_record));
+        }
+        let item_id = check_stored_id(ItemId::new(record.item_id))?;
+        let event = SalesEvent {
+            timestamp_ms: record.timestamp_ms,
+            product: fingerprint((self.product_id)(item_id.clone()).as_str()),
+            list: origin.and(event.clicked_list()),
+            order_event: user.early_refunds.as_ref().and_then(|refunds| OrderEvent::new(&event, refunds)),
         };
-        Ok(Some(DependentEvent { event, origin, is_selected }))
-    }
-
-    fn role(&self, event: &EventRecord<'_>) -> Option<EventRole> {
-        if self.schema.is_purchase(event.event_type) {
-            Some(EventRole::Purchase)
-        } else if DEFAULT_REFUND_TYPES.contains(&event.event_type) {
-            Some(EventRole::Refund)
-        } else if event.recommendation_id.is_some() && self.schema.signal(event.event_type, event.value) > 0.0 {
-            Some(EventRole::Click)
-        } else {
-            None
-        }
-    }
-
-    fn is_impression_of_list(&self, event: &EventRecord<'_>) -> bool {
-        event.recommendation_id.is_some()
-            && self.schema.types.get(event.event_type).map(|declared| declared.meaning)
-                == Some(FeedbackKind::Impression)
+        user.events.push(DependentEvent { event, item_id, origin, is_selected });
+        Ok(())
     }
 
     /// Returns the origin of the event's list. If the list is signed, a page's event must match its user and items.
@@ -243,70 +263,42 @@ impl ResultCounter<'_> {
         }
         Ok(())
     }
+}
 
-    /// Adds to `table` the difference that the selected ones among a user's `events` make.
-    fn count_selected(
-        &self,
-        view: &dyn StateView,
-        user_id: &str,
-        mut events: Vec<DependentEvent>,
-        table: &mut ResultTable,
-    ) -> Result<()> {
-        if !events.iter().any(|event| event.is_selected) {
-            return Ok(());
+/// Counts the clicks and the sales among the events of one user.
+fn count_sales(events: &[DependentEvent]) -> ResultTable {
+    let sales_events = Vec::from_iter(events.iter().map(|dependent| dependent.event));
+    let UserSales { clicks, sales } = UserSales::new(&sales_events, AttributionWindow::DEFAULT);
+
+    let mut table = ResultTable::default();
+    for click in clicks {
+        for key in click_keys(&events[click], events[click].event.timestamp_ms) {
+            table.add(key, ResultCounts { clicks: 1, ..ResultCounts::default() });
         }
-        let user_id = check_stored_id(UserId::new(user_id))?;
-        table.add_table(self.count_attributed(view, &user_id, &events)?);
-        events.retain(|event| !event.is_selected);
-        table.subtract_table(self.count_attributed(view, &user_id, &events)?);
-        Ok(())
     }
-
-    fn count_attributed(
-        &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        events: &[DependentEvent],
-    ) -> Result<ResultTable> {
-        let mut attributable: Vec<AttributableEvent> = events.iter().map(|event| event.event.clone()).collect();
-        add_early_refunds(self.shard, view, user_id, &mut attributable)?;
-        let attribution = attribute(&mut attributable, ATTRIBUTION_WINDOW_MS);
-
-        let mut origins = BTreeMap::new();
-        for event in events {
-            origins.extend(event.event.recommendation_id.as_deref().zip(event.origin));
+    let mut counted_orders = BTreeSet::new();
+    for sale in sales {
+        let timestamp_ms = sale.purchase.timestamp_ms;
+        let mut keys = vec![total_key(timestamp_ms, OriginId::SHOP)];
+        if sale.purchase.value.is_none() {
+            keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
         }
-        // The results name the variant that was clicked, which is the one shown.
-        let keys_of_click = |click: &AttributableEvent, timestamp_ms| {
-            let origin = click.recommendation_id.as_deref().and_then(|id| origins.get(id));
-            origin.map(|origin| list_keys(timestamp_ms, *origin, &click.item_id)).into_iter().flatten()
-        };
-
-        let mut table = ResultTable::default();
-        for click in attribution.clicks {
-            for key in keys_of_click(click, click.timestamp_ms) {
-                table.add(key, ResultCounts { clicks: 1, ..ResultCounts::default() });
-            }
+        if let Some(click) = sale.click {
+            keys.extend(click_keys(&events[click], timestamp_ms));
         }
-        let mut counted_orders = BTreeSet::new();
-        for purchase in attribution.purchases {
-            let timestamp_ms = purchase.event.timestamp_ms;
-            let mut keys = vec![total_key(timestamp_ms, OriginId::SHOP)];
-            if purchase.event.value.is_none() {
-                keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
-            }
-            if let Some(click) = purchase.click {
-                keys.extend(keys_of_click(click, timestamp_ms));
-            }
-            let revenue = (purchase.net_revenue().min(MAX_PURCHASE_VALUE) * REVENUE_SCALE).round() as i64;
-            for key in keys {
-                let is_new_order = counted_orders.insert((key.clone(), OrderIdentity::of(purchase.event)));
-                let orders = i64::from(is_new_order);
-                table.add(key, ResultCounts { orders, purchases: 1, revenue, ..ResultCounts::default() });
-            }
+        let revenue = (sale.revenue.min(MAX_PURCHASE_VALUE) * REVENUE_SCALE).round() as i64;
+        for key in keys {
+            let is_new_order = counted_orders.insert((key.clone(), OrderIdentity::of(&sale.purchase)));
+            let orders = i64::from(is_new_order);
+            table.add(key, ResultCounts { orders, purchases: 1, revenue, ..ResultCounts::default() });
         }
-        Ok(table)
     }
+    table
+}
+
+/// Returns the keys under which a click or its sale counts. They name the variant that was clicked, which is the one shown.
+fn click_keys(click: &DependentEvent, timestamp_ms: i64) -> impl Iterator<Item = ResultKey> {
+    click.origin.map(|origin| list_keys(timestamp_ms, origin, &click.item_id)).into_iter().flatten()
 }
 
 /// Keeps at most `limit` counts. The totals of all users come before any count of a single item.

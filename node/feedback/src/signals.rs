@@ -1,63 +1,32 @@
 //! A user's preference for an item, aggregated from their events. The schema defines each event's signal.
 
-use docent_shard::layout::record::EventRecord;
-use docent_types::burst::HistoryExtent;
-use docent_types::goal::ATTRIBUTION_WINDOW_MS;
-use docent_types::schema::Schema;
-use std::collections::BTreeMap;
+use docent_types::burst::{HistoryDepth, HistoryExtent};
 
-/// A value makes a like at most this many times as strong as the user's mean, and at least the next share of it.
-const MAX_RELATIVE_STRENGTH: f32 = 8.0;
-const MIN_RELATIVE_STRENGTH: f32 = 0.02;
-
-/// The [strengths](Schema::like_strength) of one user's likes by event type, each with the caller's index of its event.
-#[derive(Default)]
-pub(crate) struct LikeStrengths(BTreeMap<String, Vec<(usize, f32)>>);
-
-impl LikeStrengths {
-    pub(crate) fn add(&mut self, index: usize, event: &EventRecord<'_>, schema: &Schema) {
-        if let Some(strength) = schema.like_strength(event.event_type, event.value) {
-            self.0.entry(event.event_type.to_owned()).or_default().push((index, strength));
-        }
-    }
-
-    /// Returns each index with its strength relative to the user's habits. Ten plays are much for one listener, and
-    /// nothing for another.
-    pub(crate) fn into_factors(self) -> Vec<(usize, f32)> {
-        let mut factors = Vec::new();
-        for likes in self.0.into_values() {
-            let mean = likes.iter().map(|(_, strength)| f64::from(*strength)).sum::<f64>() / likes.len() as f64;
-            for (index, strength) in likes {
-                factors.push((index, (strength / mean as f32).clamp(MIN_RELATIVE_STRENGTH, MAX_RELATIVE_STRENGTH)));
-            }
-        }
-        factors
-    }
+/// The fields of an event by which the depth of its user's history is judged.
+pub(crate) struct DepthEvidence {
+    pub(crate) item: u32,
+    /// See [`docent_shard::layout::record::EventRecord::trusted_time_ms`].
+    pub(crate) trusted_time_ms: Option<i64>,
+    /// True for a like or a dislike.
+    pub(crate) is_feedback: bool,
+    pub(crate) is_from_browser: bool,
 }
 
-/// The ascending times at which a user clicked on one item in Docent's lists.
-pub(crate) struct ListClickTimes(Vec<i64>);
-
-impl ListClickTimes {
-    pub(crate) fn new(times_ms: impl Iterator<Item = i64>) -> ListClickTimes {
-        let mut times_ms = Vec::from_iter(times_ms);
-        times_ms.sort_unstable();
-        ListClickTimes(times_ms)
-    }
-
-    /// Returns true if a like of the item at this time is one of the clicks, or is attributed to one.
-    pub(crate) fn have_caused(&self, time_ms: i64) -> bool {
-        let earlier = &self.0[..self.0.partition_point(|click_ms| *click_ms <= time_ms)];
-        earlier.last().is_some_and(|click_ms| time_ms.saturating_sub(*click_ms) < ATTRIBUTION_WINDOW_MS)
-    }
-}
-
-/// Returns the extent of a history with these [trusted times](EventRecord::trusted_time_ms), without its items.
-pub(crate) fn extent_in_time(mut times_ms: impl Iterator<Item = Option<i64>> + Clone) -> HistoryExtent {
+/// Classifies a user by their events, which must be sorted by item.
+pub(crate) fn history_depth<T>(events: &[T], evidence: impl Fn(&T) -> DepthEvidence) -> HistoryDepth {
+    let mut times_ms = events.iter().map(|event| evidence(event).trusted_time_ms);
     let first_ms = times_ms.clone().flatten().min().unwrap_or(0);
     let last_ms = times_ms.clone().flatten().max().unwrap_or(0);
     let is_undated = times_ms.any(|time_ms| time_ms.is_none());
-    HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), is_undated, ..HistoryExtent::default() }
+    let mut extent =
+        HistoryExtent { span_ms: last_ms.saturating_sub(first_ms), is_undated, ..HistoryExtent::default() };
+    for item_events in events.chunk_by(|a, b| evidence(a).item == evidence(b).item) {
+        let mut feedback = item_events.iter().map(&evidence).filter(|event| event.is_feedback).peekable();
+        extent.items += 1;
+        extent.feedback_items += usize::from(feedback.peek().is_some());
+        extent.reported_items += usize::from(feedback.any(|event| !event.is_from_browser));
+    }
+    extent.depth()
 }
 
 /// Aggregates one user's likes of one item. Each event is a [signal](docent_types::schema::Schema::signal) and a

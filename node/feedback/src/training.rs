@@ -9,11 +9,15 @@ mod event_details;
 
 pub use clicked_lists::training_exposure;
 
+use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
 use crate::context_features;
-use crate::signals::{LikeStrengths, ListClickTimes, aggregate_likes, extent_in_time};
+use crate::meaning::{ClassifiedEvent, OrderTypes};
+use crate::signals::{DepthEvidence, aggregate_likes, history_depth};
+use crate::user_events::{UserEvent, UserEvents};
 use docent_placement::hash::fingerprint;
 use docent_shard::layout::key::{self, RecordKind};
 use docent_shard::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::burst::HistoryDepth;
 use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
@@ -23,7 +27,7 @@ use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use event_details::EventDetailsEncoder;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 
 /// The aggregate of a user's positive events on one item.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -57,15 +61,21 @@ pub struct TrainingUser {
 /// How the items of events are identified in training input.
 pub struct ItemNaming<'n> {
     /// Returns the id of the product for which the likes of an item count, or `None` if they count for the item itself.
-    /// A dislike retracts only the likes of the same item.
     pub product_id: &'n dyn Fn(&str) -> Option<&'n str>,
     /// Maps the id of an item or a product to a number, always the same one. It is called only for those that some user
     /// likes.
     pub item_number: &'n mut dyn FnMut(&str) -> Result<u32>,
 }
 
+impl ItemNaming<'_> {
+    fn product_fingerprint(&self, item_id: &str) -> u64 {
+        fingerprint((self.product_id)(item_id).unwrap_or(item_id))
+    }
+}
+
 /// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
 pub fn scan_training_users(
+    shard: &UserShard,
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
@@ -88,12 +98,8 @@ pub fn scan_training_users(
                     profiles.clear();
                     profiles_slot = parsed.slot;
                 }
-                let UserRecord { consent, attributes, .. } = decode("user", value)?;
-                if !consent.train || !attributes.is_empty() {
-                    let profile = TrainingProfile {
-                        has_opted_out: !consent.train,
-                        attributes: context_features::attribute_features(&attributes, schema),
-                    };
+                let profile = TrainingProfile::new(shard, &decode("user", value)?, schema);
+                if profile.has_opted_out || !profile.attributes.is_empty() || !profile.early_refunds.is_empty() {
                     profiles.insert(parsed.suffix.to_vec(), profile);
                 }
             }
@@ -126,11 +132,9 @@ pub fn training_user(
     schema: &Schema,
     mut naming: ItemNaming<'_>,
 ) -> Result<Option<TrainingUser>> {
-    let record = view.get(&shard.key(RecordKind::User, user_id))?;
-    let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
-    let Some(record) = record.filter(|user| user.consent.train) else { return Ok(None) };
-    let attributes = context_features::attribute_features(&record.attributes, schema);
-    let mut builder = TrainingUserBuilder { attributes, ..TrainingUserBuilder::new(shard.slot(user_id)) };
+    let Some(record) = shard.user_record(view, user_id)?.filter(|user| user.consent.train) else { return Ok(None) };
+    let mut builder = TrainingUserBuilder::new(shard.slot(user_id));
+    builder.reset(TrainingProfile::new(shard, &record, schema));
     let event_prefix = shard.key(RecordKind::Event, user_id);
     let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
     builder.user_key.extend_from_slice(&event_prefix[slot_prefix.len()..]);
@@ -149,6 +153,17 @@ type SlotProfiles = BTreeMap<Vec<u8>, TrainingProfile>;
 struct TrainingProfile {
     has_opted_out: bool,
     attributes: Vec<ContextFeature>,
+    early_refunds: EarlyRefunds,
+}
+
+impl TrainingProfile {
+    fn new(shard: &UserShard, user: &UserRecord, schema: &Schema) -> TrainingProfile {
+        TrainingProfile {
+            has_opted_out: !user.consent.train,
+            attributes: context_features::attribute_features(&user.attributes, schema),
+            early_refunds: shard.early_refunds(user),
+        }
+    }
 }
 
 /// Collects the likes and dislikes of one user at a time. Its buffers are reused from user to user.
@@ -158,21 +173,18 @@ struct TrainingUserBuilder {
     user_key: Vec<u8>,
     has_opted_out: bool,
     attributes: Vec<ContextFeature>,
-    /// The concatenated item ids of `events`.
-    item_id_buffer: String,
-    events: Vec<TrainingEvent>,
-    strengths: LikeStrengths,
-    has_dislikes: bool,
+    user: UserEvents<TrainingFields>,
     details: EventDetailsEncoder,
 }
 
-struct TrainingEvent {
-    /// The byte range of the item's id in `item_id_buffer`.
-    item_id_range: Range<usize>,
+type TrainingEvent = UserEvent<TrainingFields>;
+
+struct TrainingFields {
     /// The item's number; zero until `finish` assigns it.
     item: u32,
-    signal: f32,
-    timestamp_ms: i64,
+    is_purchase: bool,
+    /// See [`ClassifiedEvent::clicked_list`].
+    list: Option<u64>,
     /// See [`EventRecord::trusted_time_ms`].
     trusted_time_ms: Option<i64>,
     is_from_browser: bool,
@@ -187,10 +199,7 @@ impl TrainingUserBuilder {
             user_key: Vec::new(),
             has_opted_out: false,
             attributes: Vec::new(),
-            item_id_buffer: String::new(),
-            events: Vec::new(),
-            strengths: LikeStrengths::default(),
-            has_dislikes: false,
+            user: UserEvents::new(EarlyRefunds::default()),
             details: EventDetailsEncoder::default(),
         }
     }
@@ -204,93 +213,100 @@ impl TrainingUserBuilder {
         self.slot = parsed.slot;
         self.user_key.clear();
         self.user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
-        let profile = profiles.remove(&self.user_key).unwrap_or_default();
-        self.has_opted_out = profile.has_opted_out;
-        self.attributes = profile.attributes;
+        self.reset(profiles.remove(&self.user_key).unwrap_or_default());
         Ok(())
     }
 
-    fn add(&mut self, event: &EventRecord<'_>, schema: &Schema) {
-        let signal = schema.signal(event.event_type, event.value);
-        if signal == 0.0 {
-            return;
-        }
-
-        let start = self.item_id_buffer.len();
-        self.item_id_buffer.push_str(event.item_id);
-        self.strengths.add(self.events.len(), event, schema);
-        self.events.push(TrainingEvent {
-            item_id_range: start..self.item_id_buffer.len(),
-            item: 0,
-            signal,
-            timestamp_ms: event.timestamp_ms,
-            trusted_time_ms: event.trusted_time_ms(),
-            is_from_browser: event.is_from_browser(),
-            log_index: event.sequence.log_index,
-            details: self.details.encode(event, schema),
-        });
-        self.has_dislikes |= signal < 0.0;
+    fn reset(&mut self, profile: TrainingProfile) {
+        self.has_opted_out = profile.has_opted_out;
+        self.attributes = profile.attributes;
+        self.user.reset(profile.early_refunds);
     }
 
-    /// Removes dislikes and the likes that they override. This happens before items are numbered, so that an item that
-    /// no user likes stays out of the model.
-    fn drop_retracted_likes(&mut self) {
-        if !std::mem::take(&mut self.has_dislikes) {
+    fn add(&mut self, record: &EventRecord<'_>, schema: &Schema) {
+        let event = ClassifiedEvent::new(record, schema, OrderTypes::Preference);
+        if event.signal == 0.0 && event.order_role.is_none() {
             return;
         }
+        let fields = TrainingFields {
+            item: 0,
+            is_purchase: event.is_purchase(),
+            list: event.clicked_list(),
+            trusted_time_ms: record.trusted_time_ms(),
+            is_from_browser: record.is_from_browser(),
+            log_index: record.sequence.log_index,
+            details: self.details.encode(record, schema),
+        };
+        self.user.add(&event, schema, fields);
+    }
+
+    /// Marks the events as recommended that are credited to a click in one of Docent's lists.
+    fn attribute_to_lists(&mut self, naming: &ItemNaming<'_>) {
+        let UserEvents { item_ids, events, .. } = &mut self.user;
+        if events.iter().all(|event| event.fields.list.is_none()) {
+            return;
+        }
+        let attributable = events.iter().enumerate().map(|(index, event)| AttributableEvent {
+            index,
+            product: naming.product_fingerprint(item_ids.of(event)),
+            timestamp_ms: event.timestamp_ms,
+            is_purchase: event.fields.is_purchase,
+            list: event.fields.list,
+        });
+        for credit in attribute(attributable.collect(), AttributionWindow::DEFAULT) {
+            events[credit.event].fields.details.is_recommended = true;
+        }
+    }
+
+    /// Keeps only the likes that no dislike of their item has followed. This happens before items are numbered, so that
+    /// an item that no user likes stays out of the model.
+    fn keep_unretracted_likes(&mut self) {
+        let UserEvents { item_ids, events, .. } = &mut self.user;
         let mut newest_dislikes_ms: BTreeMap<&str, i64> = BTreeMap::new();
-        for event in self.events.iter().filter(|event| event.signal < 0.0) {
-            let newest = newest_dislikes_ms
-                .entry(&self.item_id_buffer[event.item_id_range.clone()])
-                .or_insert(event.timestamp_ms);
+        for event in events.iter().filter(|event| event.signal < 0.0) {
+            let newest = newest_dislikes_ms.entry(item_ids.of(event)).or_insert(event.timestamp_ms);
             *newest = event.timestamp_ms.max(*newest);
         }
-        let item_ids = &self.item_id_buffer;
-        self.events.retain(|event| {
-            event.signal > 0.0
-                && Some(&event.timestamp_ms) > newest_dislikes_ms.get(&item_ids[event.item_id_range.clone()])
+        events.retain(|event| {
+            event.signal > 0.0 && Some(&event.timestamp_ms) > newest_dislikes_ms.get(item_ids.of(event))
         });
     }
 
-    /// Returns the current user, or `None` if they have no positives, and clears the buffers for the next one.
+    /// Returns the current user, or `None` if they have no positives. Call it once for each user.
     fn finish(&mut self, naming: &mut ItemNaming<'_>) -> Result<Option<TrainingUser>> {
-        for (index, factor) in std::mem::take(&mut self.strengths).into_factors() {
-            self.events[index].signal *= factor;
-        }
-        self.drop_retracted_likes();
-        for event in &mut self.events {
-            if let Some(product_id) = (naming.product_id)(&self.item_id_buffer[event.item_id_range.clone()]) {
-                let start = self.item_id_buffer.len();
-                self.item_id_buffer.push_str(product_id);
-                event.item_id_range = start..self.item_id_buffer.len();
+        self.user.correct_signals(&|item_id| naming.product_fingerprint(item_id));
+        self.attribute_to_lists(naming);
+        self.keep_unretracted_likes();
+        let UserEvents { item_ids, events, .. } = &mut self.user;
+        for event in events.iter_mut() {
+            if let Some(product_id) = (naming.product_id)(item_ids.of(event)) {
+                event.item_id_range = item_ids.push(product_id);
             }
-            event.item = (naming.item_number)(&self.item_id_buffer[event.item_id_range.clone()])?;
+            event.fields.item = (naming.item_number)(item_ids.of(event))?;
         }
         let contexts = self.details.finish_user();
-        if self.events.is_empty() {
-            self.item_id_buffer.clear();
+        if events.is_empty() {
             return Ok(None);
         }
-        self.events.sort_by_key(|event| event.item);
-        let depth = history_depth(&self.events);
-        let is_unproven = depth != HistoryDepth::Established && self.events.iter().all(|like| like.is_from_browser);
-        let mut positives = Vec::with_capacity(self.events.len());
+        events.sort_by_key(|event| event.fields.item);
+        let depth = history_depth(events, depth_evidence);
+        let is_unproven = depth != HistoryDepth::Established && events.iter().all(|like| like.fields.is_from_browser);
+        let mut positives = Vec::with_capacity(events.len());
         let mut repeated_events = Vec::new();
-        for item_events in self.events.chunk_by_mut(|a, b| a.item == b.item) {
-            attribute_to_lists(item_events);
+        for item_events in events.chunk_by(|a, b| a.fields.item == b.fields.item) {
             if let Some((confidence, last_ms)) =
                 aggregate_likes(item_events.iter().map(|event| (event.signal, event.timestamp_ms)))
             {
-                let first_log_index = item_events.iter().map(|event| event.log_index).min().unwrap_or(0);
+                let first_log_index = item_events.iter().map(|event| event.fields.log_index).min().unwrap_or(0);
                 let newest = newest_event_index(item_events);
-                let TrainingEvent { item, details, .. } = item_events[newest];
+                let TrainingFields { item, details, .. } = item_events[newest].fields;
                 positives.push(PositivePair { item, confidence, last_ms, first_log_index, details });
                 for (_, event) in item_events.iter().enumerate().filter(|(index, _)| *index != newest) {
                     repeated_events.push(RepeatedEvent {
-                        item_fingerprint: fingerprint(&self.item_id_buffer[event.item_id_range.clone()]),
+                        item_fingerprint: fingerprint(item_ids.of(event)),
                         timestamp_ms: event.timestamp_ms,
                         weight: event.signal,
-                        details: event.details,
+                        details: event.fields.details,
                     });
                 }
             }
@@ -298,8 +314,6 @@ impl TrainingUserBuilder {
         repeated_events.sort_by_key(|event| (event.item_fingerprint, event.timestamp_ms));
         repeated_events.shrink_to_fit();
         positives.shrink_to_fit();
-        self.events.clear();
-        self.item_id_buffer.clear();
 
         let (user_id, _) = key::split_id(&self.user_key)?;
         let attribute_features = std::mem::take(&mut self.attributes);
@@ -314,24 +328,9 @@ impl TrainingUserBuilder {
     }
 }
 
-/// Marks those of an item's likes as recommended that follow a click in one of Docent's lists.
-fn attribute_to_lists(likes: &mut [TrainingEvent]) {
-    let clicks =
-        ListClickTimes::new(likes.iter().filter(|like| like.details.is_recommended).map(|like| like.timestamp_ms));
-    for like in likes {
-        like.details.is_recommended = clicks.have_caused(like.timestamp_ms);
-    }
-}
-
-/// Classifies a user by their likes, which must be sorted by item.
-fn history_depth(likes: &[TrainingEvent]) -> HistoryDepth {
-    let mut extent = extent_in_time(likes.iter().map(|like| like.trusted_time_ms));
-    for item_likes in likes.chunk_by(|a, b| a.item == b.item) {
-        extent.items += 1;
-        extent.feedback_items += 1;
-        extent.reported_items += usize::from(item_likes.iter().any(|like| !like.is_from_browser));
-    }
-    extent.depth()
+fn depth_evidence(like: &TrainingEvent) -> DepthEvidence {
+    let TrainingFields { item, trusted_time_ms, is_from_browser, .. } = like.fields;
+    DepthEvidence { item, trusted_time_ms, is_feedback: true, is_from_browser }
 }
 
 /// Returns the index of the newest of an item's events. Among equally new ones, the first that has a context wins.
@@ -339,6 +338,6 @@ fn newest_event_index(events: &[TrainingEvent]) -> usize {
     let newest = events
         .iter()
         .enumerate()
-        .max_by_key(|(index, event)| (event.timestamp_ms, event.details.context_number != 0, Reverse(*index)));
+        .max_by_key(|(index, event)| (event.timestamp_ms, event.fields.details.context_number != 0, Reverse(*index)));
     newest.map_or(0, |(index, _)| index)
 }

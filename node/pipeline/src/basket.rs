@@ -53,7 +53,7 @@ pub(crate) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64,
             continue;
         };
         let is_taken_back = weight < 0.0 && newest_like_ms.get(&event.item_id) > Some(&timestamp_ms);
-        let declared = schema.types.get(event_type);
+        let declared = schema.feedback_type(event_type);
         let hidden_until = declared.and_then(|declared| declared.hidden_until(event.value, timestamp_ms, now_ms));
         if hidden_until.is_some() && !is_taken_back && !include_seen {
             hidden.push(event.item_id.clone());

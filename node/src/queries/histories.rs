@@ -12,12 +12,13 @@ use crate::replicas::service_state::ServiceState;
 use docent_feedback::exposure::RecentExposureEvents;
 use docent_feedback::fatigue::IgnoredItems;
 use docent_feedback::history::{read_bounded_history, read_history};
-use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
+use docent_feedback::{EventInterpretation, Interaction, ProductLookup, UserHistoryView};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache, hash_feedback};
+use docent_serving::products::ProductDirectory;
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
@@ -40,6 +41,8 @@ pub struct HistorySummary {
     pub hidden: Vec<(SlotRange, Fingerprints)>,
     /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     hidden_until_ms: i64,
+    /// For a user with refunds, the digest of the products by which those were matched.
+    products_digest: Option<u64>,
     /// The purchased items of `feedback` that are not hidden, if there are any.
     pub earlier_purchases: Option<Fingerprints>,
     /// The user's likes and dislikes.
@@ -164,7 +167,7 @@ impl HistoryReader {
         self.collection.state().schema.clone()
     }
 
-    /// Returns true if the lists of model `version` limit earlier purchases. Those of 0.1.0 do not.
+    /// Returns true if the lists of model `version` limit earlier purchases.
     pub(crate) fn limits_repeats(&self, version: u64) -> bool {
         let state = self.collection.state();
         state.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
@@ -183,7 +186,19 @@ impl HistoryReader {
     /// Returns the cached summary of a user's history if it is still valid.
     fn cached_summary(&self, cache: &HistoryCache, user_id: &UserId, schema: &Schema) -> Option<Arc<HistorySummary>> {
         let summary = cache.get(user_id.as_arc(), history_cache_version(schema));
-        summary.filter(|summary| self.clock.now_ms() < summary.hidden_until_ms)
+        summary.filter(|summary| {
+            let has_same_products = summary.products_digest.is_none_or(|digest| digest == self.products_digest());
+            has_same_products && self.clock.now_ms() < summary.hidden_until_ms
+        })
+    }
+
+    /// Returns `None` if the schema has no variants, or while this node is still reading them.
+    fn product_directory(&self) -> Option<Arc<ProductDirectory>> {
+        self.collection.product_directories.get(self.schema().product_attribute.as_ref()?).ok()
+    }
+
+    fn products_digest(&self) -> u64 {
+        self.product_directory().map_or(0, |directory| directory.digest())
     }
 
     /// Reads a user behind the leader's read barrier. Returns the user's state, which is `None` for an unknown user,
@@ -201,6 +216,7 @@ impl HistoryReader {
     ) -> Result<(Option<CachedUserState>, u64)> {
         let cache = users.services.get::<HistoryCache>();
         let read_start = cache.start_read();
+        let mut products_digest = 0;
         let ((cached, stored), log_index) = replica
             .read_at_leader(deadline, |view| {
                 // The cache must be checked after the read barrier, because only then has every acknowledged write
@@ -208,6 +224,7 @@ impl HistoryReader {
                 if let Some(summary) = self.cached_summary(cache, user_id, schema) {
                     return Ok((Some(summary), None));
                 }
+                products_digest = self.products_digest();
                 let interpretation = self.event_interpretation(schema);
                 let stored = read_bounded_history(&users.machine, view, user_id, interpretation, MAX_INLINE_EVENTS)?;
                 Ok((None, stored))
@@ -224,7 +241,7 @@ impl HistoryReader {
             _ if !restrictions.consent.recommend => Ok(Arc::default()),
             (Some(summary), _) => Ok(summary),
             (None, Some(stored)) if stored.is_complete => {
-                let summary = self.summarize(stored).map(Arc::new);
+                let summary = self.summarize_for_cache(stored, products_digest);
                 if let Ok(summary) = &summary {
                     cache.put(read_start, user_id.as_arc().clone(), history_cache_version(schema), summary.clone());
                 }
@@ -265,8 +282,9 @@ impl HistoryReader {
                 .threads
                 .run_blocking(move || {
                     let _permit = permit;
+                    let products_digest = reader.products_digest();
                     let history = read_history(&users.machine, &*view, &user_id, reader.event_interpretation(&schema))?;
-                    let summary = Arc::new(reader.summarize(history.unwrap_or_default())?);
+                    let summary = reader.summarize_for_cache(history.unwrap_or_default(), products_digest)?;
                     users.services.get::<HistoryCache>().put(
                         read_start,
                         user_id.as_arc().clone(),
@@ -279,6 +297,12 @@ impl HistoryReader {
             result.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
         };
         deadline.run_with_timeout("reading a long history", read).await
+    }
+
+    /// `products_digest` must have been taken before the history was read.
+    fn summarize_for_cache(&self, history: UserHistoryView, products_digest: u64) -> Result<Arc<HistorySummary>> {
+        let products_digest = history.has_refunds.then_some(products_digest);
+        Ok(Arc::new(HistorySummary { products_digest, ..self.summarize(history)? }))
     }
 
     /// Reduces a history to the part that queries use.
@@ -301,6 +325,7 @@ impl HistoryReader {
             restrictions,
             hidden,
             hidden_until_ms,
+            products_digest: None,
             feedback_hash: hash_feedback(&feedback),
             feedback,
             ignored_items: history.ignored_items,
@@ -314,7 +339,16 @@ impl HistoryReader {
     }
 
     /// Returns the context for interpreting events under `schema` at the current time.
-    pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
-        EventInterpretation { schema, now_ms: self.clock.now_ms() }
+    pub fn event_interpretation<'a>(&'a self, schema: &'a Schema) -> EventInterpretation<'a> {
+        EventInterpretation { schema, now_ms: self.clock.now_ms(), products: self }
+    }
+}
+
+impl ProductLookup for HistoryReader {
+    fn product_of(&self, item_id: &str) -> u64 {
+        match self.product_directory() {
+            Some(directory) => directory.product_fingerprint(item_id),
+            None => fingerprint(item_id),
+        }
     }
 }

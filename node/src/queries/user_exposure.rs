@@ -57,7 +57,7 @@ pub(super) struct ExposureRead<'a> {
 impl ExposureRead<'_> {
     /// Returns the user's encoded [`UserExposure`], or `None` if they were shown nothing.
     pub(super) async fn run(self, item_rows: &ItemRowFetcher, deadline: Deadline) -> Result<Option<EncodedQuery>> {
-        let EventInterpretation { schema, now_ms } = self.interpretation;
+        let EventInterpretation { schema, now_ms, .. } = self.interpretation;
         let request_ms = self.at_ms.unwrap_or(now_ms).min(now_ms);
         let cache = self.users.services.get::<ExposureCache>();
         let version = CacheVersion { schema_revision: schema.revision, model_version: 0 };

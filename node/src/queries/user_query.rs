@@ -494,7 +494,7 @@ impl UserQueryService {
     }
 
     /// Returns the context for interpreting events under `schema` at the current time.
-    pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
+    pub fn event_interpretation<'a>(&'a self, schema: &'a Schema) -> EventInterpretation<'a> {
         self.histories.event_interpretation(schema)
     }
 }
@@ -532,7 +532,7 @@ fn fatigued_items(
     replica: &LocalReplica,
     user_store: UserRecommendationStore<'_>,
     history: &HistorySummary,
-    EventInterpretation { schema, now_ms }: EventInterpretation<'_>,
+    EventInterpretation { schema, now_ms, .. }: EventInterpretation<'_>,
 ) -> Result<BTreeMap<ItemId, u32>> {
     let (Some(settings), Some(threshold)) = (&schema.recommendations, schema.fatigue_threshold()) else {
         return Ok(BTreeMap::new());

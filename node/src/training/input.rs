@@ -11,6 +11,7 @@ use docent_feedback::training::{
 };
 use docent_feedback::{EventInterpretation, Interaction};
 use docent_placement::SlotHasher;
+use docent_placement::hash::fingerprint;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;
 use docent_shard::items::deleted_labels::scan_deleted_labels;
@@ -169,7 +170,7 @@ impl UserInput for SnapshotInput {
             product_id: &|item| self.product_id(item),
             item_number: &mut |item| self.item_number(items, item),
         };
-        scan_training_users(&*shard.view, slots, &self.schema, naming, &mut |user| {
+        scan_training_users(&UserShard::new(self.hasher), &*shard.view, slots, &self.schema, naming, &mut |user| {
             histories.push(to_user_history(user, restore_offset));
             Ok(ControlFlow::Continue(()))
         })
@@ -201,8 +202,9 @@ impl UserInput for SnapshotInput {
     fn dislikes(&self, virtual_worker: u16, id: &str) -> Result<Vec<DislikedItem>, TrainError> {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
+        let products = &|item_id: &str| fingerprint(self.product_id(item_id).unwrap_or(item_id));
         // The time has no effect on likes and dislikes. At this one, no impression is recent enough to be aggregated.
-        let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX };
+        let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX, products };
         let user_shard = UserShard::new(self.hasher);
         let history =
             read_bounded_history(&user_shard, &*shard.view, &user_id, interpretation, MAX_EVENTS_FOR_DISLIKES);

@@ -22,6 +22,7 @@ use docent_train::{
     JobResult, JobSettings, LiveBaseline, LiveComparison, ParentVersion, PartRef, PopularityBaseline, PublishedPart,
     TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
 };
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::metadata::{
     ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
@@ -327,11 +328,11 @@ impl JobRunner {
     }
 
     /// Identifies what a checkpoint depends on: the training snapshot, the parent, which a later attempt may give up,
-    /// and the channels and features of the model, which an upgrade or its finalization may change.
+    /// and the reading of events, the channels and the features, which an upgrade or its finalization may change.
     fn checkpoint_input_hash(&self, snapshot_hash: &[u8; 32], job: &TrainingJob, cluster_format: u8) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(snapshot_hash);
         hasher.update(&job.settings.algorithm.warm_from().unwrap_or(0).to_le_bytes());
-        hasher.update(&[cluster_format]);
+        hasher.update(&[cluster_format, FORMAT_VERSION]);
         for algorithm in self.algorithms.iter() {
             hasher.update(algorithm.checkpoint_layout().join(",").as_bytes());
         }

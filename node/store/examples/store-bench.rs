@@ -10,9 +10,10 @@
 use bytes::Bytes;
 use docent_feedback::EventInterpretation;
 use docent_feedback::history::read_history;
-use docent_feedback::popularity_counts::scan_user_item_signals;
+use docent_feedback::popularity_counts::SignalReader;
 use docent_feedback::training::{ItemNaming, scan_training_users};
 use docent_placement::SlotHasher;
+use docent_placement::hash::fingerprint;
 use docent_shard::{ItemShard, StateView, Transaction, UserShard};
 use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::{ItemCommand, UserCommand};
@@ -167,21 +168,12 @@ impl Bench {
             let mut numbers = HashMap::new();
             let mut number = |item: &str| {
                 let next = numbers.len() as u32;
-                Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
+                numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next))
             };
             let schema = Schema::default();
-            scan_user_item_signals(
-                &view,
-                ALL_SLOTS,
-                &schema,
-                &Default::default(),
-                i64::MAX,
-                &mut number,
-                &mut |_, _| {
-                    pairs += 1;
-                    Ok(())
-                },
-            )?;
+            let reader =
+                SignalReader { shard: UserShard::new(self.hasher), schema: &schema, roles: &Default::default() };
+            reader.scan(&view, ALL_SLOTS, i64::MAX, &mut number, &mut |_, _| pairs += 1)?;
         }
         counting.print(&format!("popularity signals ({pairs} pairs), per event"), self.count);
         Ok(())
@@ -210,7 +202,12 @@ impl Bench {
         for user_id in &users {
             let slot = self.hasher.slot(user_id.as_str());
             let view = self.user_shard(slot.0 / (SLOTS / USER_SHARDS))?.view()?;
-            let history = read_history(&machine, &view, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
+            let history = read_history(
+                &machine,
+                &view,
+                user_id,
+                EventInterpretation { schema: &schema, now_ms: 0, products: &fingerprint },
+            )?;
             positives += history.map_or(0, |history| history.positives.len());
         }
         histories.print(&format!("history of a user ({positives} positives in all), a user"), users.len());
@@ -227,7 +224,7 @@ impl Bench {
                 }))
             };
             let naming = ItemNaming { product_id: &|_| None, item_number: number };
-            scan_training_users(&view, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
+            scan_training_users(&machine, &view, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

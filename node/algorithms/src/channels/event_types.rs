@@ -1,7 +1,7 @@
 //! What a job's schema says about the type of each training event.
 
+use docent_feedback::attribution::AttributionWindow;
 use docent_train::timeline::TimelineEvent;
-use docent_types::goal::ATTRIBUTION_WINDOW_MS;
 use docent_types::schema::{HidePolicy, Schema};
 
 const DAY_MS: i64 = 86_400_000;
@@ -48,8 +48,8 @@ impl EventTypeTable {
         if own_weight == 1.0 {
             return own_weight;
         }
-        let window_ms = like.timestamp_ms..like.timestamp_ms.saturating_add(ATTRIBUTION_WINDOW_MS);
-        let later = events.iter().filter(|event| event.item == like.item && window_ms.contains(&event.timestamp_ms));
+        let of_item = events.iter().filter(|event| event.item == like.item);
+        let later = of_item.filter(|event| AttributionWindow::DEFAULT.covers(like.timestamp_ms, event.timestamp_ms));
         later.map(|event| self.of(event).goal_weight).fold(own_weight, f32::max)
     }
 

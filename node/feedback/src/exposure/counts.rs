@@ -3,8 +3,9 @@
 //! Like the counts of likes they are signed integers, so the same types describe a change, and a sum depends neither on
 //! the order nor on the sharding. They decay by whole days, so they must be counted anew when the UTC day changes.
 
+use super::conversions::{GoalEvent, UserConversions};
 use super::regression::{RegressionSums, stored_features};
-use super::showings::{ExposureEvent, GoalEvent, Showing, ShowingSource, by_stored_list, join_showings};
+use super::showings::{ExposureEvent, Showing, ShowingSource, by_stored_list, join_showings};
 use super::{DAY_MS, assumed_examination, day_number, window_start_ms};
 use docent_placement::hash::fingerprint;
 use docent_types::click_model::{ClickFeature, ClickVector};
@@ -227,7 +228,7 @@ impl UserExposureCounts {
     /// caller checks consent.
     pub fn new(
         events: &[ExposureEvent],
-        mut goals: Vec<GoalEvent>,
+        goals: Vec<GoalEvent>,
         lists: &[StoredRecommendation],
         is_established: bool,
         today: i32,
@@ -238,8 +239,8 @@ impl UserExposureCounts {
         let recent_likes = events.iter().filter(|event| !event.is_impression && event.time_ms >= since_ms);
         let attributed_likes = recent_likes.filter(|like| like.recommendation != 0).count() as i64;
         let catalog = CatalogExposure { attributed_likes, ..CatalogExposure::default() };
-        goals.sort_by_key(|goal| (goal.item, goal.time_ms));
-        let mut counter = UserCounter { goals, lists, is_established, today, catalog };
+        let conversions = UserConversions::new(events, &goals, &showings);
+        let mut counter = UserCounter { conversions, lists, is_established, today, catalog };
 
         let mut counts = UserExposureCounts::default();
         for item_showings in showings.chunk_by(|a, b| a.item == b.item) {
@@ -254,8 +255,7 @@ impl UserExposureCounts {
 }
 
 struct UserCounter<'a> {
-    /// Sorted by item and then by time.
-    goals: Vec<GoalEvent>,
+    conversions: UserConversions,
     lists: &'a [StoredRecommendation],
     is_established: bool,
     today: i32,
@@ -284,7 +284,7 @@ impl UserCounter<'_> {
         let first_click = showings.iter().position(|showing| showing.is_clicked);
         let until_click = &showings[..first_click.map_or(showings.len(), |index| index + 1)];
         for (index, showing) in until_click.iter().take(MAX_SHOWINGS_PER_ITEM).enumerate() {
-            let conversion = showing.conversion(&self.goals);
+            let conversion = self.conversions.since_click(showing);
             let age_days = self.today - self.day(showing.time_ms);
             let decay = libm::exp2f(-(age_days as f32) / HALF_LIFE_DAYS);
             let sums = ClickSums::of_showing(
@@ -337,7 +337,7 @@ impl UserCounter<'_> {
                 self.catalog.regression.add_at(day, &sums, 1);
             }
             for showing in &mut group {
-                showing.is_clicked = showing.conversion(&self.goals).is_some();
+                showing.is_clicked = self.conversions.of_showing(showing).is_some();
             }
             if let Some(sums) = RegressionSums::of_list(prediction, &group, self.user_weight()) {
                 self.catalog.goal_regression.add_at(day, &sums, 1);
@@ -351,7 +351,7 @@ impl UserCounter<'_> {
             return;
         }
         let delays_ms =
-            showings.iter().filter_map(|showing| Some(showing.conversion(&self.goals)?.time_ms - showing.time_ms));
+            showings.iter().filter_map(|showing| Some(self.conversions.of_showing(showing)?.time_ms - showing.time_ms));
         let delay_ms = delays_ms.min().unwrap_or(i64::MAX);
         let is_earlier = self.day(list.timestamp_ms) < self.today - 1;
         let outcomes = VersionOutcomes {

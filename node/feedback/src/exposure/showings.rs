@@ -1,22 +1,18 @@
 //! Joins one user's impression events, served lists and likes into *showings*: one for each time an item was shown.
 
+use crate::meaning::ClassifiedEvent;
 use docent_placement::hash::fingerprint;
-use docent_shard::layout::record::EventRecord;
-use docent_types::goal::{ATTRIBUTION_WINDOW_MS, EventTypeRoles};
 use docent_types::recommendation_store::StoredRecommendation;
-use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::visit::VISIT_TIMEOUT_MS;
 use std::collections::BTreeMap;
 
 /// The number of a user's newest impression events that count. It bounds the work for, and the weight of, one id.
 pub(super) const MAX_IMPRESSIONS: usize = 1_000;
 /// A click may be dated this long before its impression, because clients report impressions in batches.
-const MAX_REPORTING_DELAY_MS: i64 = 60_000;
-/// Bounds [`GoalEvent::log_value`] in both directions.
-const MAX_LOG_VALUE: f32 = 20.0;
+pub(super) const MAX_REPORTING_DELAY_MS: i64 = 60_000;
 
 /// An impression or a like.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExposureEvent {
     /// A number that the caller has given to the item.
     pub item: u32,
@@ -30,48 +26,25 @@ pub struct ExposureEvent {
     pub position: u32,
     /// A hash of an impression's session id, or 0 without one.
     pub session: u32,
+    pub is_purchase: bool,
 }
 
 impl ExposureEvent {
     /// Returns `None` for an event that is neither an impression nor a like.
-    pub fn new(event: &EventRecord<'_>, item: u32, schema: &Schema) -> Option<ExposureEvent> {
-        let event_type = schema.types.get(event.event_type)?;
-        let is_impression = event_type.meaning == FeedbackKind::Impression;
-        if !is_impression && event_type.signal(event.value) <= 0.0 {
+    pub(crate) fn new(event: &ClassifiedEvent<'_>, item: u32) -> Option<ExposureEvent> {
+        let is_impression = event.is_impression();
+        if !is_impression && !event.is_like() {
             return None;
         }
         Some(ExposureEvent {
             item,
-            time_ms: event.timestamp_ms,
+            time_ms: event.record.timestamp_ms,
             is_impression,
-            recommendation: event.recommendation_id.map_or(0, fingerprint),
-            position: event.position.unwrap_or(0),
-            session: event.session_id.filter(|_| is_impression).map_or(0, |id| (fingerprint(id) as u32).max(1)),
+            recommendation: event.record.recommendation_id.map_or(0, fingerprint),
+            position: event.record.position.unwrap_or(0),
+            session: if is_impression { event.session() } else { 0 },
+            is_purchase: event.is_purchase(),
         })
-    }
-}
-
-/// A like that reaches the [goal](docent_types::goal).
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct GoalEvent {
-    /// A number that the caller has given to the item.
-    pub item: u32,
-    /// In Unix milliseconds.
-    pub time_ms: i64,
-    /// The logarithm of its value if that is the goal, and otherwise 0. A mean of logarithms tolerates a bulk order.
-    pub log_value: f32,
-}
-
-impl GoalEvent {
-    /// Returns `None` for an event that does not reach the goal.
-    pub fn new(event: &EventRecord<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> Option<GoalEvent> {
-        if schema.signal(event.event_type, event.value) <= 0.0 || !roles.is_goal(schema, event.event_type) {
-            return None;
-        }
-        let value =
-            if schema.is_value_goal(event.event_type) { event.value.filter(|value| *value > 0.0)? } else { 1.0 };
-        let log_value = libm::logf(value).clamp(-MAX_LOG_VALUE, MAX_LOG_VALUE);
-        Some(GoalEvent { item, time_ms: event.timestamp_ms, log_value })
     }
 }
 
@@ -87,7 +60,7 @@ pub enum ShowingSource {
 }
 
 /// One time that an item was shown to a user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Showing {
     /// The caller's number for the item.
     pub item: u32,
@@ -106,14 +79,6 @@ pub struct Showing {
 }
 
 impl Showing {
-    /// Returns the goal to which a click on this showing has led. `goals` must be sorted by item and then by time.
-    pub(super) fn conversion<'a>(&self, goals: &'a [GoalEvent]) -> Option<&'a GoalEvent> {
-        let earliest = (self.item, self.time_ms.saturating_sub(MAX_REPORTING_DELAY_MS));
-        let next = goals.get(goals.partition_point(|goal| (goal.item, goal.time_ms) < earliest))?;
-        let is_in_time = next.time_ms.saturating_sub(self.time_ms) < ATTRIBUTION_WINDOW_MS;
-        (self.is_clicked && next.item == self.item && is_in_time).then_some(next)
-    }
-
     /// Returns true if this showing only repeats an `earlier` one, as a reload does. An impression without a session or
     /// a recommendation id never does, because the client has decided that it is worth reporting.
     fn repeats(&self, earlier: &Showing) -> bool {
@@ -237,10 +202,20 @@ fn served_items(
 
 /// Returns the one of the sorted `showings` that led to an event on `item`. If both have a recommendation id, that
 /// decides. Otherwise it is the newest showing of the same visit.
-fn find_cause(showings: &mut [Showing], item: u32, recommendation: u64, time_ms: i64) -> Option<&mut Showing> {
+pub(super) fn find_cause(
+    showings: &mut [Showing],
+    item: u32,
+    recommendation: u64,
+    time_ms: i64,
+) -> Option<&mut Showing> {
     let start = showings.partition_point(|showing| showing.item < item);
     let end = showings.partition_point(|showing| showing.item <= item);
-    showings[start..end].iter_mut().rev().find(|showing| {
+    let of_item = &mut showings[start..end];
+    // A cached list may be shown again days later. Such a showing is the cause only if there is no earlier one.
+    let latest_ms = time_ms.saturating_add(MAX_REPORTING_DELAY_MS);
+    let earlier_count = of_item.partition_point(|showing| showing.time_ms <= latest_ms);
+    let (earlier, later) = of_item.split_at_mut(earlier_count);
+    earlier.iter_mut().rev().chain(later).find(|showing| {
         if recommendation != 0 && showing.recommendation != 0 {
             return showing.recommendation == recommendation;
         }

@@ -13,7 +13,7 @@ fn at(hour: i64) -> i64 {
 }
 
 fn impression(item: u32, hour: i64) -> ExposureEvent {
-    ExposureEvent { item, time_ms: at(hour), is_impression: true, recommendation: 0, position: 1, session: 0 }
+    ExposureEvent { item, time_ms: at(hour), is_impression: true, position: 1, ..ExposureEvent::default() }
 }
 
 fn like(item: u32, hour: i64) -> ExposureEvent {
@@ -115,4 +115,11 @@ fn a_served_item_is_ignored_once_for_each_past_visit_and_not_after_a_like() {
     assert_eq!(shown.iter().map(|item| item.ignored_looks).collect::<Vec<_>>(), [1.0]);
     let liked = RecentExposureEvents::default().shown_items(&lists, at(5), &|_| Some(at(2)));
     assert_eq!(liked[0].ignored_looks, 0.0);
+}
+
+#[test]
+fn a_click_belongs_to_the_showing_before_it_if_its_list_is_shown_again() {
+    let events = [impression(1, 0), like(1, 0), impression(1, 5)].map(|event| from_list(event, "a"));
+    let showings = join_showings(&events, &[], 0, &mut |id| id.parse().unwrap());
+    assert_eq!(Vec::from_iter(showings.iter().map(|showing| showing.is_clicked)), [true, false]);
 }

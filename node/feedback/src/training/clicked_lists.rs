@@ -2,8 +2,7 @@
 
 use crate::context_features::encode_context;
 use crate::exposure::{ExposureEvent, Showing, join_showings};
-use docent_shard::layout::key::RecordKind;
-use docent_shard::layout::record::{EventRecord, decode};
+use crate::user_events::scan_user_events;
 use docent_shard::{StateView, UserShard};
 use docent_types::clicked_lists::{ClickedList, ListedItem, ListedLike, TrainingExposure};
 use docent_types::context::EncodedContext;
@@ -12,7 +11,6 @@ use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Impressions of one session that belong to no recommendation form one list if they are at most this far apart.
@@ -76,16 +74,15 @@ pub fn training_exposure(
         return Ok(TrainingExposure::default());
     }
     let mut events: Vec<NamedEvent> = Vec::new();
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        let record: EventRecord<'_> = decode("event", value)?;
-        if let Some(event) = ExposureEvent::new(&record, 0, schema) {
+    scan_user_events(shard, view, user_id, schema, usize::MAX, |classified| {
+        let record = classified.record;
+        if let Some(event) = ExposureEvent::new(classified, 0) {
             let context = encode_context(record.context.iter().copied());
             events.push(NamedEvent { item_id: training_id(record.item_id), event, context });
         }
         if events.len() >= 2 * MAX_EVENTS {
             keep_newest(&mut events);
         }
-        Ok(ControlFlow::Continue(()))
     })?;
     keep_newest(&mut events);
     let stored = shard.stored_recommendations(user_id).read_since(view, i64::MIN)?;
@@ -174,7 +171,7 @@ mod tests {
 
     fn event(id: &str, seconds: i64, is_impression: bool, recommendation: u64) -> NamedEvent {
         let time_ms = seconds * 1_000;
-        let event = ExposureEvent { item: 0, time_ms, is_impression, recommendation, position: 0, session: 0 };
+        let event = ExposureEvent { item: 0, time_ms, is_impression, recommendation, ..ExposureEvent::default() };
         NamedEvent { item_id: id.into(), event, context: EncodedContext::default() }
     }
 

@@ -26,12 +26,12 @@ pub(crate) struct EventDetailsEncoder {
 }
 
 impl EventDetailsEncoder {
-    /// Encodes an event of the current user. Its type must be one of the schema's.
+    /// Encodes an event of the current user. The caller decides whether it is recommended.
     pub(crate) fn encode(&mut self, event: &EventRecord<'_>, schema: &Schema) -> EventDetails {
         EventDetails {
             context_number: self.context_number(event),
             event_type: self.event_type_index(event.event_type, schema),
-            is_recommended: event.recommendation_id.is_some(),
+            is_recommended: false,
             session: event.session_id.map_or(0, |id| self.session_number(id)),
         }
     }

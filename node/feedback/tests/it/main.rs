@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod agreement;
+mod customer;
 mod experiments;
+mod refunds;
 mod results;
 #[allow(dead_code, reason = "the tests of docent-shard use the rest")]
 #[path = "../../../shard/tests/it/support.rs"]

@@ -214,10 +214,9 @@ impl DataSample<'_> {
         let likes = negative.filter(|event| self.schema.signal(&event.event_type, None) > 0.0);
         let counts = count_values(likes.map(|event| event.event_type.as_str()));
         let (type_name, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        let message = format!(
-            "{} have the type {type_name:?} and a negative value, and still count as likes",
-            self.describe_events(count)
-        );
+        let effect = if self.schema.is_purchase(type_name) { "count as returns" } else { "still count as likes" };
+        let message =
+            format!("{} have the type {type_name:?} and a negative value, and {effect}", self.describe_events(count));
         let fix = "if they are returns, send them with the type `return`, as an import of orders does";
         Some(warning("negative_values", message, fix))
     }

@@ -131,7 +131,7 @@ struct EventMeaning {
 }
 
 fn interpret_event(schema: &Schema, event: &Event) -> EventMeaning {
-    let event_type = schema.types.get(&*event.event_type);
+    let event_type = schema.feedback_type(&event.event_type);
     EventMeaning {
         signal: schema.signal(&event.event_type, event.value),
         hide_policy: event_type.map_or(HidePolicy::Never, |event_type| event_type.hide_policy(event.value)),

@@ -3,10 +3,15 @@
 use super::item_rate::RatePrior;
 use super::*;
 use docent_feedback::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
+use docent_feedback::popularity_counts::SignalReader;
+use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
-use docent_types::ItemId;
+use docent_shard::{InMemoryView, Transaction, UserShard};
 use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector};
+use docent_types::command::UserCommand;
+use docent_types::event::Event;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
+use docent_types::{EventId, ItemId, UserId};
 use std::collections::BTreeMap;
 
 const DAY_MS: i64 = 86_400_000;
@@ -35,7 +40,7 @@ impl Site {
     /// Returns an impression, followed by a click with this probability.
     fn show(&mut self, item: u32, position: u32, day: i32, probability: f32) -> Vec<ExposureEvent> {
         let time_ms = i64::from(day) * DAY_MS;
-        let shown = ExposureEvent { item, time_ms, is_impression: true, recommendation: 0, position, session: 0 };
+        let shown = ExposureEvent { item, time_ms, is_impression: true, position, ..ExposureEvent::default() };
         let click = (self.random() < probability).then_some(ExposureEvent { is_impression: false, ..shown });
         [shown].into_iter().chain(click).collect()
     }
@@ -52,6 +57,10 @@ impl Site {
             }
         }
         let user = UserExposureCounts::new(events, goals, lists, is_established, TODAY, &mut |id| id.parse().unwrap());
+        self.add_counts(&user);
+    }
+
+    fn add_counts(&mut self, user: &UserExposureCounts) {
         self.catalog.add_times(&user.catalog, 1);
         for (item, counts) in &user.items {
             self.catalog.add_times(counts, 1);
@@ -213,4 +222,59 @@ fn under_a_goal_of_revenue_an_item_at_three_times_the_price_rises() {
     let mut site = Site { log_price: 3f32.ln(), ..shop(100_000.0) };
     site.add_users(1_000, true, 99, 1, 0.1);
     assert!(site.rate(99) > 1.8, "{}", site.rate(99));
+}
+
+/// Returns the counts of an established user who has events of these types on one item today.
+fn count_stored_events(item: u32, event_types: &[&str]) -> UserExposureCounts {
+    let user_id = UserId::new("ann").unwrap();
+    let earlier_views = (100..110).map(|viewed| (viewed, "view", 0));
+    let of_today = event_types.iter().map(|event_type| (item, *event_type, TODAY));
+    let events = earlier_views.chain(of_today).map(|(item, event_type, day)| Event {
+        event_id: EventId::new(format!("{item}-{event_type}")).unwrap(),
+        user_id: user_id.clone(),
+        item_id: ItemId::new(item.to_string()).unwrap(),
+        event_type: event_type.into(),
+        value: None,
+        timestamp_ms: i64::from(day) * DAY_MS,
+        session_id: None,
+        recommendation_id: None,
+        position: Some(1),
+        context: BTreeMap::new(),
+        import: None,
+    });
+    let shard = UserShard::new(SlotHasher::new(&[1; 16]));
+    let empty = InMemoryView::default();
+    let mut tx = Transaction::new(&empty);
+    shard.apply(&mut tx, 1, UserCommand::Append { events: events.collect(), received_ms: 0 }).unwrap();
+
+    let reader = SignalReader { shard, schema: &Default::default(), roles: &Default::default() };
+    let item_number = &mut |id: &str| id.parse().unwrap();
+    reader.read_user(&tx, &user_id, item_number).unwrap().into_exposure_counts(&[], TODAY, item_number)
+}
+
+/// Returns the rates of three items with equal clicks and with 40, 80 and 160 orders, of which some came back.
+fn rates_after_returns(returned_counts: [usize; 3]) -> [f32; 3] {
+    let steps = ["impression", "click", "purchase", "return"];
+    let mut site = Site::default();
+    for (item, order_count) in [(0, 40), (1, 80), (2, 160)] {
+        let returned_count = returned_counts[item as usize];
+        let users_by_last_step = [400, 200 - order_count, order_count - returned_count, returned_count];
+        for (last_step, user_count) in users_by_last_step.into_iter().enumerate() {
+            let counts = count_stored_events(item, &steps[..=last_step]);
+            for _ in 0..user_count {
+                site.add_counts(&counts);
+            }
+        }
+    }
+    [0, 1, 2].map(|item| site.rate(item))
+}
+
+#[test]
+fn equal_return_rates_leave_the_order_of_items_alone_and_unequal_ones_change_it() {
+    for returned_counts in [[0, 0, 0], [20, 40, 80], [30, 60, 120]] {
+        let [low, middle, high] = rates_after_returns(returned_counts);
+        assert!(low < middle && middle < 1.0 && 1.0 < high, "{returned_counts:?}: {low} {middle} {high}");
+    }
+    let [low, middle, all_returned] = rates_after_returns([0, 0, 160]);
+    assert!(all_returned < low && low < middle, "{low} {middle} {all_returned}");
 }

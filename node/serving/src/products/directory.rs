@@ -26,6 +26,13 @@ impl ProductDirectory {
         self.shards.iter().find_map(|shard| shard.product_id(item)).unwrap_or_else(|| item_id.clone())
     }
 
+    /// Returns the fingerprint of [`Self::product_id`].
+    pub fn product_fingerprint(&self, item_id: &str) -> u64 {
+        let item = fingerprint(item_id);
+        let product_id = self.shards.iter().find_map(|shard| shard.product_id(item));
+        product_id.map_or(item, |id| fingerprint(id.as_str()))
+    }
+
     /// Returns the ids of a product's variants. There are none if the id is not that of a product.
     pub fn variant_ids(&self, product_id: &ItemId) -> Vec<ItemId> {
         let product = fingerprint(product_id.as_str());

@@ -5,8 +5,7 @@ use super::products::CountedProducts;
 use super::{CountBaseline, UncountedUserChanges};
 use docent_feedback::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
 use docent_feedback::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, SignalChange, UserSignals, exposure_counts, item_signals,
-    scan_user_item_signals, signal_change,
+    BucketLayout, ItemCounts, PopularityCounts, SignalChange, SignalReader, UserSignals,
 };
 use docent_placement::SlotHasher;
 use docent_shard::{StateView, UserShard};
@@ -31,31 +30,18 @@ impl CountRules<'_> {
     pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
         let mut numbering = ItemNumbering::new(self.products);
         let mut counts = CountsByNumber::default();
-        let scanned = scan_user_item_signals(
+        let reader = self.signal_reader();
+        let scanned = reader.scan(
             view,
             slots,
-            self.schema,
-            self.roles,
             window_start_ms(self.layout.day()),
-            &mut |id| Ok(numbering.number_event(id, 1)),
-            &mut |number, signal| {
-                counts.of_item(number).add_signal(signal, self.layout);
-                Ok(())
-            },
+            &mut |id| numbering.number_event(id, 1),
+            &mut |number, signal| counts.of_item(number).add_signal(signal, self.layout),
         )?;
-        let machine = UserShard::new(self.hasher);
         for user_id in &scanned.with_exposure {
-            let signals =
-                item_signals(
-                    &machine,
-                    view,
-                    user_id,
-                    self.schema,
-                    self.roles,
-                    &mut |id| Ok(numbering.number_item(id)),
-                )?;
+            let signals = reader.read_user(view, user_id, &mut |id| numbering.number_item(id))?;
             let lists = self.read_lists(view, user_id)?;
-            let exposure = self.read_exposure(view, user_id, signals, &lists, &mut numbering)?;
+            let exposure = self.count_exposure(signals, &lists, &mut numbering);
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
         }
         let mut encoded = EncodedCounts::default();
@@ -73,28 +59,20 @@ impl CountRules<'_> {
         after: &dyn StateView,
         users: &[(UserId, UncountedUserChanges)],
     ) -> Result<i64> {
-        let machine = UserShard::new(self.hasher);
+        let reader = self.signal_reader();
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
         let mut user_count_change = 0;
         for (user_id, change) in users {
             let SignalChange { old, new } = if change.has_other_changes {
                 SignalChange {
-                    old: self.read_signals(&*before.view, user_id, -1, &mut numbering)?,
-                    new: self.read_signals(after, user_id, 1, &mut numbering)?,
+                    old: reader.read_user(&*before.view, user_id, &mut |id| numbering.number_event(id, -1))?,
+                    new: reader.read_user(after, user_id, &mut |id| numbering.number_event(id, 1))?,
                 }
             } else {
-                signal_change(
-                    &machine,
-                    after,
-                    user_id,
-                    before.max_sequence,
-                    self.schema,
-                    self.roles,
-                    &mut |id, is_new| {
-                        if is_new { numbering.number_event(id, 1) } else { numbering.number_item(id) }
-                    },
-                )?
+                reader.read_change(after, user_id, before.max_sequence, &mut |id, is_new| {
+                    if is_new { numbering.number_event(id, 1) } else { numbering.number_item(id) }
+                })?
             };
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in entries_not_in(&old.items, &new.items) {
@@ -105,11 +83,11 @@ impl CountRules<'_> {
             }
 
             let mut lists = self.read_lists(&*before.view, user_id)?;
-            let old_exposure = self.read_exposure(&*before.view, user_id, old, &lists, &mut numbering)?;
+            let old_exposure = self.count_exposure(old, &lists, &mut numbering);
             if change.has_changed_lists || change.has_other_changes {
                 lists = self.read_lists(after, user_id)?;
             }
-            let new_exposure = self.read_exposure(after, user_id, new, &lists, &mut numbering)?;
+            let new_exposure = self.count_exposure(new, &lists, &mut numbering);
             changes.replace_exposure(&old_exposure, &new_exposure);
         }
         let catalog = changes.sum();
@@ -117,16 +95,8 @@ impl CountRules<'_> {
         Ok(user_count_change)
     }
 
-    /// Reads a user's signals, and adds `sign` to the numbers of events for each one that is read.
-    fn read_signals(
-        &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        sign: i64,
-        numbering: &mut ItemNumbering<'_>,
-    ) -> Result<UserSignals> {
-        let machine = UserShard::new(self.hasher);
-        item_signals(&machine, view, user_id, self.schema, self.roles, &mut |id| Ok(numbering.number_event(id, sign)))
+    fn signal_reader(&self) -> SignalReader<'_> {
+        SignalReader { shard: UserShard::new(self.hasher), schema: self.schema, roles: self.roles }
     }
 
     fn read_lists(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<StoredRecommendation>> {
@@ -134,17 +104,13 @@ impl CountRules<'_> {
         machine.stored_recommendations(user_id).read_since(view, window_start_ms(self.layout.day()))
     }
 
-    fn read_exposure(
+    fn count_exposure(
         &self,
-        view: &dyn StateView,
-        user_id: &UserId,
         signals: UserSignals,
         lists: &[StoredRecommendation],
         numbering: &mut ItemNumbering<'_>,
-    ) -> Result<UserExposureCounts> {
-        let machine = UserShard::new(self.hasher);
-        let today = self.layout.day();
-        exposure_counts(&machine, view, user_id, signals, lists, today, &mut |id| numbering.number_item(id))
+    ) -> UserExposureCounts {
+        signals.into_exposure_counts(lists, self.layout.day(), &mut |id| numbering.number_item(id))
     }
 }
 

@@ -2,10 +2,11 @@
 
 use crate::ApplyEffects;
 use crate::layout::key::RecordKind;
-use crate::layout::record::{UserRecord, encode};
+use crate::layout::record::{UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::ErasureHasher;
 use crate::users::state_machine::UserShard;
+use docent_types::codec::BASE_FORMAT;
 use docent_types::command::UserOutcome;
 use docent_types::{Result, UserId};
 
@@ -40,20 +41,39 @@ impl UserShard {
 
     /// Returns the early refunds in a user's record.
     pub fn early_refunds(&self, user: &UserRecord) -> EarlyRefunds {
-        EarlyRefunds { hasher: self.erasure_hasher, order_hashes: user.refunded_order_hashes.clone() }
+        let order_hashes = user.refunded_order_hashes.clone();
+        EarlyRefunds { hasher: (!order_hashes.is_empty()).then_some(self.erasure_hasher), order_hashes }
+    }
+
+    /// Like [`Self::early_refunds`] for an encoded record, which in most cases need not be decoded.
+    ///
+    /// # Errors
+    /// Fails if the record is corrupt.
+    pub fn decode_early_refunds(&self, user: &[u8]) -> Result<EarlyRefunds> {
+        // A record in the base format has no added field.
+        if user.first() == Some(&BASE_FORMAT) {
+            return Ok(EarlyRefunds::default());
+        }
+        Ok(self.early_refunds(&decode("user", user)?))
     }
 }
 
 /// The orders of one user that were refunded before their purchases arrived.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct EarlyRefunds {
-    hasher: ErasureHasher,
+    /// `None` if there are no such orders.
+    hasher: Option<ErasureHasher>,
     order_hashes: Vec<[u8; 4]>,
 }
 
 impl EarlyRefunds {
+    /// Returns true if there are no such orders.
+    pub fn is_empty(&self) -> bool {
+        self.order_hashes.is_empty()
+    }
+
     /// Returns true if the order that is stored as this session was refunded.
     pub fn contains(&self, session_id: &str) -> bool {
-        !self.order_hashes.is_empty() && self.order_hashes.contains(&self.hasher.event_hash(session_id))
+        self.hasher.is_some_and(|hasher| self.order_hashes.contains(&hasher.event_hash(session_id)))
     }
 }

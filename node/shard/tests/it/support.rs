@@ -1,6 +1,6 @@
 //! Helpers that run shards on the in-memory view, and small sets of ids and events for random commands.
 
-use docent_feedback::popularity_counts::{UserItemSignal, scan_user_item_signals};
+use docent_feedback::popularity_counts::{SignalReader, UserItemSignal};
 use docent_placement::SlotHasher;
 use docent_shard::{ApplyEffects, InMemoryView, ItemShard, Transaction, UserShard, WriteBatch};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -18,23 +18,12 @@ pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64
     let mut ids: Vec<String> = Vec::new();
     let mut item_number = |id: &str| {
         ids.push(id.to_owned());
-        Ok(ids.iter().position(|known| known == id).unwrap_or_default() as u32)
+        ids.iter().position(|known| known == id).unwrap_or_default() as u32
     };
     let mut pair_counts = Vec::new();
-    let mut visit = |item: u32, signal: UserItemSignal| {
-        pair_counts.push((item, signal.event_count));
-        Ok(())
-    };
-    scan_user_item_signals(
-        state,
-        ALL_SLOTS,
-        &Schema::default(),
-        &Default::default(),
-        i64::MAX,
-        &mut item_number,
-        &mut visit,
-    )
-    .unwrap();
+    let mut visit = |item: u32, signal: UserItemSignal| pair_counts.push((item, signal.event_count));
+    let reader = SignalReader { shard: user_shard(), schema: &Schema::default(), roles: &Default::default() };
+    reader.scan(state, ALL_SLOTS, i64::MAX, &mut item_number, &mut visit).unwrap();
 
     let mut counts = BTreeMap::new();
     for (item, count) in pair_counts {

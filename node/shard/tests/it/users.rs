@@ -7,7 +7,7 @@ use crate::support::{
 };
 use docent_feedback::training::{ItemNaming, PositivePair, scan_training_users, training_user};
 use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
-use docent_placement::hash::user_revision;
+use docent_placement::hash::{fingerprint, user_revision};
 use docent_shard::layout::key;
 use docent_shard::reads::export::{self, SequencedEvent};
 use docent_shard::{InMemoryView, StateView};
@@ -31,7 +31,7 @@ fn read_history(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Opti
         &user_shard(),
         state,
         user_id,
-        EventInterpretation { schema, now_ms: NOW_MS },
+        EventInterpretation { schema, now_ms: NOW_MS, products: &fingerprint },
     )
     .unwrap()
 }
@@ -49,7 +49,7 @@ fn training(state: &InMemoryView) -> Training {
     };
     let schema = Schema::default();
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let visited = scan_training_users(state, ALL_SLOTS, &schema, naming, &mut |user| {
+    let visited = scan_training_users(&user_shard(), state, ALL_SLOTS, &schema, naming, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))

@@ -23,9 +23,17 @@ impl ShardService {
         let HistoryItemsRequest { shard, user_id, selectors, product_attribute } = request;
         let (replica, users) = self.readable_user_replica(shard)?;
         let collection = self.collections.get(shard.collection)?;
+        let user_queries = self.user_queries.in_collection(shard.collection)?;
         let schema = collection.state().schema.clone();
         let read_lists = move |view: &dyn StateView, max_events: usize| {
-            history_items(&users.machine, view, &user_id, &selectors, &schema, max_events)
+            history_items(
+                &users.machine,
+                view,
+                &user_id,
+                &selectors,
+                user_queries.event_interpretation(&schema),
+                max_events,
+            )
         };
 
         let (mut lists, _) = replica.read_at_leader(deadline, |view| read_lists(view, MAX_INLINE_EVENTS)).await?;

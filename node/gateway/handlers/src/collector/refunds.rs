@@ -40,7 +40,7 @@ impl CollectorHandlers<'_> {
         Ok(stored_count)
     }
 
-    /// Records the refund of an order that may still arrive, so that experiments do not count it then.
+    /// Records the refund of an order that may still arrive, so that it does not count then.
     async fn store_early_refund(self, refund: &TrackedEvent) -> Result<()> {
         let Some((user_id, order_id)) = self.identify_order(refund) else { return Ok(()) };
         let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.arrival_ms());

@@ -62,7 +62,7 @@ pub(super) fn first_allowed(ranking: &[Vec<ScoredItem>], search: &RetrievalReque
 
 /// Reports enough showings and clicks for a click model. No item has any of its own, so all need trials.
 fn add_exposure(table: &ItemTable) {
-    let shown = ExposureEvent { item: 0, time_ms: 0, is_impression: true, recommendation: 0, position: 1, session: 0 };
+    let shown = ExposureEvent { item: 0, time_ms: 0, is_impression: true, position: 1, ..ExposureEvent::default() };
     let events = [shown, ExposureEvent { is_impression: false, ..shown }, ExposureEvent { item: 1, ..shown }];
     let mut user = UserExposureCounts::new(&events, Vec::new(), &[], true, 0, &mut |_| 0);
     for (_, counts) in &user.items {

@@ -6,8 +6,9 @@
 use super::CompositeWorker;
 use crate::channels::EventTypeTable;
 use crate::composite::training::message::CompositeBlob;
+use docent_feedback::attribution::AttributionWindow;
 use docent_placement::hash::fingerprint;
-use docent_train::timeline::UserTimelines;
+use docent_train::timeline::{TimelineEvent, UserTimelines};
 use docent_train::{TrainError, wire};
 use docent_types::goal::{EventTypeRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
 use docent_types::schema::Schema;
@@ -27,7 +28,7 @@ struct LikeGroupKey {
     week: i64,
     /// The index among the schema's types.
     event_type: u8,
-    /// The strongest outcome among the same user's likes of the same item.
+    /// See [`TypeOutcome::outcome`].
     outcome: OutcomeLevel,
 }
 
@@ -41,19 +42,43 @@ fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
         for positive in user.all_positives() {
             events.clear();
             events.extend(user.item_events(positive, |like| fingerprint(&timelines.items[like.item as usize].1)));
-            let outcomes = events.iter().filter_map(|event| levels.get(usize::from(event.details.event_type)));
-            let Some(&outcome) = outcomes.max() else { continue };
-            // A user counts once for an item and a type, with the newest such like.
-            events.reverse();
-            events.sort_by_key(|event| event.details.event_type);
-            events.dedup_by_key(|event| event.details.event_type);
-            for event in &events {
-                let week = event.timestamp_ms.div_euclid(WEEK_MS);
-                *counts.entry(LikeGroupKey { week, event_type: event.details.event_type, outcome }).or_default() += 1;
+            for TypeOutcome { event_type, newest_ms, outcome } in outcomes_by_type(&mut events, &levels) {
+                *counts
+                    .entry(LikeGroupKey { week: newest_ms.div_euclid(WEEK_MS), event_type, outcome })
+                    .or_default() += 1;
             }
         }
     }
     counts
+}
+
+/// One user's likes of one item and one type, which count once.
+struct TypeOutcome {
+    event_type: u8,
+    newest_ms: i64,
+    /// The best that the user did with the item within the attribution window of one of these likes.
+    outcome: OutcomeLevel,
+}
+
+/// Groups one user's likes of one item by type. `levels` has the level of each of the schema's types.
+fn outcomes_by_type(likes: &mut [TimelineEvent], levels: &[OutcomeLevel]) -> Vec<TypeOutcome> {
+    // Of likes with the same time, the weaker is taken to have led to the stronger.
+    likes.sort_by_key(|like| (like.timestamp_ms, levels.get(usize::from(like.details.event_type))));
+    let mut groups: Vec<TypeOutcome> = Vec::new();
+    for like in likes {
+        let event_type = like.details.event_type;
+        let Some(&level) = levels.get(usize::from(event_type)) else { continue };
+        match groups.iter_mut().find(|group| group.event_type == event_type) {
+            Some(group) => group.newest_ms = like.timestamp_ms,
+            None => groups.push(TypeOutcome { event_type, newest_ms: like.timestamp_ms, outcome: level }),
+        }
+        for group in &mut groups {
+            if AttributionWindow::DEFAULT.covers(group.newest_ms, like.timestamp_ms) {
+                group.outcome = group.outcome.max(level);
+            }
+        }
+    }
+    groups
 }
 
 /// The recent likes of all users.
@@ -144,6 +169,30 @@ impl CompositeWorker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::context::EventDetails;
+
+    #[test]
+    fn the_weights_of_types_and_the_labels_credit_a_view_only_with_a_purchase_in_its_window() {
+        let like = |event_type, timestamp_ms| TimelineEvent {
+            item: 0,
+            timestamp_ms,
+            weight: 1.0,
+            details: EventDetails { event_type, ..EventDetails::default() },
+        };
+        let mut table = EventTypeTable::new(&Schema::default());
+        table.iter_mut().next().unwrap().goal_weight = 0.1;
+        for (purchase_ms, is_credited) in [(-1, false), (0, true), (WEEK_MS, true), (WEEK_MS + 1, false)] {
+            let view = like(0, 0);
+            let mut likes = [like(1, purchase_ms), view];
+            let groups = outcomes_by_type(&mut likes, &[OutcomeLevel::Engagement, OutcomeLevel::Purchase]);
+            assert_eq!(
+                groups.iter().all(|group| group.outcome == OutcomeLevel::Purchase),
+                is_credited,
+                "{purchase_ms}"
+            );
+            assert_eq!(table.goal_weight_of(&view, &likes) == 1.0, is_credited, "{purchase_ms}");
+        }
+    }
 
     #[test]
     fn a_weaker_event_counts_as_often_as_it_has_lately_led_to_the_goal() {

@@ -1,0 +1,122 @@
+//! Classifies a stored event. Every reader in this crate starts here, so that none has a rule of its own.
+
+use docent_placement::hash::fingerprint;
+use docent_shard::layout::record::EventRecord;
+use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
+use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
+use docent_types::schema::{EventType, FeedbackKind, Schema};
+
+/// What an event does to an order. Events with the same time take effect in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OrderRole {
+    Purchase,
+    /// Undoes a purchase, and says nothing about taste.
+    Cancellation,
+    /// Takes back all or a part of a purchase, and speaks against the product if nothing of it is kept.
+    Return,
+}
+
+/// Chooses the event types that make a purchase and that take one back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OrderTypes<'a> {
+    /// The schema's purchases, and `cancel`, `refund` and `return`.
+    Revenue,
+    /// The same without a type of return that the schema declares to be no dislike, as a library does for its loans.
+    Preference,
+    /// The types that an experiment names.
+    Experiment(&'a AttributionRules),
+}
+
+impl OrderTypes<'_> {
+    /// Returns `None` for an event that has nothing to do with an order. A purchase with a negative value is a return.
+    pub(crate) fn role(self, event: &EventRecord<'_>, schema: &Schema) -> Option<OrderRole> {
+        if self.is_purchase(event.event_type, schema) {
+            let is_negative = event.value.is_some_and(|value| value < 0.0);
+            Some(if is_negative { OrderRole::Return } else { OrderRole::Purchase })
+        } else if !self.is_refund(event.event_type, schema) {
+            None
+        } else if event.event_type == CANCELLATION_TYPE {
+            Some(OrderRole::Cancellation)
+        } else {
+            Some(OrderRole::Return)
+        }
+    }
+
+    fn is_purchase(self, event_type: &str, schema: &Schema) -> bool {
+        match self {
+            OrderTypes::Revenue | OrderTypes::Preference => schema.is_purchase(event_type),
+            OrderTypes::Experiment(rules) => rules.purchase_types.iter().any(|name| name == event_type),
+        }
+    }
+
+    fn is_refund(self, event_type: &str, schema: &Schema) -> bool {
+        match self {
+            OrderTypes::Revenue => DEFAULT_REFUND_TYPES.contains(&event_type),
+            OrderTypes::Preference => {
+                DEFAULT_REFUND_TYPES.contains(&event_type)
+                    && schema
+                        .feedback_type(event_type)
+                        .is_none_or(|declared| declared.meaning == FeedbackKind::Negative)
+            }
+            OrderTypes::Experiment(rules) => rules.refund_types.iter().any(|name| name == event_type),
+        }
+    }
+}
+
+/// A stored event with what it means by itself. [`crate::orders`] decides whether a purchase or a return stands.
+#[derive(Clone, Copy)]
+pub(crate) struct ClassifiedEvent<'a> {
+    pub(crate) record: &'a EventRecord<'a>,
+    /// The type as which the event is read. That is its own, except for a purchase with a negative value.
+    pub(crate) event_type: &'a str,
+    /// Positive for a like, negative for a dislike, and otherwise 0.
+    pub(crate) signal: f32,
+    pub(crate) order_role: Option<OrderRole>,
+    /// The declaration that applies to the event; `None` if it is no feedback and hides nothing.
+    declared: Option<&'a EventType>,
+}
+
+impl<'a> ClassifiedEvent<'a> {
+    /// Classifies an event, without allocating.
+    pub(crate) fn new(record: &'a EventRecord<'a>, schema: &'a Schema, order_types: OrderTypes<'_>) -> Self {
+        let order_role = order_types.role(record, schema);
+        let is_negative_purchase =
+            order_role == Some(OrderRole::Return) && order_types.is_purchase(record.event_type, schema);
+        let event_type = if is_negative_purchase { RETURN_TYPE } else { record.event_type };
+        let declared = schema.feedback_type(event_type);
+        let signal = declared.map_or(0.0, |declared| declared.signal(record.value));
+        ClassifiedEvent { record, event_type, signal, order_role, declared }
+    }
+
+    pub(crate) fn is_like(&self) -> bool {
+        self.signal > 0.0
+    }
+
+    pub(crate) fn is_purchase(&self) -> bool {
+        self.order_role == Some(OrderRole::Purchase)
+    }
+
+    pub(crate) fn is_impression(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.meaning == FeedbackKind::Impression)
+    }
+
+    pub(crate) fn counts_as_popular(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.makes_popular(self.record.value))
+    }
+
+    /// Returns the fingerprint of the recommendation id, if the event is a like or a purchase that has one.
+    pub(crate) fn clicked_list(&self) -> Option<u64> {
+        let is_click = self.is_purchase() || (self.is_like() && self.order_role.is_none());
+        self.record.recommendation_id.filter(|_| is_click).map(fingerprint)
+    }
+
+    /// Returns a hash of the session id, which is 0 only if there is none.
+    pub(crate) fn session(&self) -> u32 {
+        self.record.session_id.map_or(0, |id| (fingerprint(id) as u32).max(1))
+    }
+
+    /// Returns the time until which the event hides its item, or `None` if it does not at `now_ms`.
+    pub(crate) fn hidden_until(&self, now_ms: i64) -> Option<i64> {
+        self.declared?.hidden_until(self.record.value, self.record.timestamp_ms, now_ms)
+    }
+}

@@ -64,7 +64,7 @@ class PostgresTests(unittest.TestCase):
     def assert_in_step(self, cluster: LocalCluster) -> None:
         self.assertEqual(shown_items(cluster), sorted(self.server.sql(ITEMS)))
         lines = self.server.sql("SELECT order_id, customer, product, state, 3 * quantity FROM order_lines")
-        types = {"paid": "purchase", "cancelled": "return"}
+        types = {"paid": "purchase", "cancelled": "cancel"}
         expected = [(*ids, types[state], float(total)) for *ids, state, total in lines if total != "0"]
         fields = ["session_id", "user_id", "item_id", "type", "value"]
         self.assertCountEqual([tuple(event[name] for name in fields) for event in export(cluster, "events")], expected)

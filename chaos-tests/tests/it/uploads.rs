@@ -238,7 +238,7 @@ fn an_order_line_stays_one_event_through_edits_a_merge_and_an_erasure() {
     import(&[",mug,2,paid"]);
     must(client.post("/v1/users/kim/merge", &json!({ "from": "session:1" })));
     import(&["kim,cap,2,cancelled"]);
-    assert_eq!(texts(&stored(), "type"), ["return"]);
+    assert_eq!(texts(&stored(), "type"), ["cancel"]);
     // The first state is a duplicate, and must not be sent again after the second.
     import(&["kim,cap,2,cancelled", "kim,cap,3,paid"]);
     assert_eq!(texts(&stored(), "item_id"), ["cap"]);

@@ -8,6 +8,7 @@ use crate::messages::{format_count, pluralize, shorten_quote};
 use crate::rating_scale::{RatingScaleAction, check_rating_scale, values_by_type};
 use docent_proto::v1::Event;
 use docent_types::item::Item;
+use docent_types::order_line::CANCELLATION_TYPE;
 use docent_types::schema::{FeedbackKind, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +115,7 @@ pub fn check_meaning(events: &[&Event], schema: &Schema) -> ReadingCheck {
     let mut low_rating_count = 0;
     for event in events {
         let Some(declared) = types.get(&event.r#type) else { continue };
-        let signal = declared.signal(event.value);
+        let signal = if event.r#type == CANCELLATION_TYPE { 0.0 } else { declared.signal(event.value) };
         like_count += u64::from(signal > 0.0);
         dislike_count += u64::from(signal < 0.0);
         showing_count += u64::from(declared.meaning == FeedbackKind::Impression);

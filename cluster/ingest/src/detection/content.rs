@@ -178,8 +178,7 @@ impl TableSample {
         let known_types = Schema::default().types;
         self.synonyms_of(&EVENT_FIELDS, "type").into_iter().any(|column| {
             let mut known_values = self.values(column).filter(|value| known_types.contains_key(*value));
-            self.simple_names[column] != "type"
-                || known_values.any(|value| OrderStatus::parse(value) != OrderStatus::Returned)
+            self.simple_names[column] != "type" || known_values.any(|value| !OrderStatus::parse(value).is_taken_back())
         })
     }
 }

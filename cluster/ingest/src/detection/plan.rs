@@ -288,7 +288,7 @@ impl TableSample {
             ("status", names::STATUS),
             ("cancelled", names::CANCELLED),
             ("header_status", "headerstatus"),
-            ("header_cancelled", "headercancelled"),
+            ("header_cancelled", "headercancelled headerreturned"),
             ("header_updated_at", "headerupdatedat"),
         ] {
             self.choose(&mut plan, field, self.named(names));
@@ -347,7 +347,7 @@ impl TableSample {
     /// Returns true if a column has a few different values, of which one takes a purchase back.
     fn has_statuses(&self, column: usize) -> bool {
         (2..=MAX_STATUS_VALUES).contains(&self.distinct_count(column))
-            && self.values(column).any(|cell| OrderStatus::parse(cell) == OrderStatus::Returned)
+            && self.values(column).any(|cell| OrderStatus::parse(cell).is_taken_back())
     }
 
     /// Maps a field that has no column yet to the first unused candidate that has values, or else to the first unused.

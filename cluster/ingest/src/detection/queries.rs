@@ -9,6 +9,7 @@ use super::sample::TableSample;
 use crate::columns::{EVENT_FIELDS, ITEM_FIELDS};
 use crate::error::Result;
 use crate::messages::shorten_quote;
+use crate::orders::OrderStatus;
 use crate::sql_names::{is_key_name, quote_name};
 use crate::table::{TableReader, is_missing, simplify};
 use docent_api::uploads::FileContent;
@@ -279,9 +280,15 @@ fn header_columns(lines: &TableSample, header: &TableSample, has_orders: bool) -
         return Vec::from_iter(time.map(|column| (column, "timestamp")));
     }
     let mut columns = Vec::from_iter(header.time_column().map(|column| (column, "order_date")));
+    let mark_status = header.order_column("cancelled").map(|column| OrderStatus::of_mark_column(&header.names[column]));
+    let mark_aliases = if mark_status == Some(OrderStatus::Returned) {
+        ["returned", "header_returned"]
+    } else {
+        ["cancelled", "header_cancelled"]
+    };
     // Where the lines have such a column too, both a returned line and a cancelled order must be seen.
-    for (field, only_alias, second_alias) in
-        [("status", "order_status", "header_status"), ("cancelled", "cancelled", "header_cancelled")]
+    for (field, [only_alias, second_alias]) in
+        [("status", ["order_status", "header_status"]), ("cancelled", mark_aliases)]
     {
         let alias = if lines.order_column(field).is_none() { only_alias } else { second_alias };
         columns.extend(header.order_column(field).map(|column| (column, alias)));

@@ -1,4 +1,4 @@
-//! Makes a purchase, a return or a removal of each row of a file of orders (decision 0153).
+//! Makes a purchase, a cancellation, a return or a removal of each row of a file of orders (decision 0153).
 
 use super::values::{OrderStatus, is_guest, names_credit, parse_number};
 use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference, into_removal};
@@ -19,12 +19,14 @@ use docent_proto::v1::Event;
 use docent_types::event::validate_timestamp;
 use docent_types::experiment::SESSION_IS_ORDER;
 use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
-use docent_types::order_line::{LINE_ID_PREFIX, MOVED_TO_OTHER_USER, ORDERED_MS_KEY, REMOVED_KEY, REVISION_KEY};
+use docent_types::order_line::{
+    CANCELLATION_TYPE, LINE_ID_PREFIX, MOVED_TO_OTHER_USER, ORDERED_MS_KEY, REMOVED_KEY, RETURN_TYPE, REVISION_KEY,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const PURCHASE: &str = "purchase";
-const RETURN: &str = "return";
+const CANCELLATION_WARNING: &str = "a cancellation, because the order or the line is cancelled";
 /// The number of different lines of one order whose repeats are told apart. Repeats of further ones replace them.
 const MAX_TRACKED_LINES: usize = 5_000;
 
@@ -40,6 +42,14 @@ pub(crate) struct CurrentOrder {
     has_line_statuses: bool,
     /// How often each hash of a line has occurred in this order, so that lines of one product get different ids.
     uses_by_hash: BTreeMap<String, u64>,
+}
+
+/// What the statuses and marks of a row and of its order say about taking the line back.
+struct RefundMarks {
+    is_cancelled: bool,
+    is_returned: bool,
+    /// When that happened, in milliseconds since 1970.
+    time_ms: Option<i64>,
 }
 
 /// Reads the lines of a file of orders.
@@ -206,7 +216,7 @@ impl OrderLineSource {
         self.track_order(cells)?;
         let reason = if self.order.status == OrderStatus::NeverPlaced {
             "left out or removed, because the order is a draft or has failed"
-        } else if self.read_quantity(cells, "quantity")? == Some(0.0) && !self.is_return(cells)? {
+        } else if self.read_quantity(cells, "quantity")? == Some(0.0) && !self.is_refund(cells)? {
             "left out or removed, because the quantity is 0"
         } else {
             return self.read_state(cells, line).map(Some);
@@ -215,12 +225,12 @@ impl OrderLineSource {
         Ok(self.read_removal(cells, line).ok())
     }
 
-    /// Returns true if a row with the quantity 0 is a return all the same.
-    fn is_return(&mut self, cells: &[String]) -> Result<bool, RejectReason> {
+    /// Returns true if a row with the quantity 0 is a cancellation or a return all the same.
+    fn is_refund(&mut self, cells: &[String]) -> Result<bool, RejectReason> {
         self.without_warnings(|source| {
             let mut event = Event::default();
-            source.apply_cancellation(&mut event, cells, 0.0)?;
-            Ok(event.r#type == RETURN || source.read_amount(cells, 0.0).is_some_and(|amount| amount < 0.0))
+            source.apply_refund(&mut event, cells, 0.0)?;
+            Ok(!event.r#type.is_empty() || source.read_amount(cells, 0.0).is_some_and(|amount| amount < 0.0))
         })
     }
 
@@ -288,7 +298,7 @@ impl OrderLineSource {
         self.read_removal(cells, line)
     }
 
-    /// Returns the purchase or the return of a row of the current order.
+    /// Returns the purchase, the cancellation or the return of a row of the current order.
     fn read_state(&mut self, cells: &[String], line: u64) -> Result<OrderLine, RejectReason> {
         let warnings = &self.file.warnings;
         let quantity = self.read_quantity(cells, "quantity")?.unwrap_or(1.0);
@@ -297,11 +307,14 @@ impl OrderLineSource {
         event.value = amount.map(f32::abs);
         let ordered_ms = event.timestamp_ms;
         let is_negative = quantity < 0.0 || amount.is_some_and(|amount| amount < 0.0);
-        if is_negative {
+        if is_negative && self.read_refund_marks(cells).is_cancelled {
+            warnings.record(CANCELLATION_WARNING);
+            CANCELLATION_TYPE.clone_into(&mut event.r#type);
+        } else if is_negative {
             warnings.record("a return, because the quantity or the amount is negative");
-            RETURN.clone_into(&mut event.r#type);
+            RETURN_TYPE.clone_into(&mut event.r#type);
         } else {
-            self.apply_cancellation(&mut event, cells, quantity)?;
+            self.apply_refund(&mut event, cells, quantity)?;
         }
 
         // A line without a customer and without money corrects the stock. Its text is a remark such as "damaged".
@@ -364,23 +377,38 @@ impl OrderLineSource {
         Ok(event)
     }
 
-    /// Turns a purchase into a return if its row says that all of it was taken back. If only some units were, the
-    /// value becomes that of the others.
-    fn apply_cancellation(&self, event: &mut Event, cells: &[String], quantity: f32) -> Result<(), RejectReason> {
-        let mut is_cancelled = OrderStatus::parse(self.cell(cells, "header_status")) == OrderStatus::Returned;
-        let mut cancelled_ms: Option<i64> = None;
-        for cell in [self.order.cancelled.as_str(), self.cell(cells, "header_cancelled")] {
+    fn read_refund_marks(&self, cells: &[String]) -> RefundMarks {
+        let mut statuses = vec![self.order.status, OrderStatus::parse(self.cell(cells, "header_status"))];
+        let mut time_ms = None;
+        let marks =
+            [("cancelled", self.order.cancelled.as_str()), ("header_cancelled", self.cell(cells, "header_cancelled"))];
+        for (field, cell) in marks.into_iter().filter(|(_, cell)| !cell.is_empty()) {
             let flag = cells::parse_flag(cell.trim_end_matches(".0"));
-            is_cancelled |= flag == Some(true) || OrderStatus::parse(cell) == OrderStatus::Returned;
-            if flag.is_none() && !cell.is_empty() && cancelled_ms.is_none() {
-                cancelled_ms = self.file.defaults.timestamp_parser.parse(cell).ok().filter(|time_ms| *time_ms > 0);
+            let mut marked_ms = None;
+            if flag.is_none() {
+                marked_ms = self.file.defaults.timestamp_parser.parse(cell).ok().filter(|time_ms| *time_ms > 0);
+            }
+            time_ms = time_ms.or(marked_ms);
+            if flag == Some(true) || marked_ms.is_some() {
+                statuses.push(OrderStatus::of_mark_column(self.columns.column_name(field).unwrap_or(field)));
+            } else {
+                statuses.push(OrderStatus::parse(cell));
             }
         }
+        RefundMarks {
+            is_cancelled: statuses.contains(&OrderStatus::Cancelled),
+            is_returned: statuses.contains(&OrderStatus::Returned),
+            time_ms,
+        }
+    }
+
+    /// Turns a purchase into a cancellation or a return if its row says that all of it was taken back. If only some
+    /// units were, the value becomes that of the others.
+    fn apply_refund(&self, event: &mut Event, cells: &[String], quantity: f32) -> Result<(), RejectReason> {
+        let marks = self.read_refund_marks(cells);
         let returned_quantity = self.read_quantity(cells, "returned_quantity")?.unwrap_or(0.0).abs();
-        let is_taken_back = self.order.status == OrderStatus::Returned
-            || is_cancelled
-            || cancelled_ms.is_some()
-            || (returned_quantity > 0.0 && returned_quantity >= quantity);
+        let is_taken_back =
+            marks.is_cancelled || marks.is_returned || (returned_quantity > 0.0 && returned_quantity >= quantity);
         let warnings = &self.file.warnings;
         if !is_taken_back {
             if returned_quantity > 0.0 {
@@ -392,13 +420,19 @@ impl OrderLineSource {
             }
             return Ok(());
         }
-        warnings.record("a return, because the order or the line is cancelled, refunded or returned");
-        RETURN.clone_into(&mut event.r#type);
+        // An order that was paid and then cancelled is marked as refunded too.
+        if marks.is_cancelled {
+            warnings.record(CANCELLATION_WARNING);
+            CANCELLATION_TYPE.clone_into(&mut event.r#type);
+        } else {
+            warnings.record("a return, because the order or the line is refunded or returned");
+            RETURN_TYPE.clone_into(&mut event.r#type);
+        }
         if !names_credit(self.cell(cells, "status")) {
             event.context.insert(ORDERED_MS_KEY.to_owned(), event.timestamp_ms.unwrap_or(0).to_string());
         }
-        // The purchase may be a row of its own. The return must be later, and apply to no other order.
-        event.timestamp_ms = cancelled_ms.max(event.timestamp_ms.map(|ordered_ms| ordered_ms.saturating_add(1)));
+        // The purchase may be a row of its own. The refund must be later, and apply to no other order.
+        event.timestamp_ms = marks.time_ms.max(event.timestamp_ms.map(|ordered_ms| ordered_ms.saturating_add(1)));
         if !event.session_id.is_empty() {
             let (key, value) = SESSION_IS_ORDER;
             event.context.insert(key.to_owned(), value.to_owned());
@@ -490,7 +524,9 @@ impl ImportSource for OrderLineSource {
     fn plan_notes(&self) -> Vec<String> {
         let name = self.name();
         let mapping = columns::describe_mapping(&self.columns.mapped_fields());
-        let mut notes = vec![format!("{name}: read as orders, with a purchase or a return for each line: {mapping}")];
+        let mut notes = vec![format!(
+            "{name}: read as orders, with a purchase, a cancellation or a return for each line: {mapping}"
+        )];
         if !self.columns.has_field("user_id") {
             notes.push(format!(
                 "{name}: no column names the customer, so every order is a guest's; for personal lists, add the \

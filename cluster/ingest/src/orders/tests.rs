@@ -140,7 +140,7 @@ fn orders_find_items_by_sku_or_title_and_name_what_they_do_not_find() {
     assert_eq!(
         cluster.event_summary().replace("@example.com", ""),
         "kim purchase coat 50, kim purchase cap 20, session:#2 purchase Gift wrap 2, session:#2 purchase Sock 10, \
-         kim return coat 50, kim return cap 10"
+         kim cancel coat 50, kim cancel cap 10"
     );
     assert_eq!(cluster.events[5].timestamp_ms, parse_date("2026-05-20 14:00").ok());
     assert_eq!(cluster.titles()[4..], ["Gift wrap=Gift wrap", "Sock=Sock"]);
@@ -202,7 +202,7 @@ fn abbreviated_names_an_unnamed_status_and_ids_without_their_zeros_need_no_mappi
         cluster.add_item(v1::Item { item_id: "007".into(), title: "Soap".into(), ..v1::Item::default() });
         let cluster = cluster.import(&format!("{header}\n1,kim,7,2026-05-11,Sale\n2,kim,7,2026-05-12,Cancelled\n"));
         assert!(cluster.events.iter().all(|event| event.user_id == "kim" && event.item_id == "007"), "{header}");
-        assert_eq!(cluster.events.last().unwrap().r#type, "return", "{header}");
+        assert_eq!(cluster.events.last().unwrap().r#type, "cancel", "{header}");
     }
 }
 
@@ -213,7 +213,7 @@ fn a_later_export_replaces_cancels_restores_and_removes_a_line() {
         for (day, (state, expected)) in (10..).zip([
             ("2,paid", "kim purchase mug 19"),
             ("3,paid", "kim purchase mug 28.5"),
-            ("0,cancelled", "kim return mug 0"),
+            ("0,cancelled", "kim cancel mug 0"),
             ("3,paid", "kim purchase mug 28.5"),
             ("0,paid", ""),
             ("1,pending", "kim purchase mug 9.5"),
@@ -253,7 +253,7 @@ fn change_records_continue_an_export_alike_in_a_file_and_in_a_stream() {
     };
     for (op, after, expected) in [
         ("u", row("kim", "cap", "paid"), "kim purchase cap 15"),
-        ("u", row("kim", "mug", "Cancelled"), "kim return mug 15"),
+        ("u", row("kim", "mug", "Cancelled"), "kim cancel mug 15"),
         ("u", row("ann", "mug", "paid"), "ann purchase mug 15"),
         ("d", json!(null), ""),
     ] {
@@ -287,9 +287,27 @@ fn a_joined_order_cancels_a_line_whose_own_row_is_untouched() {
          2,kim,2024-05-20,B,1,5,paid,no,2024-05-20,paid,2024-05-22,2024-05-22\n\
          3,kim,2024-05-20,C,1,5,paid,no,2024-05-22,paid,,2024-05-20",
     );
-    assert_eq!(cluster.event_summary(), "kim return A 5, kim return B 5, kim purchase C 5");
+    assert_eq!(cluster.event_summary(), "kim cancel A 5, kim cancel B 5, kim purchase C 5");
     for event in &cluster.events {
         assert_eq!(event.context[REVISION_KEY], parse_date("2024-05-22").unwrap().to_string());
+    }
+}
+
+#[test]
+fn a_cancellation_is_told_from_a_return_by_the_status_or_by_the_name_of_its_column() {
+    for (column, cells, expected) in [
+        ("cancelled_at", "1,voided,", "cancel"),
+        ("cancelled_at", "1,refunded,", "return"),
+        ("cancelled_at", "1,refunded,2024-05-22", "cancel"),
+        ("cancelled_at", "-1,Storno,", "cancel"),
+        ("cancelled_at", "-1,paid,", "return"),
+        ("is_void", "1,paid,yes", "cancel"),
+        ("returned", "1,paid,yes", "return"),
+        ("refunded_at", "1,paid,2024-05-22", "return"),
+        ("header_returned", "1,paid,2024-05-22", "return"),
+    ] {
+        let file = format!("order_id,user_id,date,sku,price,qty,status,{column}\n1,kim,2024-05-20,A,5,{cells}");
+        assert_eq!(FakeCluster::default().import(&file).event_summary(), format!("kim {expected} A 5"), "{file}");
     }
 }
 

@@ -12,23 +12,21 @@ pub(crate) enum OrderStatus {
     Placed,
     /// Some of the order was refunded, and the status does not say which lines.
     PartlyRefunded,
-    /// Cancelled, refunded or returned.
+    /// Refunded or returned.
     Returned,
     /// A draft, a deleted order, or an order whose payment failed.
     NeverPlaced,
+    /// Cancelled or voided, which says nothing about the product.
+    Cancelled,
 }
 
 impl OrderStatus {
     pub(crate) fn parse(cell: &str) -> OrderStatus {
         // WooCommerce's database has a prefix before each status.
         match simplify(cell.strip_prefix("wc-").unwrap_or(cell)).as_str() {
-            "cancel"
-            | "cancelled"
-            | "canceled"
-            | "cancellation"
-            | "void"
-            | "voided"
-            | "refund"
+            "cancel" | "cancelled" | "canceled" | "cancellation" | "void" | "voided" | "storniert" | "storno"
+            | "annulé" | "annulée" | "cancelado" => OrderStatus::Cancelled,
+            "refund"
             | "refunded"
             | "orderrefunded"
             | "fullyrefunded"
@@ -37,24 +35,35 @@ impl OrderStatus {
             | "shippedreturnedtoseller"
             | "chargeback"
             | "creditnote"
-            | "storniert"
-            | "storno"
             | "erstattet"
             | "rückerstattet"
             | "retoure"
-            | "annulé"
-            | "annulée"
             | "remboursé"
             | "remboursée"
-            | "cancelado"
             | "reembolsado" => OrderStatus::Returned,
             "partiallyrefunded" | "partiallyreturned" => OrderStatus::PartlyRefunded,
             "failed" | "paymenterror" | "declined" | "expired" | "draft" | "checkoutdraft" | "trash" | "fraud"
             | "suspectedfraud" | "fehlgeschlagen" => OrderStatus::NeverPlaced,
             "deleted" => OrderStatus::NeverPlaced,
-            other if other.starts_with("cancelledby") || other.starts_with("canceledby") => OrderStatus::Returned,
+            other if other.starts_with("cancelledby") || other.starts_with("canceledby") => OrderStatus::Cancelled,
             _ => OrderStatus::Placed,
         }
+    }
+
+    /// Returns what a yes or a time means in the column of the field `cancelled`, by the column's name.
+    pub(crate) fn of_mark_column(name: &str) -> OrderStatus {
+        let simple_name = simplify(name);
+        let is_of_returns = simple_name.contains("return") || simple_name.contains("refund");
+        if is_of_returns || OrderStatus::parse(name) == OrderStatus::Returned {
+            OrderStatus::Returned
+        } else {
+            OrderStatus::Cancelled
+        }
+    }
+
+    /// Returns true if the whole purchase is undone.
+    pub(crate) fn is_taken_back(self) -> bool {
+        matches!(self, OrderStatus::Cancelled | OrderStatus::Returned)
     }
 }
 
@@ -86,8 +95,8 @@ mod tests {
 
     #[test]
     fn an_order_that_someone_has_cancelled_or_deleted_is_no_purchase() {
-        assert_eq!(OrderStatus::parse("Cancelled by customer"), OrderStatus::Returned);
-        assert_eq!(OrderStatus::parse("CANCELED_BY_SELLER"), OrderStatus::Returned);
+        assert_eq!(OrderStatus::parse("Cancelled by customer"), OrderStatus::Cancelled);
+        assert_eq!(OrderStatus::parse("CANCELED_BY_SELLER"), OrderStatus::Cancelled);
         assert_eq!(OrderStatus::parse("deleted"), OrderStatus::NeverPlaced);
         assert_eq!(OrderStatus::parse("cancellation_denied"), OrderStatus::Placed);
     }

@@ -4,6 +4,7 @@ use crate::support::{eventually, must, start_single_node};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// 2020-01-01. Purchases of that year no longer hide their items.
 const START_MS: u64 = 1_577_836_800_000;
@@ -45,6 +46,52 @@ fn returning_one_size_is_a_like_of_the_product_only_if_another_size_is_kept() {
         let ids = item_ids(&client.get("/v1/popular").unwrap().1);
         ids.iter().filter_map(|id| id.split('-').next()).eq(["shirt", "hat", "coat"])
     });
+}
+
+#[test]
+fn only_a_return_of_everything_hides_a_product_and_the_explanation_names_the_event() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    put_variants(&client, &["shirt-M", "shirt-L", "coat-M", "coat-L", "tea-S", "hat-M"]);
+    let import_orders = |status_of_hat: &str| {
+        let orders = format!(
+            "order_id,line_id,customer_id,date,item_id,price,status\n\
+             1,1,kim,2024-05-01,tea-S,5,paid\n\
+             1,2,kim,2024-05-01,shirt-M,30,paid\n\
+             1,3,kim,2024-05-01,shirt-L,30,returned\n\
+             1,4,kim,2024-05-01,coat-L,90,returned\n\
+             2,5,kim,2024-06-01,tea-S,5,cancelled\n\
+             2,6,kim,2024-06-01,hat-M,9,{status_of_hat}\n"
+        );
+        let path = cluster.dir().join("orders.csv");
+        std::fs::write(&path, orders).unwrap();
+        cluster.run_cli(&["import", path.to_str().unwrap()]).unwrap();
+    };
+    let offered_products = || {
+        let ids = item_ids(&client.get("/v1/users/kim/recommendations").unwrap().1);
+        BTreeSet::from_iter(ids.iter().filter_map(|id| id.split('-').next()).map(str::to_owned))
+    };
+
+    // Release 0.2.0 stored the cancelled hat as this import does.
+    import_orders("returned");
+    eventually("what was kept is offered", || offered_products().iter().eq(["shirt", "tea"]));
+    import_orders("cancelled");
+    assert_eq!(Vec::from_iter(offered_products()), ["hat", "shirt", "tea"]);
+    assert_eq!(item_ids(&must(client.get("/v1/users/kim/buy-again"))), ["shirt-M", "tea-S"]);
+
+    let now = jiff::Timestamp::now();
+    let day_after = |days: i64| (now + jiff::SignedDuration::from_hours(24 * days)).strftime("%F").to_string();
+    let purchase =
+        json!({ "user_id": "kim", "item_id": "tea-S", "type": "purchase", "timestamp": now.as_millisecond() });
+    client.ingest(&[purchase]).unwrap();
+    for (item, expected) in [
+        ("coat-L", "return event of 2024-05-01 hides it until the user buys it again"),
+        ("coat-M", "return event of 2024-05-01 on its variant coat-L hides it"),
+        ("tea-S", &format!("purchase event of {} hides it until {}", day_after(0), day_after(90))),
+    ] {
+        let explanation = cluster.run_cli(&["explain", "kim", item]).unwrap();
+        assert!(explanation.contains(expected), "{explanation}");
+    }
 }
 
 /// Trains on 120 customers with six orders each. Every order has the customer's four staples and one other of 41 goods.

@@ -442,6 +442,51 @@ pub enum ExplainVerdict {
     Unscored,
 }
 
+/// The event that keeps an item out of its user's lists for the longest time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HidingEvent {
+    /// The item itself, or another variant of its product.
+    pub item_id: ItemId,
+    pub event_type: String,
+    /// The time of the event, in milliseconds since the Unix epoch.
+    pub timestamp_ms: i64,
+    pub until: HidingEnd,
+}
+
+/// When an event stops hiding its item. A greater value is later, or harder to reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HidingEnd {
+    /// At this time, in milliseconds since the Unix epoch.
+    Time(i64),
+    /// When the user likes the item, which overrides a dislike.
+    Like,
+    /// When the user buys the product again, which overrides a return.
+    Purchase,
+    Never,
+}
+
+impl HidingEvent {
+    /// Says for an explanation how this event hides `item_id`. Dates are in UTC.
+    pub fn describe(&self, item_id: &ItemId) -> String {
+        let variant =
+            if self.item_id == *item_id { String::new() } else { format!(" on its variant {}", self.item_id) };
+        let end = match self.until {
+            HidingEnd::Time(until_ms) => format!("until {}", format_date(until_ms)),
+            HidingEnd::Like => "until the user has a positive event on it".to_owned(),
+            HidingEnd::Purchase => "until the user buys it again".to_owned(),
+            HidingEnd::Never => "permanently".to_owned(),
+        };
+        format!("the user's {} event of {}{variant} hides it {end}", self.event_type, format_date(self.timestamp_ms))
+    }
+}
+
+fn format_date(time_ms: i64) -> String {
+    match jiff::Timestamp::from_millisecond(time_ms) {
+        Ok(time) => time.strftime("%Y-%m-%d").to_string(),
+        Err(_) => format!("{time_ms} ms"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,7 +13,7 @@ use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::context::ContextFeature;
 use docent_types::error::Result;
-use docent_types::query::EventSignal;
+use docent_types::query::{EventSignal, HidingEnd, HidingEvent};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::visit::EventMoment;
@@ -219,6 +219,53 @@ pub fn read_bounded_history(
         is_complete,
         ..interactions
     }))
+}
+
+/// Returns the event that hides an item for the longest time. An event on any variant hides the whole product.
+///
+/// The result is `None` if there is no such event, and for a user who has opted out of recommendations.
+///
+/// # Errors
+/// Fails if the store cannot be read or a record is corrupt.
+pub fn find_hiding_event(
+    shard: &UserShard,
+    view: &dyn StateView,
+    user_id: &UserId,
+    item_id: &ItemId,
+    interpretation: EventInterpretation<'_>,
+) -> Result<Option<HidingEvent>> {
+    let Some(record) = shard.user_record(view, user_id)?.filter(|user| user.consent.recommend) else { return Ok(None) };
+    let EventInterpretation { schema, now_ms, products } = interpretation;
+    let product = products.product_of(item_id.as_str());
+    let mut user = UserEvents::new(shard.early_refunds(&record));
+    let mut event_types = Vec::new();
+    scan_user_events(shard, view, user_id, schema, usize::MAX, |event| {
+        if products.product_of(event.record.item_id) == product {
+            user.add(event, schema, HistoryFields::new(event, now_ms));
+            event_types.push(event.event_type.to_owned());
+        }
+    })?;
+    user.correct_signals(&|_| product);
+
+    let mut newest_likes_ms = BTreeMap::new();
+    for like in user.events.iter().filter(|event| event.signal > 0.0) {
+        let newest_ms = newest_likes_ms.entry(user.item_ids.of(like)).or_insert(like.timestamp_ms);
+        *newest_ms = like.timestamp_ms.max(*newest_ms);
+    }
+    let mut hiding = Vec::new();
+    for (event, event_type) in user.events.iter().zip(event_types) {
+        let variant = user.item_ids.of(event);
+        let until = match hides_until(event, newest_likes_ms.get(variant).copied()) {
+            None => continue,
+            Some(i64::MAX) if event.fields.order_role == Some(OrderRole::Return) => HidingEnd::Purchase,
+            Some(i64::MAX) if event.signal < 0.0 => HidingEnd::Like,
+            Some(i64::MAX) => HidingEnd::Never,
+            Some(until_ms) => HidingEnd::Time(until_ms),
+        };
+        let item_id = check_stored_id(ItemId::new(variant))?;
+        hiding.push(HidingEvent { item_id, event_type, timestamp_ms: event.timestamp_ms, until });
+    }
+    Ok(hiding.into_iter().max_by_key(|event| (event.until, event.timestamp_ms)))
 }
 
 type HistoryEvent = UserEvent<HistoryFields>;

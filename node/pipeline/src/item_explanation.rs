@@ -13,7 +13,9 @@ use crate::stages::explain::{add_reasons, reads};
 use crate::stages::load_user::load_user;
 use crate::stages::retrieve::{ScanRequest, repeats, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::shard::{PopularitySearch, RetrievalSource};
+use docent_proto::internal::shard::{
+    HIDING_EVENT_FORMAT, PopularitySearch, RetrievalSource, ShardRequest, ShardResponse, unexpected_shard_response,
+};
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::page::PageBuilder;
 use docent_rules::rules::CompiledRules;
@@ -21,7 +23,9 @@ use docent_runtime::traces::InSpan;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::product::product_id;
-use docent_types::query::{ExplainVerdict, ItemExplanation, ItemSource, ModelRef, QuerySubject, RecommendedItem};
+use docent_types::query::{
+    ExplainVerdict, HidingEvent, ItemExplanation, ItemSource, ModelRef, QuerySubject, RecommendedItem,
+};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 
 /// The reason why the item is or is not in the list.
@@ -33,11 +37,17 @@ struct Finding {
     /// The item's position on the page, or else its rank by score. Both count from 1.
     rank: Option<u32>,
     scored: Option<RecommendedItem>,
+    /// True if one of the user's events may be the cause. The message then names it.
+    may_be_hidden: bool,
 }
 
 impl Finding {
     fn new(verdict: ExplainVerdict, message: impl Into<String>) -> Finding {
-        Finding { verdict, message: message.into(), clause: None, rank: None, scored: None }
+        Finding { verdict, message: message.into(), clause: None, rank: None, scored: None, may_be_hidden: false }
+    }
+
+    fn possibly_hidden(verdict: ExplainVerdict, message: &str) -> Finding {
+        Finding { may_be_hidden: true, ..Finding::new(verdict, message) }
     }
 }
 
@@ -73,6 +83,9 @@ pub async fn explain_item(
         Some(finding) => finding,
         None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
     };
+    if finding.may_be_hidden {
+        name_hiding_event(context, &query, item_id, &mut finding).await;
+    }
     if let Some(scored) = &mut finding.scored {
         if context.rules.formula.is_some() {
             // An item that is not on the page has not been hydrated, and its factor needs its values.
@@ -105,6 +118,38 @@ pub async fn explain_item(
         model: ModelRef { version: query.user.model_version },
         coverage: report.coverage.finish(),
     })
+}
+
+/// Puts the event that hides the item into the message, or says why that event is not known.
+async fn name_hiding_event(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+    finding: &mut Finding,
+) {
+    match read_hiding_event(context, query, item_id).await {
+        Ok(None) => {}
+        Ok(Some(event)) if finding.verdict == ExplainVerdict::Seen => {
+            finding.message = format!("{}; include_seen allows it", event.describe(item_id));
+        }
+        Ok(Some(event)) => finding.message.push_str(&format!("; {}", event.describe(item_id))),
+        Err(error) => finding.message.push_str(&format!(" ({})", error.message)),
+    }
+}
+
+async fn read_hiding_event(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+) -> Result<Option<HidingEvent>> {
+    let Some(user) = &query.user.resolved else { return Ok(None) };
+    context.backend.metadata().require_format(HIDING_EVENT_FORMAT, "naming the event")?;
+    let request =
+        ShardRequest::FindHidingEvent { shard: user.shard, user_id: user.id.clone(), item_id: item_id.clone() };
+    match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(50)).await? {
+        ShardResponse::HidingEvent(event) => Ok(event),
+        _ => Err(unexpected_shard_response(user.shard)),
+    }
 }
 
 /// Returns the item's popularity if the request's filter or a reserve reads it, and otherwise 0 without calling a shard.
@@ -162,15 +207,17 @@ fn find_exclusion(
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {
         Finding::new(ExplainVerdict::Excluded, "it is not a candidate")
     } else if !query.subject_filter.allows(item, popularity) {
-        let message = match request.subject {
-            QuerySubject::BuyAgain(..) => "the user has not bought it, or has rejected it since",
-            _ => "the user has not reached this part of its series",
-        };
-        Finding::new(ExplainVerdict::Excluded, message)
+        match request.subject {
+            QuerySubject::BuyAgain(..) => Finding::possibly_hidden(
+                ExplainVerdict::Excluded,
+                "the user has not bought it, or has rejected it since",
+            ),
+            _ => Finding::new(ExplainVerdict::Excluded, "the user has not reached this part of its series"),
+        }
     } else if context.cursor.delivered().any(|delivered| delivered == item_fingerprint) {
         Finding::new(ExplainVerdict::Excluded, "it was on an earlier page")
     } else if query.excluded.contains(item_id) {
-        Finding::new(ExplainVerdict::Seen, "the user has already seen it; include_seen allows it")
+        Finding::possibly_hidden(ExplainVerdict::Seen, "the user has already seen it; include_seen allows it")
     } else if !query.user.exclude_own_filter.allows(item, popularity) {
         Finding::new(ExplainVerdict::Own, "it is the user's own")
     } else {
@@ -247,7 +294,9 @@ async fn explain_by_other_variant(
     };
     let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
     let message = "another variant of its product is blocked, seen, excluded or on an earlier page";
-    (hits.is_empty() && report.coverage.is_complete()).then(|| Finding::new(ExplainVerdict::Excluded, message))
+    let may_be_hidden = context.rules.options.include_seen != Some(true);
+    let finding = Finding { may_be_hidden, ..Finding::new(ExplainVerdict::Excluded, message) };
+    (hits.is_empty() && report.coverage.is_complete()).then_some(finding)
 }
 
 /// Finds an item in a list that follows the earlier pages. Returns its rank, which counts from 1 on the first page.

@@ -312,6 +312,9 @@ impl ShardService {
                 let read = purchases::read(&replica, users, &user_queries, &self.scan_pool, request, deadline);
                 read.await.map(ShardResponse::Purchases)
             }
+            ShardRequest::FindHidingEvent { shard, user_id, item_id } => {
+                self.read_hiding_event(shard, user_id, item_id, deadline).await.map(ShardResponse::HidingEvent)
+            }
             ShardRequest::FoldIn { shard, basket } => {
                 let user_queries = self.user_queries.in_collection(shard.collection)?;
                 let result = user_queries.fold_in(basket, deadline).await;

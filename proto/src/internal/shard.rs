@@ -25,7 +25,7 @@ use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
-use docent_types::query::{FeatureContribution, ScoredItem, WindowScore};
+use docent_types::query::{FeatureContribution, HidingEvent, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
@@ -230,7 +230,12 @@ pub enum ShardRequest {
     SampleTraffic { shard: ShardId, request: CountRequest },
     /// Reads what lists have earned, at the leader of a user shard. Since format 34.
     ReadResults { shard: ShardId, query: ResultsQuery },
+    /// Finds the event that hides an item from a user; leader only. It needs [`HIDING_EVENT_FORMAT`].
+    FindHidingEvent { shard: ShardId, user_id: UserId, item_id: ItemId },
 }
+
+/// The first format that has [`ShardRequest::FindHidingEvent`].
+pub const HIDING_EVENT_FORMAT: u8 = 35;
 
 impl ShardRequest {
     /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
@@ -559,6 +564,8 @@ pub enum ShardResponse {
     TrafficSample(Box<TrafficSample>),
     /// Reply to `ReadResults`.
     Results(ShardResults),
+    /// Reply to `FindHidingEvent`.
+    HidingEvent(Option<HidingEvent>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -98,6 +98,7 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         | ShardRequest::UserEvents { shard, user_id, .. }
         | ShardRequest::ExportUser { shard, user_id, .. }
         | ShardRequest::UserState { shard, user_id, .. }
+        | ShardRequest::FindHidingEvent { shard, user_id, .. }
         | ShardRequest::Explain { shard, user_id, .. }
         | ShardRequest::MeasureReasons(MeasureReasonsRequest {
             shard, history: ExplainedHistory::User(user_id), ..

@@ -1,7 +1,8 @@
-//! Serves the items of a user's history that filters name.
+//! Serves the items of a user's history that filters name, and the event that an explanation names.
 
 use super::ShardService;
 use crate::queries::histories::MAX_INLINE_EVENTS;
+use docent_feedback::history::find_hiding_event;
 use docent_feedback::history_items::history_items;
 use docent_proto::internal::shard::HistoryItemsRequest;
 use docent_runtime::Deadline;
@@ -9,7 +10,8 @@ use docent_serving::products::ProductDirectory;
 use docent_serving::scan_pool::ScanPriority;
 use docent_shard::StateView;
 use docent_types::history_items::HistoryItems;
-use docent_types::{ItemId, Result};
+use docent_types::query::HidingEvent;
+use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 
 impl ShardService {
@@ -51,6 +53,24 @@ impl ShardService {
         let directory = collection.product_directories.wait_for(&attribute, deadline).await?;
         let add_variants = move || lists.iter().map(|list| with_variants(list, &directory)).collect::<Vec<_>>();
         self.scan_pool.run(shard.collection, ScanPriority::Normal, add_variants).await
+    }
+
+    /// Finds the event behind the leader's read barrier. That reads the whole history, and so has low priority.
+    pub(super) async fn read_hiding_event(
+        &self,
+        shard: ShardId,
+        user_id: UserId,
+        item_id: ItemId,
+        deadline: Deadline,
+    ) -> Result<Option<HidingEvent>> {
+        let (replica, users) = self.readable_user_replica(shard)?;
+        let user_queries = self.user_queries.in_collection(shard.collection)?;
+        let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
+        let read = self.scan_pool.run(shard.collection, ScanPriority::Low, move || {
+            let schema = user_queries.schema();
+            find_hiding_event(&users.machine, &*view, &user_id, &item_id, user_queries.event_interpretation(&schema))
+        });
+        deadline.run_with_timeout("reading a history", read).await?
     }
 }
 

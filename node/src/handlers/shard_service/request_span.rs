@@ -29,6 +29,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::CheckAudience { shard, .. } => record("check_audience", &[*shard]),
         ShardRequest::ScanAudience(scan) => record("scan_audience", &[scan.page.shard]),
         ShardRequest::ReadHistoryItems(read) => record("read_history_items", &[read.shard]),
+        ShardRequest::FindHidingEvent { shard, .. } => record("find_hiding_event", &[*shard]),
         ShardRequest::ListPurchases(list) => record("list_purchases", &[list.shard]),
         ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
         ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),

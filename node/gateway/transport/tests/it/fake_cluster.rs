@@ -25,8 +25,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::query::QuerySubject;
-use docent_types::query::{RecommendRequest, ScoredItem, compare_by_rank};
+use docent_types::query::{QuerySubject, RecommendRequest, ScoredItem, compare_by_rank};
 use docent_types::user::{Consent, User};
 use docent_types::*;
 use futures::future::BoxFuture;
@@ -582,6 +581,7 @@ impl FakeClusterState {
                         .collect(),
                 })
             }
+            ShardRequest::FindHidingEvent { .. } => ShardResponse::HidingEvent(None),
             ShardRequest::ListPurchases(_) => ShardResponse::Purchases(Default::default()),
             ShardRequest::Explain { candidates, .. } => ShardResponse::Contributions(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),

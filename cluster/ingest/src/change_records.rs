@@ -10,6 +10,7 @@ use crate::object_mapper::ObjectMapper;
 use crate::row::{EntityUpdate, RejectReason};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use docent_proto::v1::Item;
+use docent_types::DAY_MS;
 use serde_json::Value;
 
 /// The expiry by which a shard knows that an item without `available_from` has left the catalog.
@@ -21,7 +22,6 @@ const UNCHANGED_VALUE: &str = "__debezium_unavailable_value";
 const DECIMAL_TYPE: &str = "org.apache.kafka.connect.data.Decimal";
 /// The most decimals of a number that is decoded.
 const MAX_SCALE: usize = 38;
-const DAY_MS: i64 = 86_400_000;
 
 /// The row of a change record.
 pub(crate) struct ChangedRow {

@@ -126,3 +126,6 @@ pub use collection::{CollectionId, CollectionName};
 pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, UserId};
 pub use shard::{Keyspace, LogPosition, SLOTS, ShardId, Slot, SlotRange};
+
+/// The length of a day in milliseconds. Unix time has no leap seconds.
+pub const DAY_MS: i64 = 86_400_000;

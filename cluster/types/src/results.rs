@@ -1,5 +1,6 @@
 //! The counts behind the results: what lists have earned by day, origin and item (decision 0149). None names a user.
 
+use crate::DAY_MS;
 use crate::id::{EventId, ItemId, UserId};
 use crate::list_kind::ListKind;
 use crate::query::QuerySubject;
@@ -12,7 +13,6 @@ pub const MAX_RESULT_ROWS: u32 = 20_000;
 /// Revenue is summed in thousandths, because integers give the same sum in any order and can be subtracted again.
 pub const REVENUE_SCALE: f64 = 1_000.0;
 
-const DAY_MS: i64 = 86_400_000;
 /// Every value of [`QuerySubject::result_name`].
 const LIST_NAMES: [&str; 7] =
     ["recommendations", "bought_together", "buy_again", "similar", "popular", "trending", "onboarding"];

@@ -1,5 +1,6 @@
 //! Retention periods of events, and the progress of the passes in which a shard's leader deletes the expired ones.
 
+use crate::DAY_MS;
 use crate::error::{Error, Result};
 use crate::schema::Schema;
 use crate::shard::SLOTS;
@@ -9,7 +10,6 @@ use std::collections::BTreeMap;
 /// The longest retention period in days: a hundred years.
 pub const MAX_KEEP_DAYS: u32 = 36_500;
 
-const DAY_MS: i64 = 86_400_000;
 /// The time from the start of one pass over a shard to the start of the next: six hours.
 const PASS_INTERVAL_MS: i64 = DAY_MS / 4;
 

@@ -25,10 +25,10 @@ pub mod spec;
 use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
 use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
-use crate::event;
 use crate::limits::MAX_ID_BYTES;
 use crate::order_line::CANCELLATION_TYPE;
 use crate::retention::validate_keep_days;
+use crate::{DAY_MS, event};
 use attribute::AttributeType;
 use collector::CollectorMappings;
 use feature::WindowFeatures;
@@ -49,7 +49,6 @@ pub const INTERACTION: &str = "interaction";
 /// The type of events whose value is a rating.
 pub const RATING: &str = "rating";
 
-const DAY_MS: i64 = 86_400_000;
 /// The fields of items that could be mistaken for the attribute that names a product.
 const BUILT_IN_ITEM_FIELDS: [&str; 6] = ["id", "item_id", "title", "description", "category", "categories"];
 

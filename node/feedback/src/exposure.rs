@@ -26,9 +26,8 @@ pub use regression::RegressionSums;
 pub use showings::{ExposureEvent, Showing, ShowingSource, join_showings};
 pub use user_summary::{RecentExposureEvents, ShownItem};
 
+use docent_types::DAY_MS;
 use docent_types::click_model::EXPOSURE_DAYS;
-
-const DAY_MS: i64 = 86_400_000;
 
 /// Returns the number of the UTC day that contains a time in Unix milliseconds.
 pub fn day_number(time_ms: i64) -> i32 {

@@ -4,13 +4,12 @@
 //! impression events if there are recent ones, and otherwise the lists that the user was served. Old visits count less.
 
 use crate::history::Interaction;
-use docent_types::ItemId;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::visit::{EventMoment, VISIT_TIMEOUT_MS, visit_numbers};
+use docent_types::{DAY_MS, ItemId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-const DAY_MS: i64 = 86_400_000;
 /// A visit counts in full up to this age.
 const FADE_START_MS: i64 = 7 * DAY_MS;
 /// From the start of fading, a visit's weight falls linearly until it is 0 at this age.

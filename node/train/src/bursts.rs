@@ -4,10 +4,10 @@
 //! model on any number of nodes. The price is that a few dozen ids of a burst can remain.
 
 use crate::{Positive, UserHistory};
+use docent_types::DAY_MS;
 use docent_types::burst::{BurstRule, CountsByDepth, HistoryDepth};
 use std::collections::{BTreeMap, HashMap};
 
-const DAY_MS: i64 = 86_400_000;
 /// With fewer likes from users with a history, a virtual worker knows nothing about what is usual.
 const MIN_OTHER_LIKES: i64 = 20;
 

@@ -4,6 +4,7 @@ use super::formats::{FeedField, QUANTITY_NAMES};
 use super::offer::{Offer, RowReader};
 use crate::cells;
 use crate::time::TimestampParser;
+use docent_types::DAY_MS;
 use docent_types::schema::attribute::parse_number;
 use std::collections::BTreeMap;
 
@@ -11,7 +12,6 @@ use std::collections::BTreeMap;
 const SALE_TIME_FORMATS: [&str; 3] = ["%Y-%m-%d %H:%M:%S", "%m/%d/%y", "%m/%d/%y, %I:%M %p"];
 /// How PrestaShop writes that a sale has no start or no end.
 const ZERO_DATE: &str = "0000-00-00";
-const DAY_MS: i64 = 86_400_000;
 /// What Shopify writes as the quantity of a variant that a location never has.
 const NOT_STOCKED: &str = "not stocked";
 /// No price is longer. The limit keeps the lowest prices of a whole file small.

@@ -2,11 +2,10 @@
 
 use super::results::{ArmCounts, ExperimentCounts};
 use super::{ExperimentDefinition, ExperimentMetric};
-use crate::SLOTS;
 use crate::statistics::{MetricSums, required_effective_users};
+use crate::{DAY_MS, SLOTS};
 use serde::{Deserialize, Serialize};
 
-const DAY_MS: i64 = 86_400_000;
 /// The period that a sample covers. It has whole weeks, because weekdays differ.
 pub const SAMPLED_DAYS: i64 = 28;
 /// Fewer effective users say too little about the spread of a metric for an estimate.

@@ -2,9 +2,8 @@
 
 use docent_feedback::attribution::AttributionWindow;
 use docent_train::timeline::TimelineEvent;
+use docent_types::DAY_MS;
 use docent_types::schema::{HidePolicy, Schema};
-
-const DAY_MS: i64 = 86_400_000;
 
 /// What training needs to know about a positive event type.
 #[derive(Clone, Copy, Debug)]

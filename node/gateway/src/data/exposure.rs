@@ -12,12 +12,10 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shar
 use docent_runtime::Deadline;
 use docent_types::burst::SuspectedBurst;
 use docent_types::health::{HealthProblem, HealthProblemKind};
-use docent_types::{Error, Keyspace, Result, ShardId};
+use docent_types::{DAY_MS, Error, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 
 pub use daily_figures::CORE_PERCENT;
-
-const DAY_MS: i64 = 86_400_000;
 
 /// What the lists of a collection have shown.
 #[derive(Clone, Debug)]

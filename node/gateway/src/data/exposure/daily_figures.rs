@@ -6,6 +6,7 @@
 
 use docent_api::data_quality::ExposureDay;
 use docent_proto::internal::exposure::DaySummary;
+use docent_types::DAY_MS;
 use std::collections::BTreeMap;
 
 /// The percentage of a day's showings that its core items have. The rest must be well below the share of trials,
@@ -23,7 +24,6 @@ const CATALOG_ITEMS_PER_CORE_ITEM: u64 = 8;
 const SHOWINGS_PER_CORE_ITEM: u64 = 25;
 /// The number of days, including today, that can stand for the present.
 const RECENT_DAYS: i64 = 4;
-const DAY_MS: i64 = 86_400_000;
 
 /// Returns the figures of the days that have showings, oldest first.
 pub(super) fn from_sums(sums_by_day: &BTreeMap<i32, DaySummary>) -> Vec<ExposureDay> {

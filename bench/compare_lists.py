@@ -1,8 +1,10 @@
 """Checks that two binaries give the same top 20s with the same scores, and compares their CPU time for a query.
 
-Use it after a change that must not affect any list. It exits with status 1 if a list differs. There are two parts:
+Use it after a change that must not affect any list. It exits with status 1 if a list or a model differs.
+There are two parts:
 
-- training: each binary trains every algorithm on the same small shop, with the same keys and seed.
+- training: each binary trains every algorithm on the same small shop, with the same keys and seed. The models must
+  have the same bytes.
 - serving: the old binary trains a hybrid on a feed, and both serve a copy of its files, with and without boosts and
   formulas. That is repeated with clicks, and with variants. They take turns, so that noise affects both alike.
 
@@ -16,6 +18,7 @@ import statistics
 import sys
 import tempfile
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -71,9 +74,15 @@ def item_ids(rows: list[Any]) -> list[str]:
     return [row[0] for row in rows]
 
 
-def collect_lists(binary: Path) -> dict[str, list[Any]]:
-    """Returns the list for each of `PATHS`, by job."""
-    lists = {}
+@dataclass
+class JobOutput:
+    part_hashes: list[str]
+    # One for each of `PATHS`.
+    lists: list[Any]
+
+
+def run_jobs(binary: Path) -> dict[str, JobOutput]:
+    outputs = {}
     with tempfile.TemporaryDirectory() as directory:
         cluster = SmallCluster(binary, Path(directory))
         with cluster.running():
@@ -81,18 +90,25 @@ def collect_lists(binary: Path) -> dict[str, list[Any]]:
         # A restarted node is ready only once its live counts include all events.
         with cluster.running():
             for name, flags in JOBS.items():
-                cluster.train(flags)
+                model = cluster.train(flags)
                 query = "&backfill=false&deadline_ms=30000"
-                lists[name] = [scored_items(cluster.call("GET", path + query)) for path in PATHS]
-                if not all(lists[name]):
+                lists = [scored_items(cluster.call("GET", path + query)) for path in PATHS]
+                if not all(lists):
                     raise RuntimeError(f"{binary} returned an empty list for {name}")
-    return lists
+                outputs[name] = JobOutput([part["hash"] for part in [*model["parts"], model["global"]]], lists)
+    return outputs
 
 
 def compare_training(old_binary: Path, new_binary: Path) -> list[bool]:
-    old_lists = collect_lists(old_binary)
-    new_lists = collect_lists(new_binary)
-    return [report_differences(name, PATHS, old_lists[name], new_lists[name]) for name in JOBS]
+    old = run_jobs(old_binary)
+    new = run_jobs(new_binary)
+    verdicts = []
+    for name in JOBS:
+        verdicts.append(report_differences(name, PATHS, old[name].lists, new[name].lists))
+        has_same_bytes = old[name].part_hashes == new[name].part_hashes
+        print(f"  the models have {'the same' if has_same_bytes else 'OTHER'} bytes")
+        verdicts.append(has_same_bytes)
+    return verdicts
 
 
 def fetch_lists(cluster: SmallCluster, subjects: list[Any], options: dict[str, Any]) -> list[Any]:

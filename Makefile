@@ -38,7 +38,7 @@ test-unit: setup ## Unit tests, quick in-process tests and the layout test; no c
 check: ## Lints and formatting
 	@.ci/setup build
 	cargo fmt --all --check
-	MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" cargo clippy --locked --workspace --all-targets -- -D warnings
+	MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" cargo clippy --locked --workspace --all-targets -- -D warnings
 
 # For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
 test-long: TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)

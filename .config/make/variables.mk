@@ -43,7 +43,7 @@ TEST_PACKAGES := --workspace $(addprefix --exclude ,$(LONG_TEST_PACKAGES)) --no-
 UNIT_TEST_PACKAGES := $(TEST_PACKAGES) --exclude docent-chaos
 
 # Shortens a build of the tests. Cargo does not notice these variables, so calls without them reuse the results.
-QUICK_BUILD := MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/.ci/unoptimised-tests)"
+QUICK_BUILD := MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/.ci/quick-rustc)"
 
 NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 # npm writes this file at the end of an installation.

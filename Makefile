@@ -33,30 +33,22 @@ demo: ## Start six processes, import, train, recommend, kill a node. DATA=DIR fo
 # More threads than cores, because many of these tests wait for timers.
 test-unit: setup ## Unit tests, quick in-process tests and the layout test; no cluster of processes
 	@export $(QUICK_BUILD)
-	$(call run-tests,$(UNIT_TEST_PACKAGES),6,$(addprefix --skip ,$(SLOW_TESTS) $(LONG_TESTS)),not binary(training),--lib --test it --test tidy)
+	.ci/run-tests 6 except training $(UNIT_TEST_PACKAGES) -- $(addprefix --skip ,$(SLOW_TESTS))
 
 check: ## Lints and formatting
 	@.ci/setup build
 	cargo fmt --all --check
 	MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" cargo clippy --locked --workspace --all-targets -- -D warnings
 
-# For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
-test-long: TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)
-# These tests put little load on their clusters, and often wait for timers.
-test: TEST_THREADS ?= $(if $(HAS_NEXTEST),4,3)
-# Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
-test test-long: export _RJEM_MALLOC_CONF := thp:never
-test: setup ## All tests but those of `make test-long`, clusters of real processes included. TEST_THREADS=N for a larger machine
-	@echo "docent: in a fresh clone, the build and the tests take 20 minutes or more on two cores."
-	$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
-	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
-	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
+test: setup ## All unit tests, and clusters of real processes for each promise. TEST_THREADS=N for a larger machine
+	@echo "docent: in a fresh clone, the build and the tests take 15 to 25 minutes on two cores."
+	$(MAKE) --no-print-directory test-binary
+	$(MAKE) --no-print-directory --assume-old=test-binary --jobs=2 --keep-going test-cluster test-crates test-doc
 
-test-long: test-binary-kafka test-tools ## Further faults and variations, simulations and the connectors. CI runs it after `make test`
-	@$(call run-tests,--workspace,$(TEST_THREADS),$(LONG_TESTS))
-	$(call run-tests,--workspace,$(TEST_THREADS),,$(LONG_TEST_FILTERSET),--lib --bins --test kafka --test simulation)
-	$(MAKE) --no-print-directory test-databases
-	$(MAKE) --no-print-directory --assume-old=test-binary test-oidc
+# All parts use the program with the connectors, or one would replace target/debug/docent while another runs it.
+test-long: setup ## All other tests: features and faults on real processes, browsers, simulations. CI runs it after `make test`
+	@$(MAKE) --no-print-directory --jobs=2 test-binary-kafka test-tools
+	$(MAKE) --no-print-directory --jobs=2 --keep-going TEST_PACKAGES=--workspace test-processes test-simulations
 
 # Both programs in one cargo call: built separately, they would ask for different features of their dependencies.
 build: ## Build docent and the drill tool for production, with link-time optimisation: target/dist
@@ -88,4 +80,5 @@ include .config/make/checks.mk
 include .config/make/clients.mk
 include .config/make/integrations.mk
 include .config/make/release.mk
+include .config/make/tests.mk
 include .config/make/web.mk

@@ -22,7 +22,7 @@ test-binary: setup
 test-binary-kafka: setup
 	$(QUICK_BUILD) cargo test --locked --workspace --tests --no-run --quiet
 
-# What the tests would otherwise download when they need it. `make test` does this during the build.
+# What the tests would otherwise download when they need it. `make test-long` does this during the build.
 test-tools: setup-web clients/typescript/$(NPM_PACKAGES) node/console/e2e/$(NPM_PACKAGES)
 	.ci/grpcio target/grpcio
 	.ci/python-client test target/python-client >/dev/null

@@ -36,7 +36,7 @@ test-openapi: test-binary ## Schemathesis with all checks against a cluster. OPE
 	[ -d target/schemathesis ] || .ci/pip target/schemathesis schemathesis==4.32.5 hypothesis==6.179.0 $(JSONSCHEMA_RS)
 	PYTHONPATH=target/schemathesis python3 -B chaos-tests/openapi/fuzz.py target/debug/docent --seconds $(OPENAPI_SECONDS) $(ARGS)
 
-test-openapi-boundaries: test-binary ## A part of `make test`: a node and its OpenAPI document agree on the edges of all limits
+test-openapi-boundaries: test-binary ## A part of `make test-long`: a node and its OpenAPI document agree on the edges of all limits
 	[ -d target/jsonschema-rs ] || .ci/pip target/jsonschema-rs $(JSONSCHEMA_RS)
 	PYTHONPATH=target/jsonschema-rs python3 -B chaos-tests/openapi/boundaries.py target/debug/docent
 

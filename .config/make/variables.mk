@@ -36,7 +36,9 @@ export MALLOC_CONF ?= thp:always,metadata_thp:always,dirty_decay_ms:-1,narenas:1
 # Returns the entries of the section $(1) in the list of long tests.
 long-tests = $(shell awk '/^\[/ { section = $$0 } section == "[$(1)]" && /^[a-z]/' .config/long-tests.txt)
 SLOW_TESTS := $(call long-tests,test)
-LONG_TESTS := $(call long-tests,test-long)
+HEAVY_TESTS := $(call long-tests,heavy)
+# The tests on real processes that `make test` runs, from the table of promises.
+PROMISE_TESTS := $(shell sed -n '/^| promise | test |/,/^$$/p' CONTRIBUTING.md | grep -oE '[a-z_]+::[a-z_]+')
 LONG_TEST_PACKAGES := $(call long-tests,test-long packages)
 # Cargo unifies features over the selected packages. The layout test checks that these share one build with --workspace.
 TEST_PACKAGES := --workspace $(addprefix --exclude ,$(LONG_TEST_PACKAGES)) --no-default-features --features docent/faiss
@@ -49,14 +51,5 @@ NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 # npm writes this file at the end of an installation.
 NPM_PACKAGES := node_modules/.package-lock.json
 
-HAS_NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
-
-# Runs the tests of the packages $(1) on $(2) threads, with the name filters $(3). The optional $(4) narrows them to some
-# test programs, as a filterset of nextest. Without nextest, the target flags $(5) do that, and compile more.
-ifdef HAS_NEXTEST
-run-tests = cargo nextest run --locked $(1) --tests --profile ci --test-threads $(2) $(if $(4),-E '$(4)') -- $(3)
-else
-run-tests = cargo test --locked $(1) $(or $(5),--tests) --no-fail-fast -- --test-threads $(2) $(3)
-endif
-
-LONG_TEST_FILTERSET := $(foreach name,$(LONG_TEST_PACKAGES),package($(name)) or) none()
+# `make test HAS_NEXTEST=` uses `cargo test` although nextest is installed.
+export HAS_NEXTEST ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)

@@ -9,7 +9,7 @@ console: ## Check the web console and rebuild its bundle, node/console/dist, whi
 	npm run check
 	npm run build
 
-test-web: test-console test-typescript test-console-code ## A part of `make test`: the TypeScript client, and the console in Chromium
+test-web: test-console test-typescript test-console-code ## A part of `make test-long`: the TypeScript client, and the console in Chromium
 
 test-console: node/console/e2e/$(NPM_PACKAGES) typescript-examples test-binary
 	(cd node/console/e2e && npm test)

@@ -1,6 +1,6 @@
 """Checks that a node rejects exactly the requests that its OpenAPI document forbids, on a fixed set of requests.
 
-Usage: boundaries.py DOCENT_BINARY. This is the quick counterpart of fuzz.py, and a part of `make test`.
+Usage: boundaries.py DOCENT_BINARY. This is the quick counterpart of fuzz.py, and a part of `make test-long`.
 
 Starting from valid requests, it replaces each field and parameter by values of every type and by those on both sides
 of each documented limit. It also tries the combinations of fields that depend on each other. No case states its

@@ -43,7 +43,7 @@ pub(crate) struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// The form for `make test`. Its rates are low, because other tests run beside it.
+    /// The form for `make test-long`. Its rates are low, because other tests run beside it.
     pub(crate) const SHORT: FaultPlan =
         FaultPlan { events_per_s: 300, queries_per_s: 20, events_per_step: 100, restart_count: 1, should_train: false };
     /// The form for `make test-clients`: at least 100,000 events in ten steps.

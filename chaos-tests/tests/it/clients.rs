@@ -241,7 +241,7 @@ fn abusive_clients_crash_no_process_and_do_not_disturb_other_clients() {
     let options = TestClusterOptions {
         coordinators: 1,
         node_settings,
-        // `make test` turns huge pages off, but the bound on memory must hold with them.
+        // `make test-long` turns huge pages off, but the bound on memory must hold with them.
         node_environment: vec![("_RJEM_MALLOC_CONF".to_owned(), "thp:always".to_owned())],
         binary: Some(write_limited_wrapper(&dir)),
         ..TestClusterOptions::default()

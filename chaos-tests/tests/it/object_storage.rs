@@ -1,6 +1,6 @@
 //! Tests imports, exports and backups in a bucket.
 //!
-//! `make test` runs them against the small server in `fake_s3`. `make test-s3` runs the same tests, and the ignored
+//! `make test-long` runs them against the small server in `fake_s3`. `make test-s3` runs the same tests, and the ignored
 //! ones, against a real server, whose address it passes in `DOCENT_TEST_S3_ENDPOINT`.
 
 mod backups;

@@ -54,7 +54,7 @@ fn the_protobuf_code_was_generated_from_the_current_sources() {
 fn every_test_that_is_listed_as_long_or_slow_exists() {
     let code: String = sources().iter().map(|path| std::fs::read_to_string(path).unwrap()).collect();
     let signatures: String = code.lines().filter(|line| line.contains("fn ")).collect();
-    for listed in [make_variable("LONG_TESTS"), make_variable("SLOW_TESTS")].concat() {
+    for listed in [make_variable("HEAVY_TESTS"), make_variable("SLOW_TESTS")].concat() {
         let function = listed.rsplit("::").next().unwrap();
         assert!(signatures.contains(function), "no test is named like {listed}");
     }
@@ -65,13 +65,15 @@ fn the_tests_of_the_promises_are_part_of_make_test() {
     let guide = std::fs::read_to_string(root().join("CONTRIBUTING.md")).unwrap();
     let (_, from_table) = guide.split_once("| promise | test |").unwrap();
     let (table, _) = from_table.split_once("\n\n").unwrap();
-    let long_tests = make_variable("LONG_TESTS");
+    let heavy_tests = make_variable("HEAVY_TESTS");
+    let promise_tests = make_variable("PROMISE_TESTS");
     for test in table.split('`').filter(|text| text.contains("::")) {
+        assert!(promise_tests.iter().any(|listed| listed == test), "`make test` does not run {test}");
         let (module, function) = test.split_once("::").unwrap();
         let code = std::fs::read_to_string(root().join(format!("chaos-tests/tests/it/{module}.rs"))).unwrap();
         let start = code.find(function).unwrap_or_else(|| panic!("no test is named like {test}"));
         let (whole_function, _) = code[start..].split_once('(').unwrap();
         let name = format!("{module}::{whole_function}");
-        assert!(!long_tests.iter().any(|long| name.contains(long)), "{test} must not be in .config/long-tests.txt");
+        assert!(!heavy_tests.iter().any(|heavy| name.contains(heavy)), "{test} must not be in .config/long-tests.txt");
     }
 }

@@ -17,7 +17,7 @@ mod layout_tests;
 mod namespace;
 mod numbered;
 
-pub use added_field::{AddedField, FieldSince34};
+pub use added_field::{AddedField, FieldSince34, FieldSince35};
 pub(crate) use namespace::each_after_namespace;
 pub use namespace::{NAMESPACE, after_namespace};
 

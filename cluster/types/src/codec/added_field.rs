@@ -9,6 +9,9 @@ use std::marker::PhantomData;
 /// Declares a field of [`NUMBERED_FIELDS_FORMAT`] with this number. Each later format gets such an alias.
 pub type FieldSince34<const NUMBER: u8> = AddedField<NUMBERED_FIELDS_FORMAT, NUMBER>;
 
+/// A field that format 35 has added.
+pub type FieldSince35<const NUMBER: u8> = AddedField<35, NUMBER>;
+
 /// The serde adapter for a field that `FORMAT` has added.
 ///
 /// The type's original fields have the numbers from 1, so `NUMBER` must be greater than their count. The field may be

@@ -30,6 +30,7 @@ pub use lifecycle::digest::ShardDigest;
 pub use state::view::{InMemoryView, StateView, Transaction, WriteBatch};
 pub use users::state_machine::UserShard;
 
+use bytes::Bytes;
 use docent_types::command::RestoreOutcome;
 use docent_types::item::{Item, ItemState};
 use docent_types::store_row::StoreRow;
@@ -43,6 +44,9 @@ pub struct ApplyEffects {
     pub users_changed: Vec<UserId>,
     /// True if those users have only gained events, and nothing of theirs was removed or replaced.
     pub has_only_added_events: bool,
+    /// The encoded [records](layout::record::EventRecord) that an append has added, sorted by user. Users who were
+    /// unknown in the committed state are left out, and so are corrections of stored events.
+    pub added_events: Vec<(UserId, Vec<Bytes>)>,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
     pub users_with_changed_lists: Vec<UserId>,
     /// The number of events that were deleted to keep users within their [quota](users::browser_quota).

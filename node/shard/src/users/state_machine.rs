@@ -10,6 +10,7 @@ use crate::users::erasure::{self, ErasureHasher, UserErasures};
 use crate::users::order_lines::LineState;
 use crate::users::{purge, stored_results};
 use crate::writes::idempotency;
+use bytes::Bytes;
 use docent_placement::SlotHasher;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
@@ -43,6 +44,8 @@ struct UserAppendState {
     missing_record_key: Option<Vec<u8>>,
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
+    /// See [`ApplyEffects::added_events`].
+    added_events: Vec<Bytes>,
     is_changed: bool,
     /// Whether `user` must be saved, because its marks of events or its usage of the quota have changed.
     is_record_changed: bool,
@@ -342,7 +345,13 @@ impl UserShard {
                 continue;
             }
 
-            let is_new = tx.put_if_absent(event_key, state.is_in_base, || record.encode())?;
+            let is_new = tx.put_if_absent(event_key, state.is_in_base, || {
+                let encoded = record.encode();
+                if state.is_in_base {
+                    state.added_events.push(encoded.clone());
+                }
+                encoded
+            })?;
             let outcome = if is_new {
                 if let Some(usage) = BrowserUsage::for_event(&record) {
                     state.user.browser_usage += usage;
@@ -369,11 +378,22 @@ impl UserShard {
                 evicted_event_count += self.enforce_browser_quota(tx, &state.user_id)?;
             }
         }
-        let changed_states = user_states.into_values().filter(|state| state.is_changed);
-        let users_changed = changed_states.map(|state| state.user_id).collect();
+        let mut users_changed = Vec::new();
+        let mut added_events = Vec::new();
+        for state in user_states.into_values().filter(|state| state.is_changed) {
+            if !state.added_events.is_empty() {
+                added_events.push((state.user_id.clone(), state.added_events));
+            }
+            users_changed.push(state.user_id);
+        }
         let has_only_added_events = !may_have_corrections && evicted_event_count == 0;
-        let effects =
-            ApplyEffects { users_changed, has_only_added_events, evicted_event_count, ..ApplyEffects::default() };
+        let effects = ApplyEffects {
+            users_changed,
+            has_only_added_events,
+            added_events,
+            evicted_event_count,
+            ..ApplyEffects::default()
+        };
         Ok((UserOutcome::Events(outcomes), effects))
     }
 
@@ -398,6 +418,7 @@ impl UserShard {
             erasures,
             missing_record_key,
             is_in_base,
+            added_events: Vec::new(),
             is_changed: false,
             is_record_changed: false,
         })

@@ -43,6 +43,29 @@ pub struct IngestEventsRequest {
     /// If false, it is reported as a duplicate.
     #[prost(bool, tag = "2")]
     pub replace: bool,
+    /// Each has one result, after those of the events. ImportEvents accepts none.
+    #[prost(message, repeated, tag = "21")]
+    pub impressions: ::prost::alloc::vec::Vec<ListImpressions>,
+}
+/// The items of one list that a user has seen. Each counts once for the user and the list, as an impression.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListImpressions {
+    /// Empty for a visitor who is known only by session_id.
+    #[prost(string, tag = "1")]
+    pub user_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub recommendation_id: ::prost::alloc::string::String,
+    /// 1 to 1,000 items.
+    #[prost(string, repeated, tag = "3")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The position of each item, counted from 1 and across pages. If empty: 1, 2, 3 and so on.
+    #[prost(uint32, repeated, tag = "4")]
+    pub positions: ::prost::alloc::vec::Vec<u32>,
+    #[prost(string, tag = "5")]
+    pub session_id: ::prost::alloc::string::String,
+    /// In milliseconds since 1970. The default is now.
+    #[prost(int64, optional, tag = "6")]
+    pub timestamp_ms: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngestEventsResponse {

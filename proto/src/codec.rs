@@ -14,10 +14,11 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// entries, and responses slightly more.
 const MAX_FIELDS: usize = 100_000;
 
-/// Returns the path of protobuf field numbers from a type of request to its nested `RankingOptions`. The limit on
-/// the length of lists applies to that message as well.
+/// Returns the path of protobuf field numbers from a type of request to its nested `RankingOptions` or
+/// `ListImpressions`. The limit on the length of lists applies to that message as well.
 pub(crate) fn nested_list_path(request_type: TypeId) -> &'static [u32] {
-    let paths: [(TypeId, &[u32]); 9] = [
+    let paths: [(TypeId, &[u32]); 10] = [
+        (TypeId::of::<v1::IngestEventsRequest>(), &[21]),
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
         (TypeId::of::<v1::PopularRequest>(), &[9]),
@@ -131,8 +132,10 @@ mod tests {
     fn each_entry_of_a_list_counts() {
         let fields = |message: &[u8]| count_fields(message, &[]);
         let event = v1::Event { user_id: "u".to_owned(), value: Some(1.0), ..Default::default() };
-        let request =
-            v1::IngestEventsRequest { events: vec![event, Default::default(), Default::default()], replace: false };
+        let request = v1::IngestEventsRequest {
+            events: vec![event, Default::default(), Default::default()],
+            ..Default::default()
+        };
         assert_eq!(fields(&request.encode_to_vec()), 3);
         assert_eq!(fields(&request.events[0].encode_to_vec()), 2);
         assert_eq!(fields(&[0x0a, 0x00].repeat(MAX_FIELDS + 1)), MAX_FIELDS + 1);

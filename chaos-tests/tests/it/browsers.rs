@@ -171,7 +171,7 @@ fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
         for (user_id, import, is_allowed) in [("ann", 0, true), ("planted", 0, false), ("ann", 1, false)] {
             let event =
                 v1::Event { user_id: user_id.to_owned(), item_id: "sofa".to_owned(), import, ..Default::default() };
-            let request = v1::IngestEventsRequest { events: vec![event], replace: false };
+            let request = v1::IngestEventsRequest { events: vec![event], ..Default::default() };
             let response = client.call_at_most_once(GrpcClient::ingest_events, request).await;
             assert_eq!(response.ok(), is_allowed.then(v1::IngestEventsResponse::default));
         }

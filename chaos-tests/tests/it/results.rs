@@ -174,3 +174,37 @@ fn a_click_on_a_page_earns_the_order_that_the_backend_sends_without_a_list() {
     assert_eq!(report["rows"][0]["list"], "popular");
     assert_eq!(report["total"]["clicks"], 1);
 }
+
+#[test]
+fn a_seen_item_counts_once_through_retries_a_merge_and_a_deletion() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let request = json!({ "list": "popular", "user_id": "visitor", "exclude_ids": ["sofa"] });
+    let list = poll_until(|| page.post("/v1/recommend", &request).unwrap().1, |list| list["items"][1].is_object());
+    let report = |client: &NodeClient, user_id: &str, item_ids: &[&str]| {
+        let seen = json!({ "user_id": user_id, "recommendation_id": list["recommendation_id"], "item_ids": item_ids });
+        must(client.post("/v1/events", &json!({ "impressions": [seen] })))["results"][0]["outcome"].clone()
+    };
+    let wait_for_impressions = |count: u64| {
+        poll_until(|| must(shop.admin.get("/v1/results")), |results| results["total"]["impressions"] == count);
+    };
+    // The sofa was not in the list, and the catalog has no ghost.
+    report(&page, "visitor", &["desk"]);
+    report(&page, "visitor", &["desk", "lamp", "sofa", "ghost"]);
+    wait_for_impressions(2);
+
+    must(shop.admin.post("/v1/users/bob/merge", &json!({ "from": "publishable:visitor" })));
+    for user_id in ["bob", "publishable:visitor"] {
+        assert_eq!(report(&shop.admin, user_id, &["desk", "lamp"]), "duplicate");
+    }
+    let events = shop.events_of("bob");
+    assert_eq!(send_events(&shop.admin, json!(events)).0, 200);
+    assert_eq!(must(shop.admin.get("/v1/users/bob"))["events"], 3);
+
+    let lamp = events.iter().find(|event| event["item_id"] == "lamp").unwrap();
+    assert_eq!(lamp["position"], 2);
+    must(shop.admin.delete(&format!("/v1/users/bob/events/{}", lamp["event_id"].as_str().unwrap())));
+    wait_for_impressions(1);
+    must(shop.admin.delete("/v1/users/bob"));
+    assert_eq!(report(&shop.admin, "bob", &["desk"]), "erased");
+}

@@ -9,8 +9,12 @@ use crate::ids;
 use serde_json::{Value, json};
 
 /// The lists whose entries have results of their own, as the name of a schema and of its field.
-const BATCHES: [(&str, &str); 3] =
-    [("IngestEventsRequest", "events"), ("RecommendBatchRequest", "queries"), ("RecommendRowsRequest", "rows")];
+const BATCHES: [(&str, &str); 4] = [
+    ("IngestEventsRequest", "events"),
+    ("IngestEventsRequest", "impressions"),
+    ("RecommendBatchRequest", "queries"),
+    ("RecommendRowsRequest", "rows"),
+];
 
 /// The schemas whose ids are checked while the body is parsed, so that a bad one does fail the whole batch.
 const SCHEMAS_WITH_PARSED_IDS: [&str; 2] = ["Pin", "BasketEvent"];

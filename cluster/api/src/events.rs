@@ -17,12 +17,42 @@ use utoipa::ToSchema;
 ]})))]
 pub struct IngestEventsRequest {
     /// Events, at most 10,000.
-    #[serde(deserialize_with = "list::bounded")]
+    #[serde(default, deserialize_with = "list::bounded")]
     pub events: Vec<Event>,
+    /// The seen items of lists, at most 10,000. Each item also counts towards the limit of `events`.
+    #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
+    pub impressions: Vec<ListImpressions>,
     /// Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
     /// rating. Default: false, which reports it as a duplicate.
     #[serde(default)]
     pub replace: bool,
+}
+
+/// The items of one list that a user has seen. Each becomes an event of the type `impression`, and counts once for the
+/// user and the list, however often it is reported.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListImpressions {
+    /// Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`.
+    #[serde(default, deserialize_with = "ids::required")]
+    #[schema(value_type = ids::Id)]
+    pub user_id: String,
+    /// The `recommendation_id` of the list.
+    pub recommendation_id: String,
+    /// Ids of the seen items, at most 1,000.
+    #[serde(deserialize_with = "ids::list")]
+    #[schema(value_type = Vec<ids::Id>)]
+    pub item_ids: Vec<String>,
+    /// Position of each item, counted from 1 and across pages. Default: 1, 2, 3 and so on.
+    #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
+    pub positions: Vec<u32>,
+    /// Id of the client's session. A list keeps that of its first report.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
+    pub session_id: Option<String>,
+    /// Time at which the items were seen. Default: now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timestamp: Option<Timestamp>,
 }
 
 /// An interaction of a user with an item. Events with the same user and `event_id` count only once.
@@ -101,7 +131,7 @@ impl From<docent_types::event::Event> for Event {
     "warnings": []
 })))]
 pub struct IngestEventsResponse {
-    /// Results in the order of the events. Empty for a publishable key or a user token.
+    /// Results in the order of the events, and then of `impressions`. Empty for a publishable key or a user token.
     pub results: Vec<EventResult>,
     /// Warnings about events that were stored, at most 50.
     pub warnings: Vec<EventWarning>,

@@ -151,6 +151,10 @@ fn imported_value_range() -> Value {
 /// The name of a schema, the name of one of its fields, and that field's limit.
 pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("IngestEventsRequest", "events", Entries(0, MAX_BATCH_SIZE)),
+    ("IngestEventsRequest", "impressions", Entries(0, MAX_BATCH_SIZE)),
+    ("ListImpressions", "recommendation_id", Text(1, MAX_ID_BYTES)),
+    ("ListImpressions", "item_ids", Entries(1, MAX_RESPONSE_ITEMS as usize)),
+    ("ListImpressions", "positions", Each(&AtLeast(1))),
     ("Event", "type", LABEL),
     ("Event", "recommendation_id", Text(1, MAX_ID_BYTES)),
     ("Event", "position", AtLeast(1)),

@@ -9,6 +9,7 @@
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`product`] | products, whose variants are items |
 //! | [`event_source`] | the mark of the events that browsers have sent |
+//! | [`packed_impressions`] | the impressions of one list as one event |
 //! | [`order_line`] | the marks of the events that are states of an order line |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
@@ -91,6 +92,7 @@ pub mod merge;
 pub mod metadata;
 pub mod model_import;
 pub mod order_line;
+pub mod packed_impressions;
 pub mod placement;
 pub mod product;
 pub mod pseudonym;

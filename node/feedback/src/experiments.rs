@@ -168,23 +168,25 @@ fn read_sales_events(
     let early_refunds = shard.early_refunds(user);
     let mut events = EventsByTrust::default();
     view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        events.read_count += 1;
-        let record: EventRecord<'_> = decode("event", value)?;
-        // In a sample, an import without dates would look like the traffic of a single day.
-        if hasher.is_none() && record.trusted_time_ms().is_none() {
-            return Ok(ControlFlow::Continue(()));
-        }
-        let is_marked = record.recommendation_id.is_some_and(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
-        let event = ClassifiedEvent::new(&record, schema, order_types);
-        let list = event.clicked_list().filter(|_| is_marked);
-        let order_event = OrderEvent::new(&event, &early_refunds);
-        if list.is_none() && order_event.is_none() {
-            return Ok(ControlFlow::Continue(()));
-        }
-        let product = fingerprint(product_id(check_stored_id(ItemId::new(record.item_id))?).as_str());
-        let is_trusted = request.attribution.trust_browsers || !record.is_from_browser();
-        let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
-        group.push(SalesEvent { timestamp_ms: record.timestamp_ms, product, list, order_event });
+        decode::<EventRecord<'_>>("event", value)?.for_each_event(|record| {
+            events.read_count += 1;
+            // In a sample, an import without dates would look like the traffic of a single day.
+            if hasher.is_none() && record.trusted_time_ms().is_none() {
+                return Ok(());
+            }
+            let is_marked = record.recommendation_id.is_some_and(|id| hasher.is_none_or(|hasher| hasher.has_mark(id)));
+            let event = ClassifiedEvent::new(record, schema, order_types);
+            let list = event.clicked_list().filter(|_| is_marked);
+            let order_event = OrderEvent::new(&event, &early_refunds);
+            if list.is_none() && order_event.is_none() {
+                return Ok(());
+            }
+            let product = fingerprint(product_id(check_stored_id(ItemId::new(record.item_id))?).as_str());
+            let is_trusted = request.attribution.trust_browsers || !record.is_from_browser();
+            let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
+            group.push(SalesEvent { timestamp_ms: record.timestamp_ms, product, list, order_event });
+            Ok(())
+        })?;
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(events)

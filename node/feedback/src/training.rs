@@ -111,7 +111,7 @@ pub fn scan_training_users(
                     builder.start_user(&parsed, &mut profiles)?;
                 }
                 if !builder.has_opted_out {
-                    builder.add(&decode("event", value)?, schema);
+                    builder.add_record(value, schema)?;
                 }
             }
             _ => {}
@@ -139,7 +139,7 @@ pub fn training_user(
     let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
     builder.user_key.extend_from_slice(&event_prefix[slot_prefix.len()..]);
     view.scan_prefix(&event_prefix, &mut |_, value| {
-        builder.add(&decode("event", value)?, schema);
+        builder.add_record(value, schema)?;
         Ok(ControlFlow::Continue(()))
     })?;
     builder.finish(&mut naming)
@@ -221,6 +221,13 @@ impl TrainingUserBuilder {
         self.has_opted_out = profile.has_opted_out;
         self.attributes = profile.attributes;
         self.user.reset(profile.early_refunds);
+    }
+
+    fn add_record(&mut self, value: &[u8], schema: &Schema) -> Result<()> {
+        decode::<EventRecord<'_>>("event", value)?.for_each_event(|event| {
+            self.add(event, schema);
+            Ok(())
+        })
     }
 
     fn add(&mut self, record: &EventRecord<'_>, schema: &Schema) {

@@ -45,7 +45,8 @@ pub struct ApplyEffects {
     /// True if those users have only gained events, and nothing of theirs was removed or replaced.
     pub has_only_added_events: bool,
     /// The encoded [records](layout::record::EventRecord) that an append has added, sorted by user. Users who were
-    /// unknown in the committed state are left out, and so are corrections of stored events.
+    /// unknown in the committed state are left out, and so are corrections of stored events. A packed record has only
+    /// its new items here.
     pub added_events: Vec<(UserId, Vec<Bytes>)>,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
     pub users_with_changed_lists: Vec<UserId>,

@@ -148,7 +148,7 @@ impl BatchSender<v1::Event> for ImportTarget<'_> {
             }
             let import = self.import_number().await;
             let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
-            let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
+            let request = v1::IngestEventsRequest { events: events.collect(), replace: true, ..Default::default() };
             let method = if self.is_export { GrpcClient::import_events } else { GrpcClient::ingest_events };
             let response = self.cluster.call_idempotent_at(node, method, request).await?;
             to_event_batch_result(response, batch.len())

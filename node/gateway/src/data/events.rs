@@ -6,6 +6,7 @@
 
 mod browser;
 pub mod collected;
+mod impressions;
 mod json;
 
 use crate::data::merge::ClusterUserShards;
@@ -265,6 +266,7 @@ impl<'a> EventConverter<'a> {
         if self.browser_scope.is_some() || event.is_relayed_from_browser() {
             event.set_browser_mark(self.browser_mark(&event));
         }
+        self.rename_unless_packable(&mut event)?;
         Ok(event)
     }
 
@@ -465,7 +467,7 @@ impl<'a> EventIngester<'a> {
         let freshness_sample = valid_events.last().map(|(batch_index, event)| (*batch_index, event.user_id.clone()));
         let params = IngestParams { mode, received_ms: now_ms };
         let mut new_items = BTreeSet::new();
-        for (batch_index, result) in self.append_events(valid_events, params, deadline).await? {
+        for (batch_index, result) in self.pack_and_append(valid_events, params, deadline).await? {
             if result.outcome == IngestOutcome::Accepted && mode != IngestMode::FromExport {
                 new_items.extend(unknown_items.get(&batch_index).cloned());
             }

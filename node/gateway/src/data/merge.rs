@@ -14,6 +14,7 @@ use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::{EventId, Keyspace, Result, ShardId, UserId};
 use protocol::UserShards;
 
@@ -58,6 +59,10 @@ impl UserShards for ClusterUserShards<'_> {
 
     // The new id is computed from the plain ids, so that it stays the same after a move to another data key.
     fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId> {
+        // A list is the same under each of a person's ids.
+        if packed_record_id(event_id.as_str()).is_some() {
+            return Ok(event_id.clone());
+        }
         let mut ids = self.gateway.id_translator();
         let visitor = UserId::new(ids.reveal(IdKind::User, visitor.as_str())?)?;
         let event_id = EventId::new(ids.reveal(IdKind::Event, event_id.as_str())?)?;

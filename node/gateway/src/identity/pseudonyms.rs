@@ -12,6 +12,7 @@ use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
 use docent_types::collection::CollectionState;
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
+use docent_types::packed_impressions::{to_public_id, to_stored_id};
 use docent_types::pseudonym::{STORED_PREFIX, format_exported, parse_exported, parse_stored};
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
@@ -99,7 +100,11 @@ impl IdTranslator {
         Ok(())
     }
 
+    /// The id of a packed impression is not encrypted. It tells nothing that the event's list and item do not.
     pub fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
+        if let Some(stored) = to_stored_id(named) {
+            return EventId::new(stored);
+        }
         EventId::new(self.pseudonymize(IdKind::Event, named)?)
     }
 
@@ -188,6 +193,9 @@ impl IdTranslator {
     }
 
     pub fn present_event_id(&mut self, stored: &EventId) -> Result<EventId> {
+        if let Some(public) = to_public_id(stored.as_str()) {
+            return EventId::new(public);
+        }
         EventId::new(self.present(IdKind::Event, stored.as_str())?)
     }
 

@@ -85,11 +85,15 @@ fn join_token(status: docent_types::admission::JoinTokenStatus) -> v1::JoinToken
 impl Docent for GrpcService {
     async fn ingest_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         let events = request.events.into_iter().map(Into::into).collect();
-        let result = self.gateway.events().ingest_events(events, request.replace).await;
+        let lists = request.impressions.into_iter().map(convert::decode_impressions).collect();
+        let result = self.gateway.events().ingest_with_impressions(events, lists, request.replace).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
     async fn import_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
+        if !request.impressions.is_empty() {
+            return Err(to_status(Error::invalid("impressions", "an export has only events; use IngestEvents")));
+        }
         let events = request.events.into_iter().map(Into::into).collect();
         let result = self.gateway.events().import_events(events).await;
         to_grpc_response(result, convert::encode_ingest_response)

@@ -113,6 +113,8 @@ pub struct ErasedRecord {
 }
 
 /// A stored event. Its user id and event id are in the key.
+///
+/// A record may hold several impressions, so read it through [`EventRecord::for_each_event`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord<'a> {
     /// The event's position in the log.

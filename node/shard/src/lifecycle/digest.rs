@@ -10,7 +10,7 @@
 //!   `next = blake3(previous, key length, key, value)`, so that a restore can compute it one chunk at a time.
 
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{EventSequence, corruption_error, skip_first_field};
+use crate::layout::record::{EventRecord, EventSequence, corruption_error, skip_first_field, try_decode};
 use crate::state::view::StateView;
 use docent_types::codec::BASE_FORMAT;
 use docent_types::error::Result;
@@ -53,8 +53,13 @@ impl ContentHashChain {
             | RecordKind::StoreRow
             | RecordKind::ImportUndo => self.extend_chain(key, &[value]),
             RecordKind::Event => {
-                let without_sequence = skip_first_field::<EventSequence>("event", value)?;
-                self.extend_chain(key, &[&[BASE_FORMAT], without_sequence]);
+                let packed = try_decode::<EventRecord<'_>>(value).filter(EventRecord::is_packed);
+                if let Some(record) = packed {
+                    self.extend_chain(key, &[packed_content(&record)?.as_slice()]);
+                } else {
+                    let without_sequence = skip_first_field::<EventSequence>("event", value)?;
+                    self.extend_chain(key, &[&[BASE_FORMAT], without_sequence]);
+                }
             }
             // Backups contain these totals, but queries change them although no client has written anything.
             RecordKind::Results => {}
@@ -90,6 +95,16 @@ impl ContentHashChain {
         self.digest = *hasher.finalize().as_bytes();
         self.record_count += 1;
     }
+}
+
+/// Returns the impressions of a packed record without their sequence numbers, and regardless of their order of arrival.
+fn packed_content(record: &EventRecord<'_>) -> Result<Vec<u8>> {
+    let mut content = Vec::new();
+    record.for_each_event_by_id("", |_, event| {
+        content.extend_from_slice(skip_first_field::<EventSequence>("event", &event.encode())?);
+        Ok(())
+    })?;
+    Ok(content)
 }
 
 /// Computes a [`ShardDigest`] one record at a time.

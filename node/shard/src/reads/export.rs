@@ -4,7 +4,9 @@ use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
+use docent_types::codec::encoded_len;
 use docent_types::event::Event;
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::user::Consent;
 use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
@@ -45,21 +47,26 @@ impl UserShard {
         (max_events, max_bytes): (usize, usize),
     ) -> Result<(Vec<Event>, Option<EventId>)> {
         let prefix = self.key(RecordKind::Event, user_id);
-        let from = match after {
-            Some(event_id) => key::next_key(&key::event(&prefix, event_id)),
+        // The previous page may have ended within a packed record.
+        let from = match after.map(EventId::as_str) {
+            Some(event_id) => key::event_from_text(&prefix, packed_record_id(event_id).unwrap_or(event_id)),
             None => prefix.clone(),
         };
-        let mut events = Vec::new();
+        let mut events: Vec<Event> = Vec::new();
         let mut page_bytes = 0;
         let mut is_full = false;
         view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
-            if events.len() >= max_events || page_bytes >= max_bytes {
-                is_full = true;
-                return Ok(ControlFlow::Break(()));
-            }
-            page_bytes += key.len() + value.len();
-            events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?.event);
-            Ok(ControlFlow::Continue(()))
+            decode_events(user_id, &key[prefix.len()..], value, |SequencedEvent { event, .. }, event_bytes| {
+                if after.is_some_and(|after| event.event_id <= *after) {
+                    return;
+                }
+                is_full = events.len() >= max_events || page_bytes >= max_bytes;
+                if !is_full {
+                    page_bytes += key.len() + event_bytes;
+                    events.push(event);
+                }
+            })?;
+            Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         let next = if is_full { events.last().map(|event| event.event_id.clone()) } else { None };
         Ok((events, next))
@@ -70,7 +77,7 @@ impl UserShard {
         let prefix = self.key(RecordKind::Event, user_id);
         let mut events = Vec::new();
         view.scan_prefix(&prefix, &mut |key, value| {
-            events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?);
+            decode_events(user_id, &key[prefix.len()..], value, |event, _| events.push(event))?;
             Ok(ControlFlow::Continue(()))
         })?;
         events.sort_by_key(|event| event.sequence);
@@ -122,8 +129,10 @@ pub fn export_events(
         let mut last_key = Vec::new();
         view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
             let (user_id, event_id) = key::split_id(&key[prefix.len()..])?;
-            page.events.push(decode_sequenced_event(check_stored_id(UserId::new(user_id))?, event_id, value)?);
-            page_bytes += key.len() + value.len();
+            decode_events(&check_stored_id(UserId::new(user_id))?, event_id, value, |event, event_bytes| {
+                page.events.push(event);
+                page_bytes += key.len() + event_bytes;
+            })?;
             if page_bytes < max_bytes {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -138,11 +147,17 @@ pub fn export_events(
     Ok(page)
 }
 
-fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Result<SequencedEvent> {
-    let event_id = record::decode_event_id(event_id)?;
-    let record: EventRecord<'_> = decode("event", value)?;
-    Ok(SequencedEvent {
-        sequence: record.sequence,
-        event: record.into_event(user_id, check_stored_id(EventId::new(event_id))?)?,
+/// Visits the events of a record in order of their ids, each with the size that a record of its own would have.
+fn decode_events(
+    user_id: &UserId,
+    record_id: &[u8],
+    value: &[u8],
+    mut visit: impl FnMut(SequencedEvent, usize),
+) -> Result<()> {
+    let stored: EventRecord<'_> = decode("event", value)?;
+    stored.for_each_event_by_id(record::decode_event_id(record_id)?, |event_id, single| {
+        let event = single.clone().into_event(user_id.clone(), check_stored_id(EventId::new(event_id))?)?;
+        visit(SequencedEvent { sequence: single.sequence, event }, encoded_len(single));
+        Ok(())
     })
 }

@@ -145,13 +145,16 @@ pub fn sample_events(view: &dyn StateView, scope: ListScope<'_>) -> Result<Shard
             users.push(UserEventSample::default());
         }
         let Some(user) = users.last_mut() else { return Ok(ControlFlow::Continue(())) };
-        user.event_count += 1;
-        if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
-            let EventRecord { item_id, event_type, value, timestamp_ms, .. } = decode("event", value)?;
-            let event_type = event_type.to_owned();
-            user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
-        }
-        records_read += 1;
+        decode::<EventRecord<'_>>("event", value)?.for_each_event(|event| {
+            user.event_count += 1;
+            if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
+                let EventRecord { item_id, event_type, value, timestamp_ms, .. } = *event;
+                let event_type = event_type.to_owned();
+                user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
+            }
+            records_read += 1;
+            Ok(())
+        })?;
         Ok(if records_read < MAX_USER_RECORDS_READ { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(shard_page(users, stopped_at, scope.end_slot))

@@ -6,6 +6,7 @@
 use crate::layout::key::RecordKind;
 use crate::layout::record::{BrowserUsage, EventRecord, EventSequence, decode, encode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::impressions::EventLocation;
 use crate::users::purge;
 use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
@@ -50,7 +51,7 @@ impl AddAssign for BrowserUsage {
 
 /// A stored event from a browser.
 struct EvictionCandidate {
-    key: Vec<u8>,
+    location: EventLocation,
     event_type: String,
     is_dislike: bool,
     timestamp_ms: i64,
@@ -70,7 +71,7 @@ impl UserShard {
         for event in events_by_priority(tx, &self.key(RecordKind::Event, user_id))? {
             running_total += event.usage;
             if running_total.exceeds(MAX_USAGE_AFTER_EVICTION) {
-                tx.delete(event.key);
+                event.location.delete(tx)?;
                 evicted_count += 1;
             } else {
                 user.browser_usage = running_total;
@@ -88,10 +89,11 @@ impl UserShard {
 fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<EvictionCandidate>> {
     let mut candidates: Vec<EvictionCandidate> = Vec::new();
     view.scan_prefix(event_prefix, &mut |key, value| {
-        let event: EventRecord<'_> = decode("event", value)?;
-        if let Some(usage) = BrowserUsage::for_event(&event) {
+        let record: EventRecord<'_> = decode("event", value)?;
+        record.for_each_event(|event| {
+            let Some(usage) = BrowserUsage::for_event(event) else { return Ok(()) };
             let candidate = EvictionCandidate {
-                key: key.to_vec(),
+                location: EventLocation::new(key, &record, event),
                 event_type: event.event_type.to_owned(),
                 is_dislike: event.browser_mark().is_some_and(|mark| mark.is_dislike),
                 timestamp_ms: event.timestamp_ms,
@@ -99,7 +101,8 @@ fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<E
                 usage,
             };
             candidates.push(candidate);
-        }
+            Ok(())
+        })?;
         Ok(ControlFlow::Continue(()))
     })?;
 

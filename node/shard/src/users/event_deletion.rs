@@ -6,15 +6,25 @@
 use crate::ApplyEffects;
 use crate::layout::event_view::EventView;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{DeletedEvent, EventRecord, UserRecord, decode, decode_event_id, encode};
+use crate::layout::record::{DeletedEvent, EventRecord, EventSequence, UserRecord, decode, decode_event_id, encode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::impressions::EventLocation;
 use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{DeletionReason, EventSelector, UserOutcome};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
-use docent_types::{Result, UserId};
+use docent_types::packed_impressions::{PACKED_POSITION, packed_record_id};
+use docent_types::{EventId, Result, UserId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+
+/// An event that is about to be deleted.
+struct SelectedEvent {
+    location: EventLocation,
+    sequence: EventSequence,
+    /// Its mark, which still has the time of the event.
+    mark: DeletedEvent,
+}
 
 impl UserShard {
     pub(crate) fn delete_events(
@@ -24,16 +34,16 @@ impl UserShard {
         selector: EventSelector,
         reason: Option<DeletionReason>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let keys = select_events(tx, &self.key(RecordKind::Event, &user_id), selector)?;
-        if keys.is_empty() {
+        let events = self.select_events(tx, &self.key(RecordKind::Event, &user_id), selector)?;
+        if events.is_empty() {
             return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
         }
         if let Some(DeletionReason::Unwanted { deleted_ms }) = reason {
-            self.mark_deleted_events(tx, &user_id, &keys, deleted_ms)?;
+            self.mark_deleted_events(tx, &user_id, &events, deleted_ms)?;
         }
-        let outcome = UserOutcome::Deleted(keys.len() as u64);
-        for key in keys {
-            tx.delete(key);
+        let outcome = UserOutcome::Deleted(events.len() as u64);
+        for event in events {
+            event.location.delete(tx)?;
         }
         if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &user_id)? {
             tx.delete(self.key(RecordKind::User, &user_id));
@@ -49,7 +59,8 @@ impl UserShard {
         event: &EventView<'_>,
         received_ms: Option<i64>,
     ) -> bool {
-        if deleted.is_empty() {
+        // The items of a packed event are checked one by one.
+        if deleted.is_empty() || (event.position == PACKED_POSITION && packed_record_id(event.event_id).is_some()) {
             return false;
         }
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
@@ -92,20 +103,12 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         user_id: &UserId,
-        keys: &[Vec<u8>],
+        events: &[SelectedEvent],
         deleted_ms: i64,
     ) -> Result<()> {
-        let prefix_len = self.key(RecordKind::Event, user_id).len();
-        let mut marks = Vec::with_capacity(keys.len());
-        for key in keys {
-            let Some(bytes) = tx.get(key)? else { continue };
-            let event: EventRecord<'_> = decode("event", &bytes)?;
-            let event_id = decode_event_id(&key[prefix_len..])?;
-            let mark = DeletedEvent {
-                id_hash: self.erasure_hasher.event_hash(event_id),
-                content_hash: self.content_hash(event_id, event.item_id, event.event_type, event.value),
-                deleted_ms: deleted_ms.max(event.timestamp_ms),
-            };
+        let mut marks = Vec::with_capacity(events.len());
+        for event in events {
+            let mark = DeletedEvent { deleted_ms: deleted_ms.max(event.mark.deleted_ms), ..event.mark };
             marks.push((event.sequence, mark));
         }
         // The events that arrived last are the most likely to be retried, so their marks are dropped last.
@@ -135,25 +138,53 @@ impl UserShard {
         })?;
         Ok(has_events)
     }
-}
 
-/// Returns the keys of the selected events, given the prefix of their user's events.
-fn select_events(view: &dyn StateView, prefix: &[u8], selector: EventSelector) -> Result<Vec<Vec<u8>>> {
-    let mut keys = Vec::new();
-    match selector {
-        EventSelector::Ids(ids) => {
-            for key in ids.iter().map(|id| key::event(prefix, id)).collect::<BTreeSet<_>>() {
-                if view.contains(&key)? {
-                    keys.push(key);
+    /// Returns the selected events, given the prefix of their user's events.
+    fn select_events(
+        &self,
+        view: &dyn StateView,
+        prefix: &[u8],
+        selector: EventSelector,
+    ) -> Result<Vec<SelectedEvent>> {
+        let wanted_ids: BTreeSet<&str> = match &selector {
+            EventSelector::Ids(ids) => ids.iter().map(EventId::as_str).collect(),
+            EventSelector::Item(_) => BTreeSet::new(),
+        };
+        let mut selected = Vec::new();
+        let mut select_from = |key: &[u8], value: &[u8]| -> Result<()> {
+            let record: EventRecord<'_> = decode("event", value)?;
+            let record_id = decode_event_id(&key[prefix.len()..])?;
+            record.for_each_event_by_id(record_id, |event_id, event| {
+                let is_selected = match &selector {
+                    EventSelector::Ids(_) => wanted_ids.contains(event_id),
+                    EventSelector::Item(item_id) => event.item_id == item_id.as_str(),
+                };
+                if is_selected {
+                    let mark = DeletedEvent {
+                        id_hash: self.erasure_hasher.event_hash(record_id),
+                        content_hash: self.content_hash(record_id, event.item_id, event.event_type, event.value),
+                        deleted_ms: event.timestamp_ms,
+                    };
+                    let location = EventLocation::new(key, &record, event);
+                    selected.push(SelectedEvent { location, sequence: event.sequence, mark });
+                }
+                Ok(())
+            })
+        };
+        match &selector {
+            EventSelector::Ids(_) => {
+                let record_ids = BTreeSet::from_iter(wanted_ids.iter().map(|&id| packed_record_id(id).unwrap_or(id)));
+                for record_id in record_ids {
+                    let key = key::event_from_text(prefix, record_id);
+                    if let Some(value) = view.get(&key)? {
+                        select_from(&key, &value)?;
+                    }
                 }
             }
-        }
-        EventSelector::Item(item_id) => view.scan_prefix(prefix, &mut |key, value| {
-            if decode::<EventRecord<'_>>("event", value)?.item_id == item_id.as_str() {
-                keys.push(key.to_vec());
+            EventSelector::Item(_) => {
+                view.scan_prefix(prefix, &mut |key, value| select_from(key, value).map(ControlFlow::Continue))?
             }
-            Ok(ControlFlow::Continue(()))
-        })?,
+        }
+        Ok(selected)
     }
-    Ok(keys)
 }

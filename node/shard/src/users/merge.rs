@@ -11,10 +11,11 @@ use crate::layout::record::{
     BrowserUsage, EventRecord, EventSequence, MergeTarget, MergedVisitor, UserRecord, decode, encode,
 };
 use crate::state::view::{StateView, Transaction};
+use crate::users::impressions::{ReportOutcome, add_impressions};
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
-use docent_types::event::Event;
+use docent_types::event::{Event, EventOutcome};
 use docent_types::experiment::Enrollment;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
@@ -272,13 +273,27 @@ impl UserShard {
         let erasures = self.erasures(tx, &link.account)?;
         let event_prefix = self.key(RecordKind::Event, &link.account);
         for (offset, event) in (0u32..).zip(events) {
-            if !merged_visitor.keeps_events || erasures.covers(event.event_id.as_str(), event.timestamp_ms) {
+            let packed_id = docent_types::packed_impressions::packed_record_id(event.event_id.as_str());
+            let record_id = packed_id.unwrap_or(event.event_id.as_str());
+            if !merged_visitor.keeps_events || erasures.covers(record_id, event.timestamp_ms) {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
             let record = EventRecord::from_event(event, EventSequence { log_index, offset });
-            tx.put_if_absent(key::event(&event_prefix, &event.event_id), true, || record.encode())?;
-            account.browser_usage += BrowserUsage::for_event(&record).unwrap_or_default();
+            let event_key = key::event_from_text(&event_prefix, record_id);
+            if packed_id.is_some() {
+                match add_impressions(tx, event_key, &record, &|_| false)? {
+                    ReportOutcome::Added { usage, .. } => account.browser_usage += usage,
+                    ReportOutcome::Unchanged(EventOutcome::Duplicate) => {}
+                    ReportOutcome::Unchanged(_) => {
+                        merged_visitor.progress.counts.not_collected += 1;
+                        continue;
+                    }
+                }
+            } else {
+                tx.put_if_absent(event_key, true, || record.encode())?;
+                account.browser_usage += BrowserUsage::for_event(&record).unwrap_or_default();
+            }
             merged_visitor.progress.counts.events += 1;
         }
         merged_visitor.progress.is_complete = next.is_none();

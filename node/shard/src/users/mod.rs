@@ -8,6 +8,7 @@
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
 //! | [`order_lines`] | the replacement and removal of the event of an order line |
+//! | `impressions` | additions to the packed impressions of a list, and removals from them |
 //! | [`early_refunds`] | refunds that arrive before their order |
 //! | `event_deletion` | the deletion of chosen events, and the marks that reject their repetitions |
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
@@ -32,6 +33,7 @@ mod event_deletion;
 pub mod event_expiry;
 mod forwarded_writes;
 mod import;
+mod impressions;
 pub mod merge;
 pub mod order_lines;
 mod profiles;

@@ -1,7 +1,7 @@
 //! Reads a user's record, profile and blocks.
 
 use crate::layout::key::RecordKind;
-use crate::layout::record::{UserRecord, check_stored_id, decode};
+use crate::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
 use docent_types::user::User;
@@ -13,8 +13,11 @@ impl UserShard {
     pub fn user(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
         let Some(user) = self.profile(view, user_id)? else { return Ok(None) };
         let mut events = 0;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
-            events += 1;
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
+            decode::<EventRecord<'_>>("event", value)?.for_each_event(|_| {
+                events += 1;
+                Ok(())
+            })?;
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(Some(User { events, ..user }))

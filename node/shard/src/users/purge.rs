@@ -10,6 +10,7 @@ use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::{Result, UserId};
 use serde::{Deserialize, Serialize};
@@ -163,7 +164,9 @@ impl UserShard {
                 rejected.insert(index, EventOutcome::Erased);
             } else if let Some(prefix) = &user.opted_out_prefix
                 // An event that was stored before the opt-out is a duplicate, which the state machine reports.
-                && !view.contains(&key::event_from_text(prefix, event.event_id))?
+                // Packed impressions may have new items under a stored id.
+                && (packed_record_id(event.event_id).is_some()
+                    || !view.contains(&key::event_from_text(prefix, event.event_id))?)
             {
                 rejected.insert(index, EventOutcome::NotCollected);
             }

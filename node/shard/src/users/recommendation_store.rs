@@ -168,13 +168,15 @@ impl UserRecommendationStore<'_> {
             recommendations.iter().map(|recommendation| &*recommendation.recommendation_id).zip(0..).collect();
         let prefix = self.key(RecordKind::Event);
         view.scan_prefix(&prefix, &mut |key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            if let Some(&index) = event.recommendation_id.and_then(|id| index_by_id.get(id))
-                && let Some(item_index) =
-                    recommendations[index].items.iter().position(|item| item.item_id.as_str() == event.item_id)
-            {
-                let event_id = record::decode_event_id(&key[prefix.len()..])?;
-                visit((index, item_index), event_id, &event)?;
+            let stored: EventRecord<'_> = decode("event", value)?;
+            if let Some(&index) = stored.recommendation_id.and_then(|id| index_by_id.get(id)) {
+                let items = &recommendations[index].items;
+                stored.for_each_event_by_id(record::decode_event_id(&key[prefix.len()..])?, |event_id, event| {
+                    match items.iter().position(|item| item.item_id.as_str() == event.item_id) {
+                        Some(item_index) => visit((index, item_index), event_id, event),
+                        None => Ok(()),
+                    }
+                })?;
             }
             Ok(ControlFlow::Continue(()))
         })

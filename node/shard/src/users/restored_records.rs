@@ -19,9 +19,8 @@ impl RestoreTarget for UserShard {
             RecordKind::User => decode::<UserRecord>("user", value).is_ok(),
             RecordKind::Blocks => decode::<Vec<&str>>("block list", value)
                 .is_ok_and(|ids| ids.into_iter().all(|id| ItemId::new(id).is_ok())),
-            RecordKind::Event => {
-                decode::<EventRecord<'_>>("event", value).is_ok_and(|event| ItemId::new(event.item_id).is_ok())
-            }
+            RecordKind::Event => decode::<EventRecord<'_>>("event", value)
+                .is_ok_and(|record| record.for_each_event(|event| ItemId::new(event.item_id).map(drop)).is_ok()),
             RecordKind::Erased | RecordKind::ImportedErasure => {
                 decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }

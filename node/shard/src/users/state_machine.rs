@@ -1,12 +1,13 @@
 //! The state machine of a user shard: profiles, consent, blocks, and events deduplicated by id.
 
 use crate::ApplyEffects;
-use crate::layout::event_view::{AppendView, UserCommandView};
+use crate::layout::event_view::{AppendView, EventView, UserCommandView};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{BrowserUsage, EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::lifecycle::{restore, split};
 use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::{self, ErasureHasher, UserErasures};
+use crate::users::impressions::{ReportOutcome, add_impressions};
 use crate::users::order_lines::LineState;
 use crate::users::{purge, stored_results};
 use crate::writes::idempotency;
@@ -17,6 +18,7 @@ use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
 use docent_types::order_line::REVISION_KEY;
+use docent_types::packed_impressions::{PackedItem, packed_record_id};
 use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
 use docent_types::{ItemId, Keyspace, Slot, UserId};
 use std::collections::btree_map::Entry;
@@ -314,6 +316,15 @@ impl UserShard {
             } else {
                 state.user.consent.collect
             };
+            if packed_record_id(event.event_id).is_some() {
+                let outcome = if may_collect {
+                    self.append_impressions(tx, state, event, EventSequence { log_index, offset }, received_ms)?
+                } else {
+                    EventOutcome::NotCollected
+                };
+                outcomes.push(outcome);
+                continue;
+            }
             let event_id = event.event_id;
             let event_key = key::event_from_text(&state.event_prefix, event_id);
             let mut record = EventRecord::from_event(event, EventSequence { log_index, offset });
@@ -395,6 +406,36 @@ impl UserShard {
             ..ApplyEffects::default()
         };
         Ok((UserOutcome::Events(outcomes), effects))
+    }
+
+    /// Stores the new items of a packed event.
+    fn append_impressions(
+        &self,
+        tx: &mut Transaction<'_>,
+        state: &mut UserAppendState,
+        event: EventView<'_>,
+        sequence: EventSequence,
+        received_ms: Option<i64>,
+    ) -> Result<EventOutcome> {
+        let event_key = key::event_from_text(&state.event_prefix, event.event_id);
+        let report = EventRecord::from_event(event.clone(), sequence);
+        let was_deleted = |item: &PackedItem<'_>| {
+            let impression =
+                EventView { item_id: item.item_id, position: Some(item.position), context: Vec::new(), ..event };
+            self.repeats_deleted_event(&state.user.deleted_events, &impression, received_ms)
+        };
+        let (record, usage) = match add_impressions(tx, event_key, &report, &was_deleted)? {
+            ReportOutcome::Added { record, usage } => (record, usage),
+            ReportOutcome::Unchanged(outcome) => return Ok(outcome),
+        };
+        if state.is_in_base {
+            state.added_events.push(record);
+        }
+        let is_new_user = state.missing_record_key.take().is_some();
+        state.user.browser_usage += usage;
+        state.is_record_changed |= is_new_user || usage.event_count > 0;
+        state.is_changed = true;
+        Ok(EventOutcome::Accepted)
     }
 
     fn load_append_state(&self, tx: &mut Transaction<'_>, user_id: UserId) -> Result<UserAppendState> {

@@ -4,6 +4,7 @@
 
 mod erasure_list;
 mod imports;
+mod impressions;
 mod items;
 mod listing;
 mod merges;

@@ -14,6 +14,7 @@ use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::limits::MAX_EVENT_ID_BYTES;
+use docent_types::packed_impressions::to_stored_id;
 use docent_types::pseudonym::parse_exported;
 use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
@@ -21,7 +22,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeSet;
 
 /// The most events in a browser's batch.
-const MAX_BROWSER_EVENTS: usize = 100;
+pub(super) const MAX_BROWSER_EVENTS: usize = 100;
 /// The most entries in an event's context.
 const MAX_CONTEXT_ENTRIES: usize = 16;
 /// The longest value in an event's context.
@@ -41,8 +42,17 @@ impl EventIngester<'_> {
     /// `Invalid` or `PermissionDenied`, naming the first offending field; nothing was stored then. After any other
     /// error, the browser should send the batch again.
     pub(super) async fn ingest_from_browser(self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
-        refuse_server_field("replace", mode != IngestMode::Append)?;
         check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
+        self.ingest_bounded_from_browser(inputs, mode).await
+    }
+
+    /// Like [`EventIngester::ingest_from_browser`], for a batch whose size has been checked.
+    pub(super) async fn ingest_bounded_from_browser(
+        self,
+        inputs: Vec<EventInput>,
+        mode: IngestMode,
+    ) -> Result<IngestResponse> {
+        refuse_server_field("replace", mode != IngestMode::Append)?;
         let view = self.gateway.metadata_view().map_err(redact_error)?;
         let now_ms = self.gateway.arrival_ms();
 
@@ -71,7 +81,7 @@ impl EventIngester<'_> {
         let deadline = self.gateway.write_deadline();
         let _permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
-        let indexed_results = self.append_events(events, params, deadline).await?;
+        let indexed_results = self.pack_and_append(events, params, deadline).await?;
         for (_, result) in &indexed_results {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
         }
@@ -140,7 +150,10 @@ pub(super) fn convert_browser_event(
     if input.session_id.as_deref().and_then(parse_exported).is_some() {
         return Err(Error::invalid("session_id", "a browser may not send a pseudonym; send the plain session id"));
     }
-    if let Some(event_id) = &mut input.event_id {
+    // An item of a list counts once, whether a page or the backend reports it.
+    if let Some(event_id) = &mut input.event_id
+        && to_stored_id(event_id).is_none()
+    {
         if event_id.is_empty() {
             return Err(Error::invalid("event_id", "event_id is empty; leave it out to have one generated"));
         }

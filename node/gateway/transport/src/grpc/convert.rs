@@ -4,7 +4,9 @@
 
 use super::purges::encode_purge_status;
 use super::serving_state::encode_backup_status;
+use docent_api::Timestamp;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize, ExposureDay};
+use docent_api::events::ListImpressions;
 use docent_api::imports::{UndoCounts, UndoImportProgress};
 use docent_gateway::data::events::{EventResult, IngestResponse};
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
@@ -59,6 +61,17 @@ fn encode_event_results(results: Vec<EventResult>) -> Vec<v1::EventResult> {
         encoded.push(v1::EventResult { outcome: outcome.name().to_owned(), log_position, error });
     }
     encoded
+}
+
+pub(super) fn decode_impressions(list: v1::ListImpressions) -> ListImpressions {
+    ListImpressions {
+        user_id: list.user_id,
+        recommendation_id: list.recommendation_id,
+        item_ids: list.item_ids,
+        positions: list.positions,
+        session_id: absent_if_empty(list.session_id),
+        timestamp: list.timestamp_ms.map(Timestamp),
+    }
 }
 
 pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEventsResponse {

@@ -65,8 +65,8 @@ pub(super) async fn post_events(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
-    let response =
-        app.gateway.events().ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
+    let events = body.events.into_iter().map(Into::into).collect();
+    let response = app.gateway.events().ingest_with_impressions(events, body.impressions, body.replace).await?;
     Ok(axum::Json(response.into()))
 }
 

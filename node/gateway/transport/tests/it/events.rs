@@ -1,6 +1,7 @@
 //! Tests the ingestion of events: their order and outcomes, stubs for new items, and the number of proposals.
 
 use crate::fake_cluster::*;
+use docent_api::events::ListImpressions;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_gateway::state::known_items::LocalItems;
@@ -231,4 +232,28 @@ async fn events_too_large_for_one_proposal_are_split_and_results_keep_their_orde
     let proposals: Vec<usize> = fake.requests(bytes).into_iter().map(|(_, bytes)| bytes).collect();
     assert_eq!(proposals.len(), 3, "6 MB: {proposals:?}");
     assert!(proposals.iter().all(|bytes| *bytes <= MAX_PROPOSAL_BYTES), "{proposals:?}");
+}
+
+#[tokio::test]
+async fn impressions_are_packed_in_hundreds_once_the_upgrade_is_finalized() {
+    for (format, event_count) in [(34, 150), (35, 2)] {
+        let fake = FakeCluster::new();
+        fake.state().metadata.upgrade.finalized_format = Some(format);
+        let list = ListImpressions {
+            user_id: "ann".to_owned(),
+            recommendation_id: "list".to_owned(),
+            item_ids: (0..150).map(|number| format!("i{number}")).collect(),
+            ..ListImpressions::default()
+        };
+        let lists = vec![
+            ListImpressions { positions: vec![1], ..list.clone() },
+            ListImpressions { user_id: String::new(), ..list.clone() },
+            list,
+        ];
+        let results = fake.gateway().events().ingest_with_impressions(Vec::new(), lists, false).await.unwrap().results;
+        assert_eq!(outcome_names(&results), ["rejected", "rejected", "accepted"]);
+        let fields = Vec::from_iter(results.iter().filter_map(|result| result.outcome.error()?.field.as_deref()));
+        assert_eq!(fields, ["impressions[0].positions", "impressions[1].user_id"]);
+        assert_eq!(append_sizes(&fake).iter().map(|(_, count)| count).sum::<usize>(), event_count);
+    }
 }

@@ -146,7 +146,12 @@ fn plain_user_id(stored: &UserId) -> UserId {
 }
 
 fn plain_event(event: Event) -> Event {
-    let event_id = EventId::new(reveal(IdKind::Event, event.event_id.as_str())).unwrap();
+    let is_packed = docent_types::packed_impressions::packed_record_id(event.event_id.as_str()).is_some();
+    let event_id = if is_packed {
+        event.event_id.clone()
+    } else {
+        EventId::new(reveal(IdKind::Event, event.event_id.as_str())).unwrap()
+    };
     Event { event_id, user_id: plain_user_id(&event.user_id), ..event }
 }
 

@@ -18,7 +18,7 @@ async fn grpc_calls_are_served_by_the_http_router() {
     let event = v1::Event { user_id: "ann".into(), item_id: "i1".into(), ..Default::default() };
     let bad = v1::Event { user_id: "ann".into(), ..Default::default() };
     let results = client
-        .ingest_events(v1::IngestEventsRequest { events: vec![event, bad], replace: false })
+        .ingest_events(v1::IngestEventsRequest { events: vec![event, bad], ..Default::default() })
         .await
         .unwrap()
         .into_inner()

@@ -30,7 +30,7 @@ type HttpTestCase = (&'static str, &'static str, &'static str, u16, &'static str
 
 const CASES: &[HttpTestCase] = &[
     ("POST", "/v1/events", "{", 400, "invalid", "body"),
-    ("POST", "/v1/events", "{}", 400, "invalid", "events"),
+    ("POST", "/v1/events", r#"{"events":null}"#, 400, "invalid", "events"),
     ("POST", "/v1/events", r#"{"events":[],"x":1}"#, 400, "invalid", "x"),
     ("POST", "/v1/events", r#"{"events":[{"user_id":1.5,"item_id":"i"}]}"#, 400, "invalid", "events[0].user_id"),
     (

@@ -1,6 +1,7 @@
 //! Tests the strict parsing of JSON bodies.
 
 use docent_api::events::IngestEventsRequest;
+use docent_api::users::PutUsersRequest;
 use docent_transport::http::body::parse;
 use docent_types::limits::MAX_BATCH_SIZE;
 
@@ -33,7 +34,7 @@ fn errors_name_the_field_and_the_line() {
     assert_eq!(field_of(r#"{"events":[{"user_id":"u","item_id":"i","colour":1}]}"#), "events[0].colour");
     assert_eq!(field_of(r#"{"events":[{"user_id":"u"}]}"#), "events[0]");
     assert_eq!(field_of(r#"{"colour":1}"#), "colour");
-    assert_eq!(field_of(r#"{}"#), "events");
+    assert_eq!(parse::<PutUsersRequest>(b"{}").map(|_| ()).unwrap_err().field.as_deref(), Some("users"));
     let many = vec![r#"{"user_id":"","item_id":""}"#; MAX_BATCH_SIZE + 1].join(",");
     assert_eq!(field_of(&format!(r#"{{"events":[{many}]}}"#)), "events");
     assert_eq!(

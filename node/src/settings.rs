@@ -97,7 +97,7 @@ impl Default for JournalSettings {
 pub struct ServingSettings {
     /// The number of a user's newest likes that are used to build their query.
     pub history_max: usize,
-    /// Memory for cached histories and queries, half for each, shared by all user shards.
+    /// Memory for the states of active users: their recent events, and the queries that are built from them.
     pub user_cache_bytes: u64,
     /// Memory for cached item records, shared by all item shards.
     pub item_cache_bytes: u64,

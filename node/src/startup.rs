@@ -34,8 +34,6 @@ use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::scratch_space::DiskScratchSpace;
 use crate::models::staging::{CONCURRENT_BUILDS, ModelStager};
-use crate::queries::histories::HistoryCache;
-use crate::queries::user_exposure::ExposureCache;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
@@ -71,7 +69,9 @@ use docent_runtime::{
 };
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{CertificateFiles, ServerTls};
-use docent_serving::cache::{CachePool, QueryCache};
+use docent_serving::active_users::ActiveUsers;
+use docent_serving::cache::CachePool;
+use docent_serving::scan_pool::ScanPool;
 use docent_serving::shard_popularity::ShardPopularity;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
@@ -96,14 +96,10 @@ fn trainable_algorithms() -> TrainableAlgorithms {
 
 /// Lists what the services keep for each replica of a user shard. The caches of all replicas share `cache_bytes`.
 fn service_state_factory(cache_bytes: u64) -> ServiceStateFactory {
-    let queries = CachePool::new(cache_bytes / 16 * 7);
-    let exposures = CachePool::new(cache_bytes / 16);
-    let histories = CachePool::new(cache_bytes / 2);
+    let pool = CachePool::new(cache_bytes);
     Arc::new(move |slots, changes| {
         ServiceStates::default()
-            .with::<QueryCache>(queries.new_cache(slots, changes.clone()))
-            .with::<ExposureCache>(exposures.new_cache(slots, changes.clone()))
-            .with::<HistoryCache>(histories.new_cache(slots, changes.clone()))
+            .with(ActiveUsers::new(&pool, slots, changes.clone()))
             .with(ShardPopularity::default())
             .with(ExperimentCountCache::default())
             .with(LiveResults::default())
@@ -636,8 +632,7 @@ impl NodeDependencies {
             hasher: shared.hasher,
             clock: self.platform.clock.clone(),
             history_max: self.settings.serving.history_max,
-            threads: self.platform.threads,
-            long_read_permit: Arc::new(docent_runtime::FairSemaphore::new(1)),
+            scan_pool: Arc::new(ScanPool::new(self.platform.threads)),
         })
     }
 

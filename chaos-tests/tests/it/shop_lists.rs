@@ -167,3 +167,23 @@ fn a_personal_list_is_not_a_copy_of_buy_again() {
         assert!(ids.len() == length && expected_repeats.contains(&repeats), "{request}: {ids:?}");
     }
 }
+
+#[test]
+fn the_history_of_a_regular_visitor_is_read_once_and_stays_fresh() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let views = Vec::from_iter((0..3_000).map(|number| event(0, &format!("i{}", number % 30), "view", number / 30)));
+    client.ingest(&views).unwrap();
+    let list = || item_ids(&must(client.post("/v1/recommend", &json!({ "user_id": "u0", "deadline_ms": 10_000 }))));
+    eventually("the views are counted", || must(client.get("/v1/items/i0"))["events"] == 100 && !list().is_empty());
+
+    for number in 0..10 {
+        let first = list().remove(0);
+        client.ingest(&[event(0, &first, "dislike", 200)]).unwrap();
+        must(client.patch("/v1/users/u0", &json!({ "attributes": { "page": number.to_string() } })));
+        assert!(!list().contains(&first));
+    }
+    // The first list, popularity and the results may have loaded the state at the same time.
+    let read_count = client.metric("docent_user_state_events_read_total").unwrap();
+    assert!((3_000.0..10_000.0).contains(&read_count), "{read_count} events were read");
+}

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The most ids in one set, and their most bytes. A set is sent to every item shard with each search.
-const MAX_HISTORY_IDS: usize = 10_000;
+pub const MAX_HISTORY_IDS: usize = 10_000;
 const MAX_HISTORY_ID_BYTES: usize = 256 << 10;
 
 /// Chooses the items of a history by their events.

@@ -55,7 +55,8 @@ pub(crate) struct ClickCredit {
 /// may keep the list's id with a cart for longer than the window.
 pub(crate) fn attribute(mut events: Vec<AttributableEvent>, window: AttributionWindow) -> Vec<ClickCredit> {
     // Among events with the same time, clicks come first.
-    events.sort_by_key(|event| (event.product, event.timestamp_ms, event.is_purchase, event.list.is_none()));
+    events
+        .sort_by_key(|event| (event.product, event.timestamp_ms, event.is_purchase, event.list.is_none(), event.list));
     let mut credits = Vec::new();
     for product_events in events.chunk_by(|a, b| a.product == b.product) {
         let mut clicked_lists = BTreeSet::new();

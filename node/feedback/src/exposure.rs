@@ -23,6 +23,7 @@ pub use counts::{
     POSITION_BUCKETS, SparseSums, UserExposureCounts, VersionOutcomes,
 };
 pub use regression::RegressionSums;
+pub(crate) use showings::MAX_IMPRESSIONS;
 pub use showings::{ExposureEvent, Showing, ShowingSource, join_showings};
 pub use user_summary::{RecentExposureEvents, ShownItem};
 

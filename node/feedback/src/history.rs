@@ -2,14 +2,14 @@
 //!
 //! A history does not depend on the order of the log: the same set of events gives the same history on any cluster.
 
+use crate::activity::{ActivityEvent, UserActivity};
 use crate::context_features::attribute_features;
-use crate::exposure::{ExposureEvent, RecentExposureEvents, day_number, window_start_ms};
+use crate::exposure::{RecentExposureEvents, day_number, window_start_ms};
 use crate::fatigue::{self, IgnoredItems};
-use crate::meaning::{ClassifiedEvent, OrderRole};
+use crate::meaning::OrderRole;
 use crate::signals::aggregate_dislikes;
-use crate::user_events::{UserEvent, UserEvents, scan_user_events};
+use crate::user_events::{UserEvent, UserEvents};
 use docent_shard::layout::record::check_stored_id;
-use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::context::ContextFeature;
 use docent_types::error::Result;
@@ -109,8 +109,6 @@ pub struct UserHistoryView {
     pub exposure: RecentExposureEvents,
     /// True if the user has refunds. Only then does the history depend on [`EventInterpretation::products`].
     pub has_refunds: bool,
-    /// False if the user has more events than the reader's limit. `hidden`, `positives` and `negatives` are then empty.
-    pub is_complete: bool,
 }
 
 impl Default for UserHistoryView {
@@ -128,15 +126,62 @@ impl Default for UserHistoryView {
             ignored_items: None,
             exposure: RecentExposureEvents::default(),
             has_refunds: false,
-            is_complete: false,
         }
     }
 }
 
 impl UserHistoryView {
+    /// Returns the part of a history that does not come from events, or `None` if the user is unknown.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn read_profile(
+        shard: &UserShard,
+        view: &dyn StateView,
+        user_id: &UserId,
+        schema: &Schema,
+    ) -> Result<Option<UserHistoryView>> {
+        let Some(record) = shard.user_record(view, user_id)? else { return Ok(None) };
+        Ok(Some(UserHistoryView {
+            consent: record.consent,
+            merged_into: record.merged_into().cloned(),
+            blocks: shard.blocks(view, user_id)?,
+            attribute_features: attribute_features(&record.attributes, schema),
+            attributes: record.attributes,
+            ..UserHistoryView::default()
+        }))
+    }
+
+    /// Builds the part of a history that comes from events.
+    pub fn from_activity(activity: &UserActivity, interpretation: EventInterpretation<'_>) -> Result<UserHistoryView> {
+        let EventInterpretation { schema, now_ms, products } = interpretation;
+        let fatigue_threshold = schema.fatigue_threshold();
+        let exposure_start_ms = window_start_ms(day_number(now_ms));
+        let mut user = UserEvents::new();
+        let mut exposure_events = Vec::new();
+        for event in activity.events_for_lists() {
+            if event.timestamp_ms >= exposure_start_ms
+                && let Some(exposure) = event.as_exposure(0)
+            {
+                exposure_events.push((activity.item_id(event), exposure));
+            }
+            let fields = HistoryFields::new(event, now_ms);
+            if !event.is_impression || fatigue_threshold.is_some() || fields.hidden_until_ms.is_some() {
+                user.add_from(activity, event, schema, fields);
+            }
+        }
+        user.correct_signals(&|item_id| products.product_of(item_id));
+
+        let mut history = aggregate_by_item(user, fatigue_threshold)?;
+        if exposure_events.iter().any(|(_, event)| event.is_impression || event.recommendation != 0) {
+            history.exposure = RecentExposureEvents::new(exposure_events)?;
+        }
+        Ok(history)
+    }
+
     /// Builds a history from events that are not stored.
     pub fn from_signals(signals: &[EventSignal]) -> Result<UserHistoryView> {
-        let mut user = UserEvents::new(EarlyRefunds::default());
+        let mut user = UserEvents::new();
         for event in signals {
             let fields = HistoryFields {
                 order_role: event.is_purchase.then_some(OrderRole::Purchase),
@@ -179,72 +224,31 @@ pub fn read_history(
     user_id: &UserId,
     interpretation: EventInterpretation<'_>,
 ) -> Result<Option<UserHistoryView>> {
-    read_bounded_history(shard, view, user_id, interpretation, usize::MAX)
-}
-
-/// Like [`read_history`], but stops reading after `max_events` events. A user who has more gets a result without
-/// interactions and with [`UserHistoryView::is_complete`] false.
-pub fn read_bounded_history(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
-    interpretation: EventInterpretation<'_>,
-    max_events: usize,
-) -> Result<Option<UserHistoryView>> {
-    let Some(record) = shard.user_record(view, user_id)? else { return Ok(None) };
-    let EventInterpretation { schema, now_ms, products } = interpretation;
-    let mut user = UserEvents::new(shard.early_refunds(&record));
-    // Until they are numbered, the item of an exposure event is the index of the same event in `user`.
-    let mut exposure_events = Vec::new();
-    let exposure_start_ms = window_start_ms(day_number(now_ms));
-    let is_complete = scan_user_events(shard, view, user_id, schema, max_events, |event| {
-        if event.record.timestamp_ms >= exposure_start_ms {
-            exposure_events.extend(ExposureEvent::new(event, user.events.len() as u32));
-        }
-        user.add(event, schema, HistoryFields::new(event, now_ms));
-    })?;
-
-    let mut interactions = UserHistoryView::default();
-    if is_complete {
-        user.correct_signals(&|item_id| products.product_of(item_id));
-        let exposure = recent_exposure(&user, exposure_events)?;
-        interactions = UserHistoryView { exposure, ..aggregate_by_item(user, schema.fatigue_threshold())? };
-    }
-    Ok(Some(UserHistoryView {
-        consent: record.consent,
-        merged_into: record.merged_into().cloned(),
-        blocks: shard.blocks(view, user_id)?,
-        attribute_features: attribute_features(&record.attributes, interpretation.schema),
-        attributes: record.attributes,
-        is_complete,
-        ..interactions
-    }))
+    let Some(profile) = UserHistoryView::read_profile(shard, view, user_id, interpretation.schema)? else {
+        return Ok(None);
+    };
+    let activity = UserActivity::read_all(shard, view, user_id, interpretation.schema)?;
+    let history = UserHistoryView::from_activity(&activity, interpretation)?;
+    let UserHistoryView { consent, merged_into, blocks, attributes, attribute_features, .. } = profile;
+    Ok(Some(UserHistoryView { consent, merged_into, blocks, attributes, attribute_features, ..history }))
 }
 
 /// Returns the event that hides an item for the longest time. An event on any variant hides the whole product.
-///
-/// The result is `None` if there is no such event, and for a user who has opted out of recommendations.
-///
-/// # Errors
-/// Fails if the store cannot be read or a record is corrupt.
 pub fn find_hiding_event(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
+    activity: &UserActivity,
     item_id: &ItemId,
     interpretation: EventInterpretation<'_>,
 ) -> Result<Option<HidingEvent>> {
-    let Some(record) = shard.user_record(view, user_id)?.filter(|user| user.consent.recommend) else { return Ok(None) };
     let EventInterpretation { schema, now_ms, products } = interpretation;
     let product = products.product_of(item_id.as_str());
-    let mut user = UserEvents::new(shard.early_refunds(&record));
+    let mut user = UserEvents::new();
     let mut event_types = Vec::new();
-    scan_user_events(shard, view, user_id, schema, usize::MAX, |event| {
-        if products.product_of(event.record.item_id) == product {
-            user.add(event, schema, HistoryFields::new(event, now_ms));
-            event_types.push(event.event_type.to_owned());
+    for event in activity.events_for_lists() {
+        if products.product_of(activity.item_id(event)) == product {
+            user.add_from(activity, event, schema, HistoryFields::new(event, now_ms));
+            event_types.push(activity.event_type(event).to_owned());
         }
-    })?;
+    }
     user.correct_signals(&|_| product);
 
     let mut newest_likes_ms = BTreeMap::new();
@@ -282,12 +286,12 @@ struct HistoryFields {
 }
 
 impl HistoryFields {
-    fn new(event: &ClassifiedEvent<'_>, now_ms: i64) -> HistoryFields {
-        let age_ms = now_ms.saturating_sub(event.record.timestamp_ms);
+    fn new(event: &ActivityEvent, now_ms: i64) -> HistoryFields {
+        let age_ms = now_ms.saturating_sub(event.timestamp_ms);
         HistoryFields {
-            session: event.session(),
-            order_role: event.order_role,
-            is_recent_impression: event.is_impression() && age_ms < fatigue::FADE_END_MS,
+            session: event.session,
+            order_role: event.order_role(),
+            is_recent_impression: event.is_impression && age_ms < fatigue::FADE_END_MS,
             hidden_until_ms: event.hidden_until(now_ms),
         }
     }
@@ -316,14 +320,6 @@ fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i
         events.iter().filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
     let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.fields.session });
     fatigue::visits_of_impressions(moments.collect())
-}
-
-fn recent_exposure(user: &UserEvents<HistoryFields>, events: Vec<ExposureEvent>) -> Result<RecentExposureEvents> {
-    if !events.iter().any(|event| event.is_impression || event.recommendation != 0) {
-        return Ok(RecentExposureEvents::default());
-    }
-    let with_ids = events.into_iter().map(|event| (user.item_ids.of(&user.events[event.item as usize]), event));
-    RecentExposureEvents::new(with_ids.collect())
 }
 
 /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.

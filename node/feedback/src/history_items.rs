@@ -1,12 +1,12 @@
 //! Reads the items of a user's history that filters name.
 
+use crate::activity::UserActivity;
 use crate::history::EventInterpretation;
-use crate::user_events::{UserEvents, scan_user_events};
+use crate::user_events::UserEvents;
 use docent_shard::layout::record::check_stored_id;
-use docent_shard::{StateView, UserShard};
+use docent_types::ItemId;
 use docent_types::error::Result;
 use docent_types::history_items::{HistoryChange, HistorySelector};
-use docent_types::{ItemId, UserId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -20,33 +20,19 @@ struct SelectorFields<'a> {
 }
 
 /// Returns the items of each selector, newest first.
-///
-/// The lists are empty for a user who is unknown, is an alias, or has opted out of recommendations. The result is
-/// `None` if the user has more than `max_events` events.
 pub fn history_items(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
+    activity: &UserActivity,
     selectors: &[HistorySelector],
     EventInterpretation { schema, products, .. }: EventInterpretation<'_>,
-    max_events: usize,
-) -> Result<Option<Vec<Vec<ItemId>>>> {
-    let record = shard.user_record(view, user_id)?;
-    let Some(record) = record.filter(|record| record.consent.recommend && record.merged_into().is_none()) else {
-        return Ok(Some(vec![Vec::new(); selectors.len()]));
-    };
-
-    let mut user = UserEvents::new(shard.early_refunds(&record));
-    let is_complete = scan_user_events(shard, view, user_id, schema, max_events, |event| {
-        let named_type = selectors.iter().find_map(|selector| selector.event_types.get(event.event_type));
-        if named_type.is_some() || event.signal != 0.0 || event.order_role.is_some() {
+) -> Result<Vec<Vec<ItemId>>> {
+    let mut user = UserEvents::new();
+    for event in activity.events() {
+        let named_type = selectors.iter().find_map(|selector| selector.event_types.get(activity.event_type(event)));
+        if named_type.is_some() || event.signal != 0.0 || event.order_role().is_some() {
             let fields =
                 SelectorFields { named_type: named_type.map(String::as_str), is_purchase: event.is_purchase() };
-            user.add(event, schema, fields);
+            user.add_from(activity, event, schema, fields);
         }
-    })?;
-    if !is_complete {
-        return Ok(None);
     }
     user.correct_signals(&|item_id| products.product_of(item_id));
 
@@ -63,7 +49,7 @@ pub fn history_items(
             *newest = timed_change.max(*newest);
         }
     }
-    changes_by_selector.into_iter().map(added_items).collect::<Result<Vec<_>>>().map(Some)
+    changes_by_selector.into_iter().map(added_items).collect()
 }
 
 fn added_items(changes: NewestChanges<'_>) -> Result<Vec<ItemId>> {

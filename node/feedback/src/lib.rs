@@ -8,6 +8,7 @@
 //! | `meaning` | **what one event means:** its signal, its role in an order, and its list |
 //! | `orders` | **what was kept:** the matching of cancellations and returns with purchases |
 //! | [`attribution`] | **what led to what:** the credit of a click, and its window |
+//! | [`activity`] | a user's classified events, which new ones update |
 //! | `sales` | a user's clicks and net revenue under those rules |
 //! | `user_events` | a user's likes and dislikes under those rules |
 //! | `signals` | the aggregation of a user's events on an item into a like or dislike |
@@ -23,6 +24,7 @@
 //! | [`experiments`] | the counts of experiments |
 //! | [`training`] | the input of training |
 
+pub mod activity;
 pub mod attribution;
 pub mod audience;
 pub mod context_features;

@@ -126,10 +126,6 @@ impl UserOrders {
         self.0.clear();
     }
 
-    pub(crate) fn retain(&mut self, should_keep: impl Fn(usize) -> bool) {
-        self.0.retain(|(index, _)| should_keep(*index));
-    }
-
     pub(crate) fn has_refunds(&self) -> bool {
         self.0.iter().any(|(_, event)| event.role != OrderRole::Purchase || event.is_refunded_early)
     }
@@ -145,7 +141,9 @@ impl UserOrders {
         for (index, event) in &self.0 {
             events.push(ProductOrderEvent { product: product_of(*index), index: *index, event });
         }
-        events.sort_by_key(|entry| (entry.product, entry.event.timestamp_ms, entry.event.role));
+        events.sort_by_key(|ProductOrderEvent { product, event, .. }| {
+            (*product, event.timestamp_ms, event.role, event.item, event.value.map(f32::to_bits), event.order.name())
+        });
         for product_events in events.chunk_by(|a, b| a.product == b.product) {
             effects.add_product(product_events);
         }

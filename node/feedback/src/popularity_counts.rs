@@ -8,7 +8,7 @@ mod segment;
 mod user_signals;
 
 pub use segment::{decode_segments, encode_segment};
-pub use user_signals::{ScannedUsers, SignalChange, SignalReader, UserSignals};
+pub use user_signals::UserSignals;
 
 use crate::exposure::ExposureCounts;
 use docent_types::burst::HistoryDepth;
@@ -134,7 +134,6 @@ impl PopularityCounts {
     }
 
     fn add_weighted_signal(&mut self, signal: UserItemSignal, layout: BucketLayout, weight: i32) {
-        self.event_count += signal.event_count as i64 * i64::from(weight);
         let empty = BucketCounts { depth: signal.depth, ..BucketCounts::default() };
         match signal.feedback {
             Some(TimedFeedback::Like { first_ms, newest_ms, organic_ms }) => {
@@ -233,11 +232,9 @@ pub fn sum_by_item(mut entries: ItemCounts<'_>) -> ItemCounts<'_> {
     sums
 }
 
-/// One user's event count and feedback for one item.
+/// One user's feedback for one item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserItemSignal {
-    /// The number of stored events of any type.
-    pub event_count: u64,
     /// `None` if all events are neutral.
     pub feedback: Option<TimedFeedback>,
     /// How much history the user has on all items together.
@@ -268,7 +265,7 @@ mod tests {
             newest_ms: time_ms(period),
             organic_ms: Some(time_ms(period)),
         };
-        UserItemSignal { event_count: 1, feedback: Some(feedback), depth: HistoryDepth::Established }
+        UserItemSignal { feedback: Some(feedback), depth: HistoryDepth::Established }
     }
 
     /// Counts one like in every period of the 200 days up to [`NOW`].

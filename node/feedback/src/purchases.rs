@@ -1,14 +1,13 @@
 //! Reads the items that a user has bought, for the list of items to buy again.
 
+use crate::activity::{ActivityEvent, UserActivity};
 use crate::history::EventInterpretation;
-use crate::meaning::ClassifiedEvent;
-use crate::user_events::{UserEvents, scan_user_events};
+use crate::user_events::UserEvents;
 use docent_shard::layout::record::check_stored_id;
-use docent_shard::{StateView, UserShard};
+use docent_types::ItemId;
 use docent_types::error::Result;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{ItemId, UserId};
 use std::collections::BTreeMap;
 
 /// The age at which a purchase counts half as much as the user's newest one: 90 days.
@@ -16,30 +15,16 @@ const HALF_WEIGHT_AGE_MS: f64 = 90.0 * 86_400_000.0;
 
 /// Returns up to 1,000 items that a user has bought, best first, scored by the number and recency of the purchases.
 /// If `event_types` is given, events of those types count as purchases instead.
-///
-/// The list is empty for a user who is unknown, is an alias, or has opted out of recommendations. The result is
-/// `None` if the user has more than `max_events` events.
 pub fn purchased_items(
-    shard: &UserShard,
-    view: &dyn StateView,
-    user_id: &UserId,
+    activity: &UserActivity,
     event_types: Option<&[String]>,
     interpretation: EventInterpretation<'_>,
-    max_events: usize,
-) -> Result<Option<Vec<ScoredItem>>> {
-    let record = shard.user_record(view, user_id)?;
-    let Some(record) = record.filter(|record| record.consent.recommend && record.merged_into().is_none()) else {
-        return Ok(Some(Vec::new()));
-    };
-
-    let user = UserEvents::new(shard.early_refunds(&record));
-    let mut purchases = PurchaseAggregator { event_types, interpretation, user };
-    let is_complete =
-        scan_user_events(shard, view, user_id, interpretation.schema, max_events, |event| purchases.add(event))?;
-    if !is_complete {
-        return Ok(None);
+) -> Result<Vec<ScoredItem>> {
+    let mut purchases = PurchaseAggregator { event_types, interpretation, user: UserEvents::new() };
+    for event in activity.events_for_lists() {
+        purchases.add(activity, event);
     }
-    purchases.finish().map(Some)
+    purchases.finish()
 }
 
 /// Groups one user's purchases by item.
@@ -65,9 +50,9 @@ struct ItemPurchases {
 }
 
 impl PurchaseAggregator<'_> {
-    fn add(&mut self, event: &ClassifiedEvent<'_>) {
+    fn add(&mut self, activity: &UserActivity, event: &ActivityEvent) {
         let has_purchase_type = match self.event_types {
-            Some(names) => names.iter().any(|name| name == event.event_type),
+            Some(names) => names.iter().any(|name| name == activity.event_type(event)),
             None => event.is_purchase(),
         };
         let hides_item = event.hidden_until(self.interpretation.now_ms).is_some();
@@ -75,12 +60,12 @@ impl PurchaseAggregator<'_> {
             BuyAgainRole::Purchase
         } else if event.signal < 0.0 || (event.signal == 0.0 && hides_item) {
             BuyAgainRole::Rejection
-        } else if event.order_role.is_some() {
+        } else if event.order_role().is_some() {
             BuyAgainRole::Other
         } else {
             return;
         };
-        self.user.add(event, self.interpretation.schema, role);
+        self.user.add_from(activity, event, self.interpretation.schema, role);
     }
 
     /// Scores the items whose newest purchase is later than any rejection. Ages are measured from the user's newest
@@ -125,8 +110,10 @@ fn recency_weight(age_ms: i64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meaning::OrderTypes;
+    use crate::meaning::{ClassifiedEvent, OrderTypes};
+    use docent_placement::SlotHasher;
     use docent_placement::hash::fingerprint;
+    use docent_shard::UserShard;
     use docent_shard::layout::record::{EventRecord, EventSequence};
     use docent_types::schema::Schema;
 
@@ -136,8 +123,8 @@ mod tests {
     fn ranking(events: &[(&str, &str, i64)], event_types: Option<&[String]>) -> Vec<String> {
         let interpretation =
             EventInterpretation { schema: &Schema::default(), now_ms: 1_000 * DAY_MS, products: &fingerprint };
-        let mut purchases =
-            PurchaseAggregator { event_types, interpretation, user: UserEvents::new(Default::default()) };
+        let shard = UserShard::new(SlotHasher::new(&[7; 16]));
+        let mut activity = UserActivity::default();
         for &(item_id, event_type, day) in events {
             let record = EventRecord {
                 sequence: EventSequence { log_index: 1, offset: 0 },
@@ -151,9 +138,17 @@ mod tests {
                 context: Vec::new(),
                 import: None,
             };
-            purchases.add(&ClassifiedEvent::new(&record, interpretation.schema, OrderTypes::Preference));
+            activity.push(
+                &shard,
+                interpretation.schema,
+                &ClassifiedEvent::new(&record, interpretation.schema, OrderTypes::Preference),
+            );
         }
-        purchases.finish().unwrap().into_iter().map(|item| item.item_id.into()).collect()
+        purchased_items(&activity, event_types, interpretation)
+            .unwrap()
+            .into_iter()
+            .map(|item| item.item_id.into())
+            .collect()
     }
 
     #[test]

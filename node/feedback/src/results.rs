@@ -4,18 +4,20 @@
 //! The shard stores the part that no event can tell: the served lists, and the contributions of events that have expired
 //! or were erased.
 
+mod role;
 mod table;
 
+pub(crate) use role::ResultRole;
 pub use table::{ResultTable, add_stored_results};
 
+use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::AttributionWindow;
-use crate::meaning::{ClassifiedEvent, OrderTypes};
+use crate::meaning::OrderTypes;
 use crate::orders::OrderEvent;
 use crate::sales::{SalesEvent, UserSales};
-use docent_placement::OriginTag;
 use docent_placement::hash::fingerprint;
 use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode, decode_event_id};
+use docent_shard::layout::record::{EventRecord, EventSequence, check_stored_id, decode, decode_event_id};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::command::UserCommand;
@@ -23,7 +25,7 @@ use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, Us
 use docent_types::schema::Schema;
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 /// The most that one purchase adds to the revenue. It keeps sums far from the end of their range.
 const MAX_PURCHASE_VALUE: f64 = 1e12;
@@ -39,13 +41,23 @@ pub struct ResultCounter<'a> {
     pub product_id: &'a dyn Fn(ItemId) -> ItemId,
 }
 
-/// A click, a purchase or a refund. Unlike that of an impression, its effect depends on the user's other events.
+/// An event with a [`role::DependentRole`].
 struct DependentEvent {
+    sequence: EventSequence,
     event: SalesEvent,
     item_id: ItemId,
     origin: Option<OriginId>,
     /// Whether the event is among those whose contribution is wanted.
     is_selected: bool,
+}
+
+/// What the results need of any event.
+#[derive(Clone, Copy)]
+struct ResultEvent<'a> {
+    sequence: EventSequence,
+    timestamp_ms: i64,
+    item_id: &'a str,
+    role: &'a ResultRole,
 }
 
 /// The dependent events of the user who is being read.
@@ -64,7 +76,13 @@ impl DependentEvents {
 
     /// Adds to `table` the difference that the selected events make.
     fn count_selected(&mut self, table: &mut ResultTable) {
+        // Clicks on other products change nothing, and a regular visitor has many.
+        let relevant = self.events.iter().filter(|event| event.is_selected || event.event.order_event.is_some());
+        let products = BTreeSet::from_iter(relevant.map(|dependent| dependent.event.product));
         if self.events.iter().any(|event| event.is_selected) {
+            self.events.retain(|dependent| products.contains(&dependent.event.product));
+            // Simultaneous events must count alike, whether they were read from the store or from an activity.
+            self.events.sort_by_key(|dependent| dependent.sequence);
             table.add_table(count_sales(&self.events));
             self.events.retain(|event| !event.is_selected);
             table.subtract_table(count_sales(&self.events));
@@ -112,15 +130,32 @@ impl ResultCounter<'_> {
         Ok(table)
     }
 
-    /// Adds to `table` the contribution of those events of a user whose sequence number is at least `first_sequence`.
-    pub fn count_user(
+    /// Adds all of a user's results to `table`.
+    pub fn count_user(&self, view: &dyn StateView, user_id: &UserId, table: &mut ResultTable) -> Result<()> {
+        self.count_contribution(view, user_id, &mut |_, _| true, table)
+    }
+
+    /// Adds to `table` the difference that the events with these sequence numbers have made.
+    pub fn count_added(
         &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        first_sequence: u64,
+        activity: &UserActivity,
+        sequences: RangeInclusive<u64>,
         table: &mut ResultTable,
     ) -> Result<()> {
-        self.count_contribution(view, user_id, &mut |_, event| event.sequence.log_index >= first_sequence, table)
+        let is_added = |event: &ActivityEvent| sequences.contains(&event.sequence.log_index);
+        let needs_earlier_events = activity.events().iter().any(|event| is_added(event) && event.result.is_dependent());
+        let min_sequence = if needs_earlier_events { 0 } else { *sequences.start() };
+        let mut user = DependentEvents::default();
+        for event in activity.events() {
+            if (min_sequence..=*sequences.end()).contains(&event.sequence.log_index) {
+                let ActivityEvent { sequence, timestamp_ms, .. } = *event;
+                let counted =
+                    ResultEvent { sequence, timestamp_ms, item_id: activity.item_id(event), role: &event.result };
+                self.count_event(counted, is_added(event), &mut user, table)?;
+            }
+        }
+        user.count_selected(table);
+        Ok(())
     }
 
     /// Returns a command with the same effect that leaves the results unchanged, if `command` is an erasure or an
@@ -197,7 +232,7 @@ impl ResultCounter<'_> {
         Ok(())
     }
 
-    /// Adds an event whose effect depends on others to `user`. Any other event is counted at once, if it is selected.
+    /// Counts the events of a stored record.
     fn read_event(
         &self,
         view: &dyn StateView,
@@ -206,60 +241,51 @@ impl ResultCounter<'_> {
         user: &mut DependentEvents,
         table: &mut ResultTable,
     ) -> Result<()> {
-        // Most events have neither a list nor an order, and a full count would spend its time on their declarations.
-        if record.recommendation_id.is_none() && OrderTypes::Revenue.role(record, self.schema).is_none() {
-            return Ok(());
-        }
-        let event = ClassifiedEvent::new(record, self.schema, OrderTypes::Revenue);
-        let is_of_order = event.order_role.is_some();
-        if !is_of_order && !event.is_like() {
-            if is_selected && event.is_impression() {
-                self.count_impression(record, table)?;
-            }
-            return Ok(());
-        }
-        let origin = self.proven_origin(record);
-        let is_counted = if is_of_order { !record.is_from_browser() } else { origin.is_some() };
-        if !is_counted {
-            if is_selected {
-                let purchases = i64::from(is_of_order);
-                let counts = ResultCounts { clicks: 1 - purchases, purchases, ..ResultCounts::default() };
-                table.add(total_key(record.timestamp_ms, OriginId::UNCOUNTED), counts);
-            }
-            return Ok(());
-        }
-
-        if is_of_order && user.early_refunds.is_none() {
+        if user.early_refunds.is_none()
+            && record.session_id.is_some()
+            && OrderTypes::Revenue.role(record, self.schema).is_some()
+        {
             let user_id = check_stored_id(UserId::new(user.user_id.as_str()))?;
             let user_record = self.shard.user_record(view, &user_id)?.unwrap_or_default();
             user.early_refunds = Some(self.shard.early_refunds(&user_record));
         }
-        let item_id = check_stored_id(ItemId::new(record.item_id))?;
-        let event = SalesEvent {
-            timestamp_ms: record.timestamp_ms,
-            product: fingerprint((self.product_id)(item_id.clone()).as_str()),
-            list: origin.and(event.clicked_list()),
-            order_event: user.early_refunds.as_ref().and_then(|refunds| OrderEvent::new(&event, refunds)),
-        };
-        user.events.push(DependentEvent { event, item_id, origin, is_selected });
-        Ok(())
+        let no_refunds = EarlyRefunds::default();
+        record.for_each_event(|event| {
+            let role =
+                ResultRole::new(self.shard, self.schema, event, user.early_refunds.as_ref().unwrap_or(&no_refunds));
+            let EventRecord { sequence, timestamp_ms, item_id, .. } = *event;
+            self.count_event(ResultEvent { sequence, timestamp_ms, item_id, role: &role }, is_selected, user, table)
+        })
     }
 
-    /// Returns the origin of the event's list. If the list is signed, a page's event must match its user and items.
-    fn proven_origin(&self, event: &EventRecord<'_>) -> Option<OriginId> {
-        let tag = OriginTag::parse(self.shard.hasher(), event.recommendation_id?)?;
-        (!tag.is_signed || event.counts_for_rates()).then_some(tag.origin)
-    }
-
-    fn count_impression(&self, event: &EventRecord<'_>, table: &mut ResultTable) -> Result<()> {
-        let counts = ResultCounts { impressions: 1, ..ResultCounts::default() };
-        let Some(origin) = self.proven_origin(event) else {
-            table.add(total_key(event.timestamp_ms, OriginId::UNCOUNTED), counts);
-            return Ok(());
-        };
-        let item_id = check_stored_id(ItemId::new(event.item_id))?;
-        for key in list_keys(event.timestamp_ms, origin, &item_id) {
-            table.add(key, counts);
+    /// Adds an event whose effect depends on others to `user`. Any other event is counted at once, if it is selected.
+    fn count_event(
+        &self,
+        event: ResultEvent<'_>,
+        is_selected: bool,
+        user: &mut DependentEvents,
+        table: &mut ResultTable,
+    ) -> Result<()> {
+        let ResultEvent { sequence, timestamp_ms, item_id, role } = event;
+        let uncounted = total_key(timestamp_ms, OriginId::UNCOUNTED);
+        let zero = ResultCounts::default();
+        match role {
+            ResultRole::Dependent(role) => {
+                let item_id = check_stored_id(ItemId::new(item_id))?;
+                let product = fingerprint((self.product_id)(item_id.clone()).as_str());
+                let event = SalesEvent { timestamp_ms, product, list: role.list, order_event: role.order_event };
+                user.events.push(DependentEvent { sequence, event, item_id, origin: role.origin, is_selected });
+            }
+            _ if !is_selected => {}
+            ResultRole::Ignored => {}
+            ResultRole::Impression(Some(origin)) => {
+                for key in list_keys(timestamp_ms, *origin, &check_stored_id(ItemId::new(item_id))?) {
+                    table.add(key, ResultCounts { impressions: 1, ..zero });
+                }
+            }
+            ResultRole::Impression(None) => table.add(uncounted, ResultCounts { impressions: 1, ..zero }),
+            ResultRole::UncountedClick => table.add(uncounted, ResultCounts { clicks: 1, ..zero }),
+            ResultRole::UncountedOrder => table.add(uncounted, ResultCounts { purchases: 1, ..zero }),
         }
         Ok(())
     }

@@ -199,7 +199,7 @@ impl TrainingUserBuilder {
             user_key: Vec::new(),
             has_opted_out: false,
             attributes: Vec::new(),
-            user: UserEvents::new(EarlyRefunds::default()),
+            user: UserEvents::new(),
             details: EventDetailsEncoder::default(),
         }
     }

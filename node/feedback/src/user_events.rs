@@ -1,5 +1,6 @@
 //! Collects one user's events, and corrects each one's signal by the others: by refunds, and by the user's usual values.
 
+use crate::activity::{ActivityEvent, UserActivity};
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::{OrderEvent, UserOrders};
 use docent_shard::layout::key::RecordKind;
@@ -20,9 +21,9 @@ const MIN_RELATIVE_STRENGTH: f32 = 0.02;
 struct LikeStrengths(BTreeMap<String, Vec<(usize, f32)>>);
 
 impl LikeStrengths {
-    fn add(&mut self, index: usize, event: &EventRecord<'_>, schema: &Schema) {
-        if let Some(strength) = schema.like_strength(event.event_type, event.value) {
-            self.0.entry(event.event_type.to_owned()).or_default().push((index, strength));
+    fn add(&mut self, index: usize, event_type: &str, value: Option<f32>, schema: &Schema) {
+        if let Some(strength) = schema.like_strength(event_type, value) {
+            self.0.entry(event_type.to_owned()).or_default().push((index, strength));
         }
     }
 
@@ -52,13 +53,12 @@ pub(crate) fn scan_user_events(
 ) -> Result<bool> {
     let mut event_count = 0;
     view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        event_count += 1;
-        if event_count > max_events {
-            return Ok(ControlFlow::Break(()));
-        }
-        let record: EventRecord<'_> = decode("event", value)?;
-        visit(&ClassifiedEvent::new(&record, schema, OrderTypes::Preference));
-        Ok(ControlFlow::Continue(()))
+        decode::<EventRecord<'_>>("event", value)?.for_each_event(|record| {
+            event_count += 1;
+            visit(&ClassifiedEvent::new(record, schema, OrderTypes::Preference));
+            Ok(())
+        })?;
+        Ok(if event_count > max_events { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(event_count <= max_events)
 }
@@ -103,11 +103,11 @@ pub(crate) struct UserEvents<T> {
 }
 
 impl<T> UserEvents<T> {
-    pub(crate) fn new(early_refunds: EarlyRefunds) -> UserEvents<T> {
+    pub(crate) fn new() -> UserEvents<T> {
         UserEvents {
             item_ids: ItemIdBuffer::default(),
             events: Vec::new(),
-            early_refunds,
+            early_refunds: EarlyRefunds::default(),
             orders: UserOrders::default(),
             strengths: LikeStrengths::default(),
         }
@@ -125,8 +125,16 @@ impl<T> UserEvents<T> {
     pub(crate) fn add(&mut self, event: &ClassifiedEvent<'_>, schema: &Schema, fields: T) {
         let index = self.events.len();
         self.orders.add(index, OrderEvent::new(event, &self.early_refunds));
-        self.strengths.add(index, event.record, schema);
+        self.strengths.add(index, event.record.event_type, event.record.value, schema);
         self.add_signal(event.record.item_id, event.record.timestamp_ms, event.signal, fields);
+    }
+
+    /// Adds an event of an activity, which has already applied the early refunds.
+    pub(crate) fn add_from(&mut self, activity: &UserActivity, event: &ActivityEvent, schema: &Schema, fields: T) {
+        let index = self.events.len();
+        self.orders.add(index, event.order_event());
+        self.strengths.add(index, activity.event_type(event), event.value, schema);
+        self.add_signal(activity.item_id(event), event.timestamp_ms, event.signal, fields);
     }
 
     /// Adds an event of which only the signal is known.

@@ -14,26 +14,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Cached retrieval queries by user.
-pub type QueryCache = VersionedCache<CachedQuery>;
 /// Cached item records; `None` records that the item does not exist.
 pub type ItemRecordCache = VersionedCache<Option<Arc<ItemState>>>;
 
-/// A user's retrieval query. It outlives new events, and is valid as long as they leave the user's feedback as it was.
-#[derive(Clone, Debug)]
-pub struct CachedQuery {
-    /// The result of [`hash_feedback`] for the feedback from which the query was built.
-    pub feedback_hash: u64,
-    /// `None` records that the user has no query.
-    pub query: Option<EncodedQuery>,
-}
-
-/// Hashes the parts of a user's feedback that events can change. The hash is valid only within this process.
+/// Hashes a user's feedback without its vector. The hash is valid only within this process.
 pub fn hash_feedback(feedback: &UserFeedback) -> u64 {
     // The patterns name every field, so that a new one cannot be forgotten.
-    let UserFeedback { liked, disliked, attribute_features: _, user_vector: _ } = feedback;
+    let UserFeedback { liked, disliked, attribute_features, user_vector: _ } = feedback;
     let mut hasher = DefaultHasher::new();
-    liked.len().hash(&mut hasher);
+    (attribute_features, liked.len()).hash(&mut hasher);
     for interaction in liked.iter().chain(disliked) {
         let Interaction { item_id, confidence, last_ms, session, is_purchased, earlier_likes } = interaction;
         (item_id.as_str(), confidence.to_bits(), last_ms, session, is_purchased, earlier_likes.len()).hash(&mut hasher);
@@ -68,12 +57,6 @@ impl<T: HeapSize> HeapSize for Arc<T> {
 impl HeapSize for Option<EncodedQuery> {
     fn heap_bytes(&self) -> usize {
         self.as_ref().map_or(0, EncodedQuery::size_bytes)
-    }
-}
-
-impl HeapSize for CachedQuery {
-    fn heap_bytes(&self) -> usize {
-        self.query.heap_bytes()
     }
 }
 
@@ -222,6 +205,40 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
         if token.generation != state.generation || self.changes.has_changed_since(&id, token.log_index) {
             return;
         }
+        self.insert(&mut state, id, version, value);
+    }
+
+    /// Returns the cached value of this version, or else caches a new one. No invalidation runs beside `create`.
+    pub(crate) fn get_or_insert(&self, id: &Arc<str>, version: CacheVersion, create: impl FnOnce() -> V) -> V {
+        let mut state = self.state.lock();
+        if let Some(value) = self.get(id, version) {
+            return value;
+        }
+        let value = create();
+        self.insert(&mut state, id.clone(), version, value.clone());
+        value
+    }
+
+    /// Replaces the value of an id, if it has one, or removes it if `change` returns `None`. That counts as no use.
+    pub(crate) fn update(&self, id: &Arc<str>, change: impl FnOnce(V) -> Option<V>) {
+        let state = self.state.lock();
+        if !state.is_in_use {
+            return;
+        }
+        let key = self.key(id.clone());
+        let Some(VersionedEntry { version, value }) = self.pool.entries.peek(&key) else { return };
+        match change(value) {
+            Some(value) => {
+                // This fails if the entry has just been evicted.
+                let _ = self.pool.entries.replace(key, VersionedEntry { version, value }, true);
+            }
+            None => {
+                self.pool.entries.remove(&key);
+            }
+        }
+    }
+
+    fn insert(&self, state: &mut CacheState, id: Arc<str>, version: CacheVersion, value: V) {
         if !state.is_in_use {
             state.is_in_use = true;
             self.pool.update_claims(|bytes| bytes.saturating_add(self.share_bytes));

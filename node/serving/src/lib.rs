@@ -19,11 +19,13 @@
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
+//! | [`active_users`] | the state of each active user, which new events update |
 //! | [`cache`], [`change_tracker`] | bounded caches of users and items, and their invalidation |
 //! | `search_cache` | the results of recent model searches, for repeated requests |
 //! | [`scan_pool`] | threads for scans, with priorities |
 //! | [`search_batcher`] | batching of concurrent searches |
 
+pub mod active_users;
 pub mod algorithm;
 pub mod availability;
 mod bursts;

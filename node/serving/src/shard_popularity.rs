@@ -4,7 +4,7 @@
 //! microsecond per event. It then keeps the state of the store that it counted, the *baseline*, and notes which users
 //! change. The next count reads only those users, in the baseline and in the current state, and adds the difference.
 //! The result is exactly that of a full scan, so repeats, erasures and merges need no treatment of their own. A user
-//! who has only gained events needs one scan, because the old events are among the current ones.
+//! who has only gained events is read from their [state in memory](crate::active_users), at both points of the log.
 
 mod chunks;
 mod count;
@@ -14,6 +14,7 @@ pub use chunks::may_be_truncated;
 pub use count::CountRules;
 pub use products::CountedProducts;
 
+use crate::active_users::{ActiveUsers, PositionedView};
 use chunks::EncodedCounts;
 use docent_feedback::popularity_counts::BucketLayout;
 use docent_proto::internal::shard::PopularityCountsChunk;
@@ -39,6 +40,9 @@ const IDLE_COUNT_DURATIONS: u32 = 4;
 /// An update counts each changed user twice and has to seek, so it costs about this many times as much for each user as
 /// a full scan.
 const UPDATE_COST_FACTOR: u64 = 3;
+/// This many changed users are always worth an update. In a small shard they may be most users, but a full scan would
+/// read their whole histories.
+const MIN_UPDATED_USERS: u64 = 1_000;
 /// The number of changed users that are remembered. With more, the next count is a full scan.
 const MAX_CHANGED_USERS: usize = 100_000;
 /// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
@@ -100,7 +104,11 @@ impl LatestCounts {
             // Exposure decays by whole days.
             && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
             && baseline.applied_index >= changed.incomplete_through
-            && changed.by_user.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
+            && changed.by_user.len() as u64 <= self.max_updated_users()
+    }
+
+    fn max_updated_users(&self) -> u64 {
+        MIN_UPDATED_USERS.max(self.user_count / UPDATE_COST_FACTOR)
     }
 
     /// Returns the monotonic time from which to count if only stored recommendations have changed.
@@ -112,7 +120,7 @@ impl LatestCounts {
 
     /// Returns the monotonic time from which a full scan is overdue if the shard needs one.
     fn scan_overdue_at(&self) -> Duration {
-        let is_bulk_load = self.change_rate.recent_changes * UPDATE_COST_FACTOR > self.user_count;
+        let is_bulk_load = self.change_rate.recent_changes > self.max_updated_users();
         let divisor = if is_bulk_load { BULK_SCAN_CPU_DIVISOR } else { UPDATE_CPU_DIVISOR };
         self.scanned_at + OVERDUE_AGE.max(self.scan_cost * divisor)
     }
@@ -359,6 +367,7 @@ impl ShardPopularity {
         current: CountBaseline,
         input: CountInput,
         rules: &CountRules<'_>,
+        active_users: &ActiveUsers,
         slots: SlotRange,
     ) -> Result<CountMethod> {
         let mut latest = self.latest.lock();
@@ -383,7 +392,12 @@ impl ShardPopularity {
             counts.coarsen(input.layout)?;
         }
         if !users.is_empty() {
-            let user_count_change = rules.update(&mut counts, &baseline, &*current.view, &users)?;
+            let after = PositionedView {
+                view: &*current.view,
+                applied_index: current.applied_index,
+                max_sequence: current.max_sequence,
+            };
+            let user_count_change = rules.update(&mut counts, &baseline, after, active_users, &users)?;
             user_count = user_count.saturating_add_signed(user_count_change);
             metrics::counter!("docent_popularity_updates_total").increment(1);
         }

@@ -42,8 +42,10 @@ use docent_types::{ItemId, UserId};
 pub struct ApplyEffects {
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
-    /// True if those users have only gained events, and nothing of theirs was removed or replaced.
+    /// True if nothing has happened to those users but new events, and changes of their attributes or blocks.
     pub has_only_added_events: bool,
+    /// The exceptions to that: users who have also lost events to their quota. An entry is shared by many users.
+    pub users_with_evictions: Vec<UserId>,
     /// The encoded [records](layout::record::EventRecord) that an append has added, sorted by user. Users who were
     /// unknown in the committed state are left out, and so are corrections of stored events. A packed record has only
     /// its new items here.

@@ -17,7 +17,7 @@ use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::results::{LiveResults, ResultRules};
 use crate::queries::audience::AudienceReader;
 use crate::queries::user_query::UserQueryServiceFactory;
-use crate::queries::{listing, purchases, replica_blocks};
+use crate::queries::{listing, replica_blocks};
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
 use crate::replicas::local_collection::LocalCollections;
@@ -105,6 +105,7 @@ impl ShardService {
         platform: &Platform,
     ) -> ShardService {
         let threads = platform.threads;
+        let scan_pool = user_queries.scan_pool.clone();
         ShardService {
             replicas,
             user_queries,
@@ -114,7 +115,7 @@ impl ShardService {
             digester: Digester::new(threads),
             threads,
             search_batcher: Arc::default(),
-            scan_pool: Arc::new(ScanPool::new(threads)),
+            scan_pool,
             flood_throttle,
             popularity_counter,
             clock: platform.clock.clone(),
@@ -307,10 +308,7 @@ impl ShardService {
                 self.read_history_items(request, deadline).await.map(ShardResponse::HistoryItems)
             }
             ShardRequest::ListPurchases(request) => {
-                let (replica, users) = self.readable_user_replica(request.shard)?;
-                let user_queries = self.user_queries.in_collection(request.shard.collection)?;
-                let read = purchases::read(&replica, users, &user_queries, &self.scan_pool, request, deadline);
-                read.await.map(ShardResponse::Purchases)
+                self.read_purchases(request, deadline).await.map(ShardResponse::Purchases)
             }
             ShardRequest::FindHidingEvent { shard, user_id, item_id } => {
                 self.read_hiding_event(shard, user_id, item_id, deadline).await.map(ShardResponse::HidingEvent)

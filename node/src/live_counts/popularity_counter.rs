@@ -15,6 +15,7 @@ use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
+use docent_shard::ApplyEffects;
 use docent_types::{Error, ErrorKind, Result, UserId};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -31,8 +32,8 @@ impl ServiceState for ShardPopularity {
         self.record_changes(log_index, user_ids);
     }
 
-    fn on_events_added(&self, log_index: u64, user_ids: &[UserId]) {
-        self.record_added_events(log_index, user_ids);
+    fn on_events_added(&self, log_index: u64, effects: &ApplyEffects) {
+        self.record_added_events(log_index, &effects.users_changed);
     }
 
     fn on_lists_changed(&self, log_index: u64, user_ids: &[UserId]) {
@@ -120,7 +121,7 @@ impl PopularityCounter {
                             products: &products,
                         };
                         let popularity = users.services.get::<ShardPopularity>();
-                        let method = popularity.count(current, input, &rules, slots)?;
+                        let method = popularity.count(current, input, &rules, users.services.get(), slots)?;
                         let now = counter.clock.monotonic();
                         let elapsed = now.saturating_sub(started_at);
                         if reason == CountReason::Changed {

@@ -13,8 +13,9 @@ use crate::replicas::state_machine::applied_index;
 use docent_feedback::results::{ResultCounter, ResultTable, add_stored_results};
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_serving::active_users::{ActiveUsers, PositionedView};
 use docent_serving::products::ProductDirectory;
-use docent_shard::UserShard;
+use docent_shard::{ApplyEffects, UserShard};
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
 use docent_types::results::{ResultsQuery, ShardResults};
@@ -118,8 +119,8 @@ impl ServiceState for LiveResults {
         self.changes.lock().record(log_index, user_ids, true);
     }
 
-    fn on_events_added(&self, log_index: u64, user_ids: &[UserId]) {
-        self.changes.lock().record(log_index, user_ids, false);
+    fn on_events_added(&self, log_index: u64, effects: &ApplyEffects) {
+        self.changes.lock().record(log_index, &effects.users_changed, false);
     }
 
     fn on_state_replaced(&self, log_index: u64) {
@@ -233,17 +234,28 @@ impl ResultsBaseline {
     }
 
     /// Returns how the results of `users` have changed since the `previous` baseline.
-    fn count_changes(&self, previous: &ResultsBaseline, users: &BTreeMap<UserId, ChangedUser>) -> Result<ResultTable> {
+    fn count_changes(
+        &self,
+        previous: &ResultsBaseline,
+        users: &BTreeMap<UserId, ChangedUser>,
+        active_users: &ActiveUsers,
+    ) -> Result<ResultTable> {
+        let ResultRules { machine, schema, .. } = &self.rules;
+        let current =
+            PositionedView { view: &self.view, applied_index: self.applied_index, max_sequence: self.max_sequence };
         self.rules.with_counter(|counter| {
             let mut changes = ResultTable::default();
             for (user_id, user) in users {
                 if user.needs_recount {
                     let mut old_counts = ResultTable::default();
-                    counter.count_user(&previous.view, user_id, 0, &mut old_counts)?;
+                    counter.count_user(&previous.view, user_id, &mut old_counts)?;
                     changes.subtract_table(old_counts);
+                    counter.count_user(&self.view, user_id, &mut changes)?;
+                } else {
+                    let activity =
+                        active_users.activity_for_count(machine, user_id, schema, previous.max_sequence, current)?;
+                    counter.count_added(&activity, previous.max_sequence + 1..=self.max_sequence, &mut changes)?;
                 }
-                let first_sequence = if user.needs_recount { 0 } else { previous.max_sequence + 1 };
-                counter.count_user(&self.view, user_id, first_sequence, &mut changes)?;
             }
             Ok(changes)
         })
@@ -283,7 +295,12 @@ impl ResultsUpdater {
         }
     }
 
-    async fn update_if_due(&self, replica: &LocalReplica, users: &UserReplicaState, live: &LiveResults) -> Result<()> {
+    async fn update_if_due(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        live: &LiveResults,
+    ) -> Result<()> {
         let now = self.clock.monotonic();
         let previous = live.baseline().await;
         if previous.as_ref().is_some_and(|previous| !previous.is_update_due(replica.group.applied_index(), now)) {
@@ -298,7 +315,7 @@ impl ResultsUpdater {
         let changed_users = live.changes.lock().take(previous.applied_index, next.applied_index);
         match changed_users {
             Some(changed_users) if !previous.is_outdated_by(&next.rules, now) => {
-                self.update(live, previous, next, changed_users).await
+                self.update(users.clone(), live, previous, next, changed_users).await
             }
             _ => self.recount(live, next, replica.slots).await,
         }
@@ -345,6 +362,7 @@ impl ResultsUpdater {
 
     async fn update(
         &self,
+        users: Arc<UserReplicaState>,
         live: &LiveResults,
         previous: Arc<ResultsBaseline>,
         mut next: ResultsBaseline,
@@ -356,7 +374,9 @@ impl ResultsUpdater {
         let mut changes = ResultTable::default();
         let is_long = changed_users.len() > MAX_INLINE_USERS;
         if !changed_users.is_empty() {
-            let count = move || next.count_changes(&previous, &changed_users).map(|changes| (next, changes));
+            let count = move || {
+                next.count_changes(&previous, &changed_users, users.services.get()).map(|changes| (next, changes))
+            };
             (next, changes) = self.threads.run_blocking(count).await.map_err(internal_error)??;
             next.charge(self.clock.monotonic());
         }

@@ -1,66 +1,54 @@
-//! Reads and caches users' histories in the form that queries need: the newest likes and dislikes, and the fingerprints
-//! of hidden items. Events are interpreted under the newest schema.
+//! Reads users' histories in the form that queries need: the newest likes and dislikes, and the fingerprints of hidden
+//! items. Events are interpreted under the newest schema.
 //!
-//! A cached history stays valid until the user or the schema changes, or a hidden item becomes visible again. Most
-//! histories have a few dozen events and are read on the serving thread. A long one, such as a crawler's or a shared
-//! account's, would delay other queries there, so long histories are read on a blocking thread, one at a time.
+//! Consent, blocks and attributes are read from the store each time, and events from the user's state in
+//! [`ActiveUsers`]. Most states are loaded on the serving thread. A long history would delay other queries there, so it
+//! is loaded on the scan pool.
 
 use crate::models::item_rows::ItemRowFetcher;
+use crate::replicas::backup::max_sequence;
 use crate::replicas::local_collection::LocalCollection;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
-use docent_feedback::exposure::RecentExposureEvents;
-use docent_feedback::fatigue::IgnoredItems;
-use docent_feedback::history::{read_bounded_history, read_history};
+use crate::replicas::state_machine::applied_index;
+use docent_feedback::activity::UserActivity;
 use docent_feedback::{EventInterpretation, Interaction, ProductLookup, UserHistoryView};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
-use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
+use docent_runtime::threads::block_in_place_if;
+use docent_runtime::{Clock, Deadline};
+use docent_serving::active_users::{ActiveUser, ActiveUsers, HistorySummary, PositionedView};
 use docent_serving::algorithm::UserFeedback;
-use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache, hash_feedback};
+use docent_serving::cache::hash_feedback;
 use docent_serving::products::ProductDirectory;
+use docent_serving::scan_pool::{ScanPool, ScanPriority};
+use docent_shard::ApplyEffects;
+use docent_store::ShardView;
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
+use docent_types::context::ContextFeature;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, UserId};
+use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
-pub(crate) const MAX_INLINE_EVENTS: usize = 1_000;
+/// The number of events that may be read on the serving thread. That takes about a millisecond.
+const MAX_INLINE_EVENTS: usize = 1_000;
+/// The same for events that are in memory already.
+const MAX_INLINE_LOADED_EVENTS: usize = 4_000;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.
 const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 
-/// The part of a user's history that queries use. It is what the history cache stores.
-#[derive(Debug, Default)]
-pub struct HistorySummary {
-    /// A copy of the user's restrictions, so that a cache hit needs no read from the store.
-    restrictions: UserRestrictions,
-    /// The fingerprints of the items that the user's events currently hide, by the slots of each item shard.
-    pub hidden: Vec<(SlotRange, Fingerprints)>,
-    /// The expiry of `hidden`, in milliseconds since the Unix epoch.
-    hidden_until_ms: i64,
-    /// For a user with refunds, the digest of the products by which those were matched.
-    products_digest: Option<u64>,
-    /// The purchased items of `feedback` that are not hidden, if there are any.
-    pub earlier_purchases: Option<Fingerprints>,
-    /// The user's likes and dislikes.
-    pub feedback: UserFeedback,
-    /// The hash of `feedback`, which tells whether a cached query is still valid.
-    pub feedback_hash: u64,
-    /// See [`UserHistoryView::ignored_items`].
-    pub ignored_items: Option<IgnoredItems>,
-    /// See [`UserHistoryView::exposure`].
-    pub exposure: RecentExposureEvents,
-}
-
-/// The histories of a replica's recently requested users.
-pub(crate) type HistoryCache = VersionedCache<Arc<HistorySummary>>;
-
-impl ServiceState for HistoryCache {
+impl ServiceState for ActiveUsers {
     fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
-        self.invalidate(user_ids.iter().map(UserId::as_arc));
+        self.invalidate(user_ids);
+    }
+
+    fn on_events_added(&self, _log_index: u64, effects: &ApplyEffects) {
+        for (user_id, records) in &effects.added_events {
+            self.add_events(user_id, records);
+        }
     }
 
     fn on_state_replaced(&self, _log_index: u64) {
@@ -76,57 +64,8 @@ pub struct UserRestrictions {
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
-    /// The attributes that filters can name. They are shared, because most queries read none of them.
-    pub attributes: Arc<BTreeMap<String, String>>,
-}
-
-impl UserRestrictions {
-    fn from_history(history: &UserHistoryView) -> UserRestrictions {
-        let UserHistoryView { consent, merged_into, blocks, attributes, .. } = history;
-        UserRestrictions {
-            consent: *consent,
-            merged_into: merged_into.clone(),
-            blocks: blocks.clone(),
-            attributes: Arc::new(attributes.clone()),
-        }
-    }
-}
-
-impl HeapSize for HistorySummary {
-    fn heap_bytes(&self) -> usize {
-        let hidden_bytes: usize =
-            self.hidden.iter().map(|(_, fingerprints)| size_of_val(fingerprints.as_slice())).sum();
-        let interactions = self.feedback.liked.iter().chain(&self.feedback.disliked);
-        let interaction_bytes: usize = interactions.map(interaction_bytes).sum();
-        let block_bytes: usize =
-            self.restrictions.blocks.iter().map(|item_id| size_of::<ItemId>() + id_heap_bytes(item_id)).sum();
-        let attributes = self.restrictions.attributes.iter();
-        let attribute_bytes: usize =
-            attributes.map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum();
-        size_of::<HistorySummary>()
-            + attribute_bytes
-            + size_of_val(&*self.feedback.attribute_features)
-            + hidden_bytes
-            + self.earlier_purchases.as_ref().map_or(0, |purchases| size_of_val(purchases.as_slice()))
-            + interaction_bytes
-            + block_bytes
-            + self.exposure.heap_bytes()
-            + self.ignored_items.as_ref().map_or(0, IgnoredItems::heap_bytes)
-    }
-}
-
-fn interaction_bytes(interaction: &Interaction) -> usize {
-    size_of::<Interaction>() + id_heap_bytes(&interaction.item_id) + size_of_val(&*interaction.earlier_likes)
-}
-
-/// Returns the size of an id's allocation: two reference counts and the text.
-fn id_heap_bytes(item_id: &ItemId) -> usize {
-    16 + item_id.as_str().len()
-}
-
-/// Histories do not depend on the model, so they are cached by schema revision alone.
-fn history_cache_version(schema: &Schema) -> CacheVersion {
-    CacheVersion { schema_revision: schema.revision, model_version: 0 }
+    /// The attributes that filters can name.
+    pub attributes: BTreeMap<String, String>,
 }
 
 /// A user's restrictions and history, as returned by [`HistoryReader::read`].
@@ -135,18 +74,18 @@ pub struct CachedUserState {
     pub restrictions: UserRestrictions,
     /// Empty if the user opted out of recommendations, and an error if a long history could not be read in time.
     pub history: Result<Arc<HistorySummary>>,
+    /// The state that holds the history, unless the user opted out.
+    pub active: Option<Arc<ActiveUser>>,
 }
 
-/// Reads users' histories through the cache of their shard.
+/// Reads users' histories through the active users of their shard.
 #[derive(Clone)]
 pub struct HistoryReader {
     rows: ItemRowFetcher,
     collection: Arc<LocalCollection>,
     clock: Arc<dyn Clock>,
     history_max: usize,
-    threads: BlockingExecutor,
-    /// Lets only one long history be read at a time.
-    long_read_permit: Arc<FairSemaphore>,
+    scan_pool: Arc<ScanPool>,
 }
 
 impl HistoryReader {
@@ -156,10 +95,9 @@ impl HistoryReader {
         collection: Arc<LocalCollection>,
         clock: Arc<dyn Clock>,
         history_max: usize,
-        threads: BlockingExecutor,
-        long_read_permit: Arc<FairSemaphore>,
+        scan_pool: Arc<ScanPool>,
     ) -> HistoryReader {
-        HistoryReader { rows, collection, clock, history_max, threads, long_read_permit }
+        HistoryReader { rows, collection, clock, history_max, scan_pool }
     }
 
     /// Returns the newest schema that this node knows.
@@ -181,15 +119,6 @@ impl HistoryReader {
         // A timeout is acceptable: the query then uses the schema that its gateway had a moment ago.
         let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), schema_arrived).await;
         self.schema()
-    }
-
-    /// Returns the cached summary of a user's history if it is still valid.
-    fn cached_summary(&self, cache: &HistoryCache, user_id: &UserId, schema: &Schema) -> Option<Arc<HistorySummary>> {
-        let summary = cache.get(user_id.as_arc(), history_cache_version(schema));
-        summary.filter(|summary| {
-            let has_same_products = summary.products_digest.is_none_or(|digest| digest == self.products_digest());
-            has_same_products && self.clock.now_ms() < summary.hidden_until_ms
-        })
     }
 
     /// Returns `None` if the schema has no variants, or while this node is still reading them.
@@ -214,102 +143,106 @@ impl HistoryReader {
         schema: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<(Option<CachedUserState>, u64)> {
-        let cache = users.services.get::<HistoryCache>();
-        let read_start = cache.start_read();
-        let mut products_digest = 0;
-        let ((cached, stored), log_index) = replica
-            .read_at_leader(deadline, |view| {
-                // The cache must be checked after the read barrier, because only then has every acknowledged write
-                // invalidated it.
-                if let Some(summary) = self.cached_summary(cache, user_id, schema) {
-                    return Ok((Some(summary), None));
-                }
-                products_digest = self.products_digest();
-                let interpretation = self.event_interpretation(schema);
-                let stored = read_bounded_history(&users.machine, view, user_id, interpretation, MAX_INLINE_EVENTS)?;
-                Ok((None, stored))
-            })
+        let (profile, log_index) = replica
+            .read_at_leader(deadline, |view| UserHistoryView::read_profile(&users.machine, view, user_id, schema))
             .await?;
+        let Some(profile) = profile else { return Ok((None, log_index)) };
+        let UserHistoryView { consent, merged_into, blocks, attributes, attribute_features, .. } = profile;
+        let restrictions = UserRestrictions { consent, merged_into, blocks, attributes };
+        if !restrictions.consent.recommend {
+            return Ok((Some(CachedUserState { restrictions, history: Ok(Arc::default()), active: None }), log_index));
+        }
 
-        let restrictions = match &cached {
-            Some(summary) => Some(summary.restrictions.clone()),
-            None => stored.as_ref().map(UserRestrictions::from_history),
-        };
-        let Some(restrictions) = restrictions else { return Ok((None, log_index)) };
-
-        let history = match (cached, stored) {
-            _ if !restrictions.consent.recommend => Ok(Arc::default()),
-            (Some(summary), _) => Ok(summary),
-            (None, Some(stored)) if stored.is_complete => {
-                let summary = self.summarize_for_cache(stored, products_digest);
-                if let Ok(summary) = &summary {
-                    cache.put(read_start, user_id.as_arc().clone(), history_cache_version(schema), summary.clone());
-                }
-                summary
-            }
-            (None, _) => self.read_long_history(replica, users, user_id, schema, deadline).await,
-        };
-        Ok((Some(CachedUserState { restrictions, history }), log_index))
+        // The state must be obtained after the read barrier, because only then has it seen every acknowledged write.
+        let active_users = users.services.get::<ActiveUsers>();
+        let user = active_users.register(&users.machine, user_id, schema);
+        let activity = self.load_activity(replica, users, &user, deadline).await;
+        let history = activity
+            .and_then(|activity| self.current_summary(active_users, &user, &activity, attribute_features, schema));
+        Ok((Some(CachedUserState { restrictions, history, active: Some(user) }), log_index))
     }
 
-    /// Reads a long history on a blocking thread. The state is read after the caller's read barrier, so it is at least
-    /// as new.
-    async fn read_long_history(
+    /// Computes something from a user's events behind the leader's read barrier. There are none for a user who is
+    /// unknown, is an alias, or has opted out of recommendations.
+    pub(crate) async fn read_events<T>(
         &self,
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         user_id: &UserId,
-        schema: &Arc<Schema>,
         deadline: Deadline,
-    ) -> Result<Arc<HistorySummary>> {
-        let acquire = async { Ok(self.long_read_permit.acquire(self.collection.id).await) };
-        let permit = deadline.run_with_timeout("waiting to read a long history", acquire).await?;
-        let cache = users.services.get::<HistoryCache>();
-        // Another query may have read the same history while this one waited.
-        if let Some(summary) = self.cached_summary(cache, user_id, schema) {
-            return Ok(summary);
+        compute: impl FnOnce(&UserActivity, EventInterpretation<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let schema = self.schema();
+        let (record, _) = replica.read_at_leader(deadline, |view| users.machine.user_record(view, user_id)).await?;
+        let mut activity: Arc<UserActivity> = Arc::default();
+        if record.is_some_and(|record| record.consent.recommend && record.merged_into().is_none()) {
+            let user = users.services.get::<ActiveUsers>().register(&users.machine, user_id, &schema);
+            activity = self.load_activity(replica, users, &user, deadline).await?;
         }
-
-        let read_start = cache.start_read();
-        let view = replica.view()?;
-        let reader = self.clone();
-        let users = users.clone();
-        let user_id = user_id.clone();
-        let schema = schema.clone();
-        // The read finishes and fills the cache even if the caller times out, so that the next query succeeds.
-        let read = async move {
-            let result = self
-                .threads
-                .run_blocking(move || {
-                    let _permit = permit;
-                    let products_digest = reader.products_digest();
-                    let history = read_history(&users.machine, &*view, &user_id, reader.event_interpretation(&schema))?;
-                    let summary = reader.summarize_for_cache(history.unwrap_or_default(), products_digest)?;
-                    users.services.get::<HistoryCache>().put(
-                        read_start,
-                        user_id.as_arc().clone(),
-                        history_cache_version(&schema),
-                        summary.clone(),
-                    );
-                    Ok(summary)
-                })
-                .await;
-            result.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
-        };
-        deadline.run_with_timeout("reading a long history", read).await
+        let is_long = activity.event_count() > MAX_INLINE_LOADED_EVENTS;
+        block_in_place_if(is_long, || compute(&activity, self.event_interpretation(&schema)))
     }
 
-    /// `products_digest` must have been taken before the history was read.
-    fn summarize_for_cache(&self, history: UserHistoryView, products_digest: u64) -> Result<Arc<HistorySummary>> {
-        let products_digest = history.has_refunds.then_some(products_digest);
-        Ok(Arc::new(HistorySummary { products_digest, ..self.summarize(history)? }))
+    /// Returns a user's activity, which is read from the store if their state is new.
+    async fn load_activity(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        user: &Arc<ActiveUser>,
+        deadline: Deadline,
+    ) -> Result<Arc<UserActivity>> {
+        if let Some(activity) = users.services.get::<ActiveUsers>().current_activity(user)? {
+            return Ok(activity);
+        }
+        let load = ActivityLoad {
+            view: replica.store.view()?,
+            shard: replica.shard_id,
+            users: users.clone(),
+            user: user.clone(),
+        };
+        if let Some(activity) = load.run(MAX_INLINE_EVENTS)? {
+            return Ok(activity);
+        }
+        // Once it has started, the read fills the state even if the caller times out, so that the next query succeeds.
+        let long_read = self.scan_pool.run(self.collection.id, ScanPriority::Low, move || load.run(usize::MAX));
+        let activity = deadline.run_with_timeout("reading a long history", long_read).await??;
+        Ok(activity.unwrap_or_default())
+    }
+
+    /// Returns the summary of a user's state if it is still valid, and otherwise builds and caches a new one.
+    fn current_summary(
+        &self,
+        active_users: &ActiveUsers,
+        user: &Arc<ActiveUser>,
+        activity: &Arc<UserActivity>,
+        attribute_features: Vec<ContextFeature>,
+        schema: &Schema,
+    ) -> Result<Arc<HistorySummary>> {
+        if let Some(summary) = user.summary(activity)
+            && summary.feedback.attribute_features == attribute_features
+            && summary.products_digest.is_none_or(|digest| digest == self.products_digest())
+            && self.clock.now_ms() < summary.hidden_until_ms
+        {
+            return Ok(summary);
+        }
+        block_in_place_if(activity.event_count() > MAX_INLINE_LOADED_EVENTS, || {
+            // The digest is taken first, so that a summary never claims newer products than it has used.
+            let digest = self.products_digest();
+            let history = UserHistoryView::from_activity(activity, self.event_interpretation(schema))?;
+            let products_digest = history.has_refunds.then_some(digest);
+            let summary = self.summarize(UserHistoryView { attribute_features, ..history })?;
+            let summary = Arc::new(HistorySummary { products_digest, ..summary });
+            user.set_summary(activity, summary.clone());
+            active_users.record_size(user);
+            Ok(summary)
+        })
     }
 
     /// Reduces a history to the part that queries use.
     pub fn summarize(&self, history: UserHistoryView) -> Result<HistorySummary> {
         let hidden = self.rows.fingerprints(&history.hidden)?;
         let hidden_until_ms = history.hidden_until_ms;
-        let restrictions = UserRestrictions::from_history(&history);
+
         let feedback = UserFeedback {
             attribute_features: history.attribute_features,
             ..self.build_feedback(history.positives, history.negatives)
@@ -322,7 +255,6 @@ impl HistoryReader {
         }
         Ok(HistorySummary {
             earlier_purchases: (!purchases.is_empty()).then(|| Fingerprints::new(purchases)),
-            restrictions,
             hidden,
             hidden_until_ms,
             products_digest: None,
@@ -330,6 +262,7 @@ impl HistoryReader {
             feedback,
             ignored_items: history.ignored_items,
             exposure: history.exposure,
+            encoded_exposure: Default::default(),
         })
     }
 
@@ -350,5 +283,30 @@ impl ProductLookup for HistoryReader {
             Some(directory) => directory.product_fingerprint(item_id),
             None => fingerprint(item_id),
         }
+    }
+}
+
+/// The read of a new state's activity, from a view that was taken after the state was registered.
+struct ActivityLoad {
+    view: ShardView,
+    shard: ShardId,
+    users: Arc<UserReplicaState>,
+    user: Arc<ActiveUser>,
+}
+
+impl ActivityLoad {
+    /// Returns `None` if the user has more than `max_events` events.
+    fn run(&self, max_events: usize) -> Result<Option<Arc<UserActivity>>> {
+        let active_users = self.users.services.get::<ActiveUsers>();
+        // Another query may have loaded the same state while this one waited.
+        if let Some(activity) = active_users.current_activity(&self.user)? {
+            return Ok(Some(activity));
+        }
+        let snapshot = PositionedView {
+            view: &self.view,
+            applied_index: applied_index(self.view.applied()?)?,
+            max_sequence: max_sequence(&self.view, self.shard)?,
+        };
+        active_users.load(&self.user, snapshot, max_events)
     }
 }

@@ -5,7 +5,6 @@
 //! | `user_query` | the user shard's part of a recommendation request |
 //! | `histories` | reads and caches users' histories |
 //! | `user_exposure` | builds and caches what the click model needs to know about a user |
-//! | `purchases` | reads a user's purchases for a list of items to buy again |
 //! | `reasons` | measures which likes raised the rows of a list |
 //! | `replica_blocks` | reads a user's blocks while the shard has no leader |
 //! | `listing` | reads pages of items and users on the leader |
@@ -14,7 +13,6 @@
 pub(crate) mod audience;
 pub mod histories;
 pub(crate) mod listing;
-pub(crate) mod purchases;
 mod reasons;
 pub(crate) mod replica_blocks;
 pub(crate) mod user_exposure;

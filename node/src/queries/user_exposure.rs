@@ -1,45 +1,17 @@
 //! Builds and caches what the click model needs to know about a user.
 
 use crate::models::item_rows::ItemRowFetcher;
-use crate::queries::histories::HistorySummary;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
-use crate::replicas::service_state::ServiceState;
-use docent_feedback::EventInterpretation;
 use docent_feedback::exposure::{day_number, window_start_ms};
 use docent_proto::internal::query::EncodedQuery;
 use docent_runtime::Deadline;
-use docent_serving::cache::{CacheReadToken, CacheVersion, HeapSize, VersionedCache};
+use docent_serving::active_users::{ActiveUser, ActiveUsers, CachedExposure, HistorySummary};
 use docent_serving::click_rates::UserExposure;
 use docent_types::{ItemId, Result, UserId};
+use std::sync::Arc;
 
 /// A cached summary is used for this long. Neither a served list nor a change of the items' rates invalidates it.
 const MAX_AGE_MS: u64 = 60_000;
-
-/// A user's encoded [`UserExposure`], or `None` if they were shown nothing.
-#[derive(Clone, Debug)]
-pub(crate) struct CachedExposure {
-    encoded: Option<EncodedQuery>,
-    built_ms: i64,
-    request_ms: i64,
-}
-
-impl HeapSize for CachedExposure {
-    fn heap_bytes(&self) -> usize {
-        self.encoded.heap_bytes()
-    }
-}
-
-pub(crate) type ExposureCache = VersionedCache<CachedExposure>;
-
-impl ServiceState for ExposureCache {
-    fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
-        self.invalidate(user_ids.iter().map(UserId::as_arc));
-    }
-
-    fn on_state_replaced(&self, _log_index: u64) {
-        self.clear();
-    }
-}
 
 /// A read of the exposure of a user who consents to recommendations.
 pub(super) struct ExposureRead<'a> {
@@ -47,9 +19,9 @@ pub(super) struct ExposureRead<'a> {
     pub(super) users: &'a UserReplicaState,
     pub(super) user_id: &'a UserId,
     pub(super) history: &'a HistorySummary,
-    /// The token of the [`ExposureCache`] from before the history was read.
-    pub(super) read_start: CacheReadToken,
-    pub(super) interpretation: EventInterpretation<'a>,
+    /// The state that holds `history`, if one does.
+    pub(super) active: Option<&'a Arc<ActiveUser>>,
+    pub(super) now_ms: i64,
     /// The time that the request states, in Unix milliseconds.
     pub(super) at_ms: Option<i64>,
 }
@@ -57,11 +29,10 @@ pub(super) struct ExposureRead<'a> {
 impl ExposureRead<'_> {
     /// Returns the user's encoded [`UserExposure`], or `None` if they were shown nothing.
     pub(super) async fn run(self, item_rows: &ItemRowFetcher, deadline: Deadline) -> Result<Option<EncodedQuery>> {
-        let EventInterpretation { schema, now_ms, .. } = self.interpretation;
+        let now_ms = self.now_ms;
         let request_ms = self.at_ms.unwrap_or(now_ms).min(now_ms);
-        let cache = self.users.services.get::<ExposureCache>();
-        let version = CacheVersion { schema_revision: schema.revision, model_version: 0 };
-        if let Some(cached) = cache.get(self.user_id.as_arc(), version)
+        let cached = self.history.encoded_exposure.lock().clone();
+        if let Some(cached) = cached
             && cached.built_ms.abs_diff(now_ms) < MAX_AGE_MS
             && cached.request_ms.abs_diff(request_ms) < MAX_AGE_MS
         {
@@ -81,7 +52,10 @@ impl ExposureRead<'_> {
             encoded = Some(EncodedQuery::new(&UserExposure::new(&shown, &payloads)));
         }
         let cached = CachedExposure { encoded: encoded.clone(), built_ms: now_ms, request_ms };
-        cache.put(self.read_start, self.user_id.as_arc().clone(), version, cached);
+        *self.history.encoded_exposure.lock() = Some(cached);
+        if let Some(user) = self.active {
+            self.users.services.get::<ActiveUsers>().record_size(user);
+        }
         Ok(encoded)
     }
 

@@ -1,12 +1,11 @@
 //! The user shard's part of a query: consent, blocks, hidden items, the retrieval query, and reasons.
 
 use crate::models::item_rows::ItemRowFetcher;
-use crate::queries::histories::{HistoryReader, HistorySummary, UserRestrictions};
+use crate::queries::histories::{HistoryReader, UserRestrictions};
 use crate::queries::reasons::ReasonMeasurement;
-use crate::queries::user_exposure::{ExposureCache, ExposureRead};
+use crate::queries::user_exposure::ExposureRead;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
-use crate::replicas::service_state::ServiceState;
 use docent_feedback::fatigue::IgnoredItems;
 use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::SlotHasher;
@@ -15,10 +14,12 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_rpc::PeerClient;
-use docent_runtime::{BlockingExecutor, Clock, Deadline, FairSemaphore};
+use docent_runtime::{Clock, Deadline};
+use docent_serving::active_users::{ActiveUsers, CachedQuery, HistorySummary};
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
-use docent_serving::cache::{CacheVersion, CachedQuery, QueryCache};
+use docent_serving::cache::CacheVersion;
 use docent_serving::models::LoadedModel;
+use docent_serving::scan_pool::ScanPool;
 use docent_shard::users::recommendation_store::UserRecommendationStore;
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
@@ -27,19 +28,6 @@ use docent_types::{CollectionId, ItemId, LogPosition, NodeId, Result, UserId};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-impl ServiceState for QueryCache {
-    fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
-        self.invalidate(user_ids.iter().map(UserId::as_arc));
-    }
-
-    /// Only the schema tells an impression from a like, so the next query decides by [`CachedQuery::feedback_hash`].
-    fn on_events_added(&self, _log_index: u64, _user_ids: &[UserId]) {}
-
-    fn on_state_replaced(&self, _log_index: u64) {
-        self.clear();
-    }
-}
 
 /// Creates the [`UserQueryService`] of a collection from what all collections share.
 pub struct UserQueryServiceFactory {
@@ -51,9 +39,7 @@ pub struct UserQueryServiceFactory {
     pub clock: Arc<dyn Clock>,
     /// The setting `serving.history_max`.
     pub history_max: usize,
-    pub threads: BlockingExecutor,
-    /// Lets only one long history be read at a time.
-    pub long_read_permit: Arc<FairSemaphore>,
+    pub scan_pool: Arc<ScanPool>,
 }
 
 impl UserQueryServiceFactory {
@@ -72,8 +58,7 @@ impl UserQueryServiceFactory {
             collection.clone(),
             self.clock.clone(),
             self.history_max,
-            self.threads,
-            self.long_read_permit.clone(),
+            self.scan_pool.clone(),
         );
         Ok(UserQueryService { collection, item_rows, histories })
     }
@@ -84,7 +69,7 @@ impl UserQueryServiceFactory {
 pub struct UserQueryService {
     pub(crate) collection: Arc<LocalCollection>,
     pub(crate) item_rows: ItemRowFetcher,
-    histories: HistoryReader,
+    pub(crate) histories: HistoryReader,
 }
 
 impl UserQueryService {
@@ -109,14 +94,11 @@ impl UserQueryService {
         deadline: Deadline,
     ) -> Result<UserState> {
         let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
-        let cache_version = CacheVersion { schema_revision: schema.revision, ..requested };
-        let query_cache = users.services.get::<QueryCache>();
-        // Take the token before the history is read, so that a query built from an outdated history is not cached.
-        let read_start = query_cache.start_read();
-        let exposure_read_start = users.services.get::<ExposureCache>().start_read();
+        let version = requested.model_version;
         let (user, log_index) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
 
         let is_known = user.is_some();
+        let active = user.as_ref().and_then(|user| user.active.clone());
         let (restrictions, history) = match user {
             Some(user) => (user.restrictions, Some(user.history)),
             None => (UserRestrictions::default(), None),
@@ -163,8 +145,8 @@ impl UserQueryService {
             users,
             user_id,
             history: &history,
-            read_start: exposure_read_start,
-            interpretation: self.event_interpretation(&schema),
+            active: active.as_ref(),
+            now_ms: self.event_interpretation(&schema).now_ms,
             at_ms,
         };
         match read.run(&self.item_rows, deadline.at_most(deadline.remaining() / 4)).await {
@@ -173,19 +155,17 @@ impl UserQueryService {
             Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
         }
         state.hidden = history.hidden.clone();
-        if self.histories.limits_repeats(cache_version.model_version) {
+        if self.histories.limits_repeats(version) {
             state.earlier_purchases.clone_from(&history.earlier_purchases);
         }
         state.history_sample = sample_feedback(&history.feedback, max_history_sample);
-        if cache_version.model_version == 0 {
+        if version == 0 {
             return Ok(state);
         }
 
-        let cache_key = user_id.as_arc();
-        let version = cache_version.model_version;
-        let is_cacheable = request_vector.is_none();
-        if is_cacheable
-            && let Some(cached) = query_cache.get(cache_key, cache_version)
+        let query_holder = active.filter(|_| request_vector.is_none());
+        if let Some(cached) = query_holder.as_ref().and_then(|user| user.query())
+            && cached.model_version == version
             && cached.feedback_hash == history.feedback_hash
         {
             return Ok(UserState { query: cached.query, ..state });
@@ -199,9 +179,13 @@ impl UserQueryService {
         let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
         match self.build_query(&feedback, version, fold_in_deadline).await {
             Ok(query) => {
-                if is_cacheable {
-                    let cached = CachedQuery { feedback_hash: history.feedback_hash, query: query.clone() };
-                    query_cache.put(read_start, cache_key.clone(), cache_version, cached);
+                if let Some(user) = &query_holder {
+                    user.set_query(CachedQuery {
+                        model_version: version,
+                        feedback_hash: history.feedback_hash,
+                        query: query.clone(),
+                    });
+                    users.services.get::<ActiveUsers>().record_size(user);
                 }
                 Ok(UserState { query, ..state })
             }

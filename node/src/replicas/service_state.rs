@@ -3,6 +3,7 @@
 //! The replica holds these states without knowing their types. They are created before it applies its first entry and
 //! dropped with it, so no state misses a change or is used for a later replica of the same shard.
 
+use docent_shard::ApplyEffects;
 use docent_types::UserId;
 use std::any::{Any, TypeId, type_name};
 use std::fmt;
@@ -16,9 +17,9 @@ pub(crate) trait ServiceState: Any + Send + Sync {
     /// Reports users that a batch of entries changed. `log_index` is that of its last entry.
     fn on_users_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
 
-    /// Reports users to whom an entry of that batch has only added events. By default this is a change like any other.
-    fn on_events_added(&self, log_index: u64, user_ids: &[UserId]) {
-        self.on_users_changed(log_index, user_ids);
+    /// Reports an entry of that batch with [`ApplyEffects::has_only_added_events`]. By default it is like any other.
+    fn on_events_added(&self, log_index: u64, effects: &ApplyEffects) {
+        self.on_users_changed(log_index, &effects.users_changed);
     }
 
     /// Reports users whose stored recommendations that batch changed. The `ChangeTracker` does not record them.
@@ -61,9 +62,9 @@ impl ServiceStates {
         }
     }
 
-    pub(super) fn notify_events_added(&self, log_index: u64, user_ids: &[UserId]) {
+    pub(super) fn notify_events_added(&self, log_index: u64, effects: &ApplyEffects) {
         for (_, state) in &self.0 {
-            state.on_events_added(log_index, user_ids);
+            state.on_events_added(log_index, effects);
         }
     }
 

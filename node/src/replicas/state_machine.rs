@@ -161,7 +161,10 @@ fn publish_user_changes(users: &UserReplicaState, log_index: u64, effects: &[App
     users.changes.record(log_index, changed.map(|user| user.as_arc().clone()));
     for effect in effects.iter().filter(|effect| !effect.users_changed.is_empty()) {
         if effect.has_only_added_events {
-            users.services.notify_events_added(log_index, &effect.users_changed);
+            if !effect.users_with_evictions.is_empty() {
+                users.services.notify_users_changed(log_index, &effect.users_with_evictions);
+            }
+            users.services.notify_events_added(log_index, effect);
         } else {
             users.services.notify_users_changed(log_index, &effect.users_changed);
         }

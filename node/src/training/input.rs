@@ -5,11 +5,11 @@ use super::item_cache::TrainingItemCache;
 use super::products::TrainingProducts;
 use super::snapshot::{CopiedItems, PinnedShard, TrainingSnapshots, pinned_shard_for, virtual_worker_slots};
 use crate::models::part_store::PartStore;
-use docent_feedback::history::read_bounded_history;
+use docent_feedback::activity::{ActivityRead, UserActivity};
 use docent_feedback::training::{
     ItemNaming, PositivePair, TrainingUser, scan_training_users, training_exposure, training_user,
 };
-use docent_feedback::{EventInterpretation, Interaction};
+use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
@@ -206,9 +206,9 @@ impl UserInput for SnapshotInput {
         // The time has no effect on likes and dislikes. At this one, no impression is recent enough to be aggregated.
         let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX, products };
         let user_shard = UserShard::new(self.hasher);
-        let history =
-            read_bounded_history(&user_shard, &*shard.view, &user_id, interpretation, MAX_EVENTS_FOR_DISLIKES);
-        let history = history.map_err(input_error)?.unwrap_or_default();
+        let read = UserActivity::read(&user_shard, &*shard.view, &user_id, &self.schema, MAX_EVENTS_FOR_DISLIKES);
+        let ActivityRead::Complete(activity) = read.map_err(input_error)? else { return Ok(Vec::new()) };
+        let history = UserHistoryView::from_activity(&activity, interpretation).map_err(input_error)?;
 
         let training_id = |item_id: &ItemId| self.products.product_id(item_id.as_str()).unwrap_or(item_id).clone();
         let mut dislikes = BTreeMap::new();

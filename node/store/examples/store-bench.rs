@@ -9,8 +9,9 @@
 
 use bytes::Bytes;
 use docent_feedback::EventInterpretation;
+use docent_feedback::activity::scan_activities;
 use docent_feedback::history::read_history;
-use docent_feedback::popularity_counts::SignalReader;
+use docent_feedback::popularity_counts::UserSignals;
 use docent_feedback::training::{ItemNaming, scan_training_users};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
@@ -171,9 +172,10 @@ impl Bench {
                 numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next))
             };
             let schema = Schema::default();
-            let reader =
-                SignalReader { shard: UserShard::new(self.hasher), schema: &schema, roles: &Default::default() };
-            reader.scan(&view, ALL_SLOTS, i64::MAX, &mut number, &mut |_, _| pairs += 1)?;
+            scan_activities(&UserShard::new(self.hasher), &view, ALL_SLOTS, &schema, &mut |_, activity| {
+                pairs += UserSignals::new(activity, u64::MAX, &schema, &Default::default(), &mut number).items.len();
+                Ok(())
+            })?;
         }
         counting.print(&format!("popularity signals ({pairs} pairs), per event"), self.count);
         Ok(())

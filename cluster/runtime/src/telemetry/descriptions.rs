@@ -219,6 +219,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         "Unix time at which a schedule with an interval should queue its next job.",
     ),
     ("docent_training_schedule_failed", Gauge, "1 if a schedule's latest job or its model failed, otherwise 0."),
+    ("docent_user_state_events_read_total", Counter, "Events that were read from the store into users' states."),
 ];
 
 /// Registers the help texts with the global metrics recorder.

@@ -7,7 +7,7 @@ use docent_types::visit::VISIT_TIMEOUT_MS;
 use std::collections::BTreeMap;
 
 /// The number of a user's newest impression events that count. It bounds the work for, and the weight of, one id.
-pub(super) const MAX_IMPRESSIONS: usize = 1_000;
+pub(crate) const MAX_IMPRESSIONS: usize = 1_000;
 /// A click may be dated this long before its impression, because clients report impressions in batches.
 pub(super) const MAX_REPORTING_DELAY_MS: i64 = 60_000;
 

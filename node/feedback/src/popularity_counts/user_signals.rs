@@ -1,169 +1,75 @@
 //! Reads what each user contributes to the counts of likes and of exposure.
 
 use super::{TimedFeedback, UserItemSignal};
+use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
 use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, window_start_ms};
-use crate::meaning::{ClassifiedEvent, OrderTypes};
-use crate::orders::{OrderEvent, RefundEffects, UserOrders};
+use crate::orders::{RefundEffects, UserOrders};
 use crate::signals::{DepthEvidence, history_depth};
-use crate::user_events::scan_user_events;
 use docent_placement::hash::fingerprint;
-use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, check_stored_id, decode};
-use docent_shard::users::early_refunds::EarlyRefunds;
-use docent_shard::users::enrollments::FULL_CONSENT;
-use docent_shard::{StateView, UserShard};
 use docent_types::burst::HistoryDepth;
 use docent_types::goal::EventTypeRoles;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
-use docent_types::{Keyspace, Result, SlotRange, UserId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-
-/// Reads the signals of users. Items are identified by the numbers that the caller's `item_number` assigns to their ids,
-/// and the variants of a product must share one.
-///
-/// All methods fail if the store cannot be read or a record is corrupt.
-#[derive(Clone, Copy)]
-pub struct SignalReader<'a> {
-    pub shard: UserShard,
-    pub schema: &'a Schema,
-    pub roles: &'a EventTypeRoles,
-}
 
 /// One user's signals.
 #[derive(Debug, Default)]
 pub struct UserSignals {
     /// In ascending order of item number.
     pub items: Vec<(u32, UserItemSignal)>,
-    /// False for an alias, and after any opt-out.
-    may_count_exposure: bool,
     exposure_events: Vec<ExposureEvent>,
     goals: Vec<GoalEvent>,
 }
 
-/// The result of [`SignalReader::read_change`].
-#[derive(Debug)]
-pub struct SignalChange {
-    pub old: UserSignals,
-    pub new: UserSignals,
-}
-
-/// The result of [`SignalReader::scan`].
-#[derive(Debug, Default)]
-pub struct ScannedUsers {
-    /// The number of users who have events.
-    pub user_count: u64,
-    /// The users, with or without events, for whom [`UserSignals::into_exposure_counts`] may find something.
-    pub with_exposure: BTreeSet<UserId>,
-}
-
-impl SignalReader<'_> {
-    /// Returns one user's signals.
-    pub fn read_user(
-        &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        item_number: &mut dyn FnMut(&str) -> u32,
-    ) -> Result<UserSignals> {
-        let mut user = self.read_events(view, user_id, &mut |event| item_number(event.item_id))?;
-        Ok(user.signals_through(u64::MAX))
-    }
-
-    /// Returns one user's signals without and with the events whose sequence numbers exceed `old_sequence`, from
-    /// a single scan. `item_number` is also told whether the event is one of those.
-    pub fn read_change(
-        &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        old_sequence: u64,
-        item_number: &mut dyn FnMut(&str, bool) -> u32,
-    ) -> Result<SignalChange> {
-        let mut user = self.read_events(view, user_id, &mut |event| {
-            item_number(event.item_id, event.sequence.log_index > old_sequence)
-        })?;
-        let new = user.signals_through(u64::MAX);
-        let old = user.signals_through(old_sequence);
-        Ok(SignalChange { old, new })
-    }
-
-    fn read_events(
-        &self,
-        view: &dyn StateView,
-        user_id: &UserId,
-        item_number: &mut dyn FnMut(&EventRecord<'_>) -> u32,
-    ) -> Result<CountedUser> {
-        let mut user = CountedUser::default();
-        let Some(record) = self.shard.user_record(view, user_id)? else { return Ok(user) };
-        user.may_count_exposure = record.consent == FULL_CONSENT && record.merged_into().is_none();
-        let early_refunds = self.shard.early_refunds(&record);
-        scan_user_events(&self.shard, view, user_id, self.schema, usize::MAX, |event| {
-            user.orders.add(user.events.len(), OrderEvent::new(event, &early_refunds));
-            user.events.push(CountedEvent::new(event, item_number(event.record), self.schema, self.roles));
-        })?;
-        Ok(user)
-    }
-
-    /// Visits each pair of a user in `slots` and an item on which that user has events. Events before
-    /// `exposure_since_ms` are no sign of exposure.
-    pub fn scan(
-        &self,
-        view: &dyn StateView,
-        slots: SlotRange,
-        exposure_since_ms: i64,
-        item_number: &mut dyn FnMut(&str) -> u32,
-        visit: &mut dyn FnMut(u32, UserItemSignal),
-    ) -> Result<ScannedUsers> {
-        let mut scanned = ScannedUsers::default();
-        let mut user = CurrentUser::default();
-        let mut early_refunds_by_user = BTreeMap::new();
-        let (from, to) = key::slot_bounds(Keyspace::Users, slots);
-        view.scan(&from, Some(&to), &mut |key, value| {
-            let Some(parsed) = key::parse(key) else {
-                return Ok(ControlFlow::Continue(()));
-            };
-            match parsed.kind {
-                // Within a slot, all user records sort before the first event.
-                RecordKind::User => {
-                    let early_refunds = self.shard.decode_early_refunds(value)?;
-                    if !early_refunds.is_empty() {
-                        early_refunds_by_user.insert(parsed.suffix.to_vec(), early_refunds);
-                    }
-                }
-                RecordKind::RecommendationWindow => {
-                    scanned.with_exposure.insert(user_of_key(parsed.suffix)?);
-                }
-                RecordKind::Event => {
-                    if user.key.is_empty() || !parsed.suffix.starts_with(&user.key) {
-                        user.finish(visit);
-                        scanned.user_count += 1;
-                        let (_, event_id) = key::split_id(parsed.suffix)?;
-                        user.key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
-                        user.early_refunds = early_refunds_by_user.remove(&user.key).unwrap_or_default();
-                    }
-                    let record: EventRecord<'_> = decode("event", value)?;
-                    let event = ClassifiedEvent::new(&record, self.schema, OrderTypes::Preference);
-                    let counted = PopularityEvent::new(&event, item_number(record.item_id), self.roles);
-                    let shows_exposure = event.is_impression() || counted.list.is_some();
-                    if !user.has_exposure && shows_exposure && record.timestamp_ms >= exposure_since_ms {
-                        user.has_exposure = true;
-                        scanned.with_exposure.insert(user_of_key(parsed.suffix)?);
-                    }
-                    user.orders.add(user.events.len(), OrderEvent::new(&event, &user.early_refunds));
-                    user.events.push(counted);
-                }
-                _ => {}
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        user.finish(visit);
-        Ok(scanned)
-    }
-}
-
 impl UserSignals {
-    /// Counts the user's exposure on the day `today`. It is empty for an alias, and after any opt-out. `lists` must be
+    /// Reads the signals of the events up to a sequence number. Items are identified by the numbers that `item_number`
+    /// assigns to their ids, and the variants of a product must share one.
+    pub fn new(
+        activity: &UserActivity,
+        max_sequence: u64,
+        schema: &Schema,
+        roles: &EventTypeRoles,
+        item_number: &mut dyn FnMut(&str) -> u32,
+    ) -> UserSignals {
+        let types = Vec::from_iter(activity.type_names().map(|name| TypeRoles::new(name, schema, roles)));
+        let events = activity.counted_events(max_sequence);
+        let items = Vec::from_iter(events.iter().map(|event| item_number(activity.item_id(event))));
+        let mut orders = UserOrders::default();
+        for (index, event) in events.iter().enumerate() {
+            orders.add(index, event.order_event());
+        }
+        let refunds = orders.match_refunds(&|index| items[index].into());
+
+        let mut signals = UserSignals::default();
+        let mut popularity_events = Vec::with_capacity(events.len());
+        for (index, (event, item)) in events.into_iter().zip(items).enumerate() {
+            let type_roles = &types[event.type_index];
+            let popularity = PopularityEvent::new(event, activity.item_id(event), item, type_roles.makes_trends);
+            popularity_events.push(popularity.after_refunds(index, &refunds));
+            if event.counts_for_rates {
+                signals.exposure_events.extend(event.as_exposure(item));
+            }
+            // A goal needs no signed id, because it counts only after a click that has one.
+            let goal_value = event.value.filter(|value| type_roles.is_value_goal && *value > 0.0);
+            let is_goal = event.is_like() && type_roles.is_goal && type_roles.is_value_goal == goal_value.is_some();
+            if is_goal && !refunds.void_events.contains(&index) {
+                let net_value = goal_value.and_then(|value| refunds.net_value(index, value.into()));
+                signals.goals.push(GoalEvent::new(item, event.timestamp_ms, net_value));
+            }
+        }
+        visit_item_signals(&mut popularity_events, &mut |item, signal| signals.items.push((item, signal)));
+        signals
+    }
+
+    /// Returns true if [`Self::into_exposure_counts`] may find something.
+    pub fn has_exposure(&self, lists: &[StoredRecommendation], today: i32) -> bool {
+        let since_ms = window_start_ms(today);
+        let mut recent_events = self.exposure_events.iter().filter(|event| event.time_ms >= since_ms);
+        !lists.is_empty() || recent_events.any(|event| event.is_impression || event.recommendation != 0)
+    }
+
+    /// Counts the user's exposure on the day `today`. The caller checks consent. `lists` must be
     /// the user's stored ones since [`window_start_ms`], and `item_number` must number items as it did for the signals.
     pub fn into_exposure_counts(
         self,
@@ -171,99 +77,25 @@ impl UserSignals {
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> UserExposureCounts {
-        let since_ms = window_start_ms(today);
-        let mut recent_events = self.exposure_events.iter().filter(|event| event.time_ms >= since_ms);
-        let has_exposure =
-            !lists.is_empty() || recent_events.any(|event| event.is_impression || event.recommendation != 0);
-        if !has_exposure || !self.may_count_exposure {
-            return UserExposureCounts::default();
-        }
-
         // All signals of a user have the same depth.
         let is_established = self.items.first().is_some_and(|(_, signal)| signal.depth == HistoryDepth::Established);
         UserExposureCounts::new(&self.exposure_events, self.goals, lists, is_established, today, item_number)
     }
 }
 
-/// The user whom a full scan is reading. The buffers are reused from user to user.
-#[derive(Default)]
-struct CurrentUser {
-    /// The id as encoded in keys. It includes the terminator, so it is not a prefix of any other user's keys.
-    key: Vec<u8>,
-    early_refunds: EarlyRefunds,
-    has_exposure: bool,
-    events: Vec<PopularityEvent>,
-    orders: UserOrders,
-}
-
-impl CurrentUser {
-    /// Visits the user's signals, and empties the buffers.
-    fn finish(&mut self, visit: &mut dyn FnMut(u32, UserItemSignal)) {
-        if self.orders.has_refunds() {
-            let refunds = self.orders.match_refunds(&|index| self.events[index].item.into());
-            for (index, event) in self.events.iter_mut().enumerate() {
-                *event = event.after_refunds(index, &refunds);
-            }
-        }
-        visit_item_signals(&mut self.events, visit);
-        self.key.clear();
-        self.has_exposure = false;
-        self.events.clear();
-        self.orders.clear();
-    }
-}
-
-/// All events of one user, for the counts of likes and of exposure.
-#[derive(Default)]
-struct CountedUser {
-    may_count_exposure: bool,
-    events: Vec<CountedEvent>,
-    orders: UserOrders,
-}
-
-impl CountedUser {
-    /// Returns the signals of the events up to a sequence number, which must not rise from call to call.
-    fn signals_through(&mut self, max_sequence: u64) -> UserSignals {
-        self.orders.retain(|index| self.events[index].sequence <= max_sequence);
-        let refunds = self.orders.match_refunds(&|index| self.events[index].popularity.item.into());
-        let mut signals = UserSignals { may_count_exposure: self.may_count_exposure, ..UserSignals::default() };
-        let mut popularity_events = Vec::with_capacity(self.events.len());
-        for (index, event) in self.events.iter().enumerate().filter(|(_, event)| event.sequence <= max_sequence) {
-            signals.exposure_events.extend(event.exposure);
-            popularity_events.push(event.popularity.after_refunds(index, &refunds));
-            if event.is_goal && !refunds.void_events.contains(&index) {
-                let net_value = event.goal_value.and_then(|value| refunds.net_value(index, value.into()));
-                signals.goals.push(GoalEvent::new(event.popularity.item, event.popularity.timestamp_ms, net_value));
-            }
-        }
-        visit_item_signals(&mut popularity_events, &mut |item, signal| signals.items.push((item, signal)));
-        signals
-    }
-}
-
-/// What one event means for the counts of likes and of exposure.
-struct CountedEvent {
-    sequence: u64,
-    popularity: PopularityEvent,
-    exposure: Option<ExposureEvent>,
+/// What the schema and the live version say about one event type.
+struct TypeRoles {
     is_goal: bool,
-    /// The event's value, if values are the goal.
-    goal_value: Option<f32>,
+    is_value_goal: bool,
+    makes_trends: bool,
 }
 
-impl CountedEvent {
-    fn new(event: &ClassifiedEvent<'_>, item: u32, schema: &Schema, roles: &EventTypeRoles) -> CountedEvent {
-        let record = event.record;
-        // A goal needs no signed id, because it counts only after a click that has one.
-        let has_goal_type = event.is_like() && roles.is_goal(schema, record.event_type);
-        let needs_value = has_goal_type && schema.is_value_goal(record.event_type);
-        let goal_value = record.value.filter(|value| needs_value && *value > 0.0);
-        CountedEvent {
-            sequence: record.sequence.log_index,
-            popularity: PopularityEvent::new(event, item, roles),
-            exposure: if record.counts_for_rates() { ExposureEvent::new(event, item) } else { None },
-            is_goal: if needs_value { goal_value.is_some() } else { has_goal_type },
-            goal_value,
+impl TypeRoles {
+    fn new(event_type: &str, schema: &Schema, roles: &EventTypeRoles) -> TypeRoles {
+        TypeRoles {
+            is_goal: roles.is_goal(schema, event_type),
+            is_value_goal: schema.is_value_goal(event_type),
+            makes_trends: roles.makes_trends(event_type),
         }
     }
 }
@@ -275,7 +107,7 @@ struct PopularityEvent {
     /// For a purchase or a dislike, the fingerprint of the item's own id. The variants of a product share their `item`.
     variant: u64,
     timestamp_ms: i64,
-    /// See [`EventRecord::trusted_time_ms`].
+    /// See [`ActivityEvent::trusted_time_ms`].
     trusted_time_ms: Option<i64>,
     is_from_browser: bool,
     /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
@@ -283,34 +115,33 @@ struct PopularityEvent {
     /// True for any like or dislike, also of a type that does not count towards popularity.
     is_feedback: bool,
     is_purchase: bool,
-    /// See [`ClassifiedEvent::clicked_list`].
+    /// See [`ActivityEvent::clicked_list`].
     list: Option<u64>,
     /// See [`EventTypeRoles::makes_trends`].
     makes_trends: bool,
 }
 
 impl PopularityEvent {
-    fn new(event: &ClassifiedEvent<'_>, item: u32, roles: &EventTypeRoles) -> PopularityEvent {
-        let record = event.record;
+    fn new(event: &ActivityEvent, item_id: &str, item: u32, makes_trends: bool) -> PopularityEvent {
         let is_dislike = event.signal < 0.0;
         let is_like = if is_dislike {
             Some(false)
-        } else if event.counts_as_popular() {
+        } else if event.counts_as_popular {
             Some(true)
         } else {
             None
         };
         PopularityEvent {
             item,
-            variant: if is_dislike || event.is_purchase() { fingerprint(record.item_id) } else { 0 },
-            timestamp_ms: record.timestamp_ms,
-            trusted_time_ms: record.trusted_time_ms(),
-            is_from_browser: record.is_from_browser(),
+            variant: if is_dislike || event.is_purchase() { fingerprint(item_id) } else { 0 },
+            timestamp_ms: event.timestamp_ms,
+            trusted_time_ms: event.trusted_time_ms,
+            is_from_browser: event.is_from_browser,
             is_like,
             is_feedback: is_like.is_some() || event.is_like(),
             is_purchase: event.is_purchase(),
             list: event.clicked_list(),
-            makes_trends: roles.makes_trends(record.event_type),
+            makes_trends,
         }
     }
 
@@ -329,18 +160,13 @@ impl PopularityEvent {
     }
 }
 
-fn user_of_key(suffix: &[u8]) -> Result<UserId> {
-    let (user_id, _) = key::split_id(suffix)?;
-    check_stored_id(UserId::new(user_id))
-}
-
 /// Aggregates one user's events by item, and visits each aggregate.
 fn visit_item_signals(events: &mut [PopularityEvent], visit: &mut dyn FnMut(u32, UserItemSignal)) {
-    events.sort_unstable_by_key(|event| event.item);
+    // The sort is stable, so that the result does not depend on how the caller numbers items.
+    events.sort_by_key(|event| event.item);
     let depth = history_depth(events, PopularityEvent::depth_evidence);
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
-        let signal =
-            UserItemSignal { event_count: item_events.len() as u64, feedback: timed_feedback(item_events), depth };
+        let signal = UserItemSignal { feedback: timed_feedback(item_events), depth };
         visit(item_events[0].item, signal);
     }
 }
@@ -423,7 +249,6 @@ mod tests {
         visit_item_signals(&mut user_events, &mut |_, signal| {
             counts.add_signal(signal, BucketLayout::at(time_ms(NOW)))
         });
-        assert_eq!(counts.event_count, events.len() as i64);
         counts.buckets.iter().map(|bucket| [bucket.start, bucket.likes, bucket.dislikes, bucket.first_likes]).collect()
     }
 

@@ -1,9 +1,10 @@
 //! One customer's stored events, and what each reader makes of them.
 
 use crate::support::{ALL_SLOTS, apply_users, event, hasher, user_id, user_shard};
+use docent_feedback::activity::{UserActivity, scan_activities};
 use docent_feedback::experiments::{CountContext, count_experiment};
 use docent_feedback::history::read_history;
-use docent_feedback::popularity_counts::{SignalReader, TimedFeedback, UserSignals};
+use docent_feedback::popularity_counts::{TimedFeedback, UserSignals};
 use docent_feedback::results::ResultCounter;
 use docent_feedback::training::{ItemNaming, scan_training_users, training_user};
 use docent_feedback::{EventInterpretation, UserHistoryView};
@@ -102,18 +103,21 @@ impl Customer {
         let event = Event { event_id: EventId::new(format!("e{old_index}")).unwrap(), ..event };
         self.apply(UserCommand::Append { events: vec![event], received_ms: 0 });
 
-        let change = self.reader().read_change(&self.state, &user_id(0), old_index, &mut |id, _| product_number(id));
-        let old = change.unwrap().old;
+        let old = self.signals_of(&self.activity(), old_index);
         assert_eq!(old.items, before.items);
         assert_eq!(converted_products(old), converted_products(before));
     }
 
-    fn reader(&self) -> SignalReader<'_> {
-        SignalReader { shard: user_shard(), schema: &self.schema, roles: &self.roles }
+    pub(crate) fn activity(&self) -> UserActivity {
+        UserActivity::read_all(&user_shard(), &self.state, &user_id(0), &self.schema).unwrap()
+    }
+
+    fn signals_of(&self, activity: &UserActivity, max_sequence: u64) -> UserSignals {
+        UserSignals::new(activity, max_sequence, &self.schema, &self.roles, &mut product_number)
     }
 
     fn signals(&self) -> UserSignals {
-        self.reader().read_user(&self.state, &user_id(0), &mut product_number).unwrap()
+        self.signals_of(&self.activity(), u64::MAX)
     }
 
     /// Returns the number and the revenue of the purchases that the results credit to lists.
@@ -163,9 +167,11 @@ impl Customer {
     /// Returns what popularity counts for a product, after checking that a full scan agrees.
     pub(crate) fn popularity(&self, product: &str) -> Option<TimedFeedback> {
         let mut scanned = Vec::new();
-        self.reader()
-            .scan(&self.state, ALL_SLOTS, 0, &mut product_number, &mut |item, signal| scanned.push((item, signal)))
-            .unwrap();
+        let scan = scan_activities(&user_shard(), &self.state, ALL_SLOTS, &self.schema, &mut |_, activity| {
+            scanned.extend(self.signals_of(activity, u64::MAX).items);
+            Ok(())
+        });
+        scan.unwrap();
         assert_eq!(scanned, self.signals().items);
         scanned.iter().find(|(item, _)| *item == product_number(product))?.1.feedback
     }

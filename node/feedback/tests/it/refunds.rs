@@ -1,7 +1,7 @@
 //! Tests what cancellations and returns mean, to every reader.
 
 use crate::customer::{Customer, click_events, order_event, plain_event};
-use crate::support::{user_id, user_shard};
+use crate::support::user_id;
 use docent_feedback::history_items::history_items;
 use docent_feedback::popularity_counts::TimedFeedback;
 use docent_feedback::purchases::purchased_items;
@@ -22,11 +22,11 @@ fn shirt_buyer(further_events: impl IntoIterator<Item = Event>) -> Customer {
 /// Returns the items to buy again, after checking that the filter `history("purchase")` has the same.
 fn purchased(customer: &Customer) -> Vec<String> {
     let interpretation = customer.interpretation(MUCH_LATER);
-    let scored = purchased_items(&user_shard(), &customer.state, &user_id(0), None, interpretation, 100);
-    let ids = Vec::from_iter(scored.unwrap().unwrap().into_iter().map(|item| item.item_id));
+    let scored = purchased_items(&customer.activity(), None, interpretation);
+    let ids = Vec::from_iter(scored.unwrap().into_iter().map(|item| item.item_id));
     let selectors = [HistorySelector { event_types: ["purchase".to_owned()].into() }];
-    let selected = history_items(&user_shard(), &customer.state, &user_id(0), &selectors, interpretation, 100);
-    assert_eq!(selected.unwrap().unwrap()[0], ids);
+    let selected = history_items(&customer.activity(), &selectors, interpretation);
+    assert_eq!(selected.unwrap()[0], ids);
     ids.into_iter().map(String::from).collect()
 }
 

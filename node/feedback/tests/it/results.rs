@@ -1,6 +1,7 @@
 //! Tests that results are exact, however events arrive and leave.
 
 use crate::support::{ALL_SLOTS, apply_users, event, hasher, item_id, user_id, user_shard};
+use docent_feedback::activity::UserActivity;
 use docent_feedback::results::{ResultCounter, ResultTable, add_stored_results};
 use docent_placement::OriginTag;
 use docent_shard::InMemoryView;
@@ -109,7 +110,8 @@ fn counting_only_new_events_equals_a_recount_in_either_order() {
         let mut table = ResultTable::default();
         for (log_index, event) in (1..).zip(events) {
             apply_users(&mut state, log_index, &[UserCommand::Append { events: vec![event], received_ms: 0 }], 1);
-            with_counter(|counter| counter.count_user(&state, &user_id(0), log_index, &mut table).unwrap());
+            let activity = UserActivity::read_all(&user_shard(), &state, &user_id(0), &Schema::default()).unwrap();
+            with_counter(|counter| counter.count_added(&activity, log_index..=log_index, &mut table).unwrap());
             assert_eq!(table, count_all(&state));
         }
     }

@@ -2,8 +2,9 @@
 
 use super::item_rate::RatePrior;
 use super::*;
+use docent_feedback::activity::UserActivity;
 use docent_feedback::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
-use docent_feedback::popularity_counts::SignalReader;
+use docent_feedback::popularity_counts::UserSignals;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::{InMemoryView, Transaction, UserShard};
@@ -247,9 +248,14 @@ fn count_stored_events(item: u32, event_types: &[&str]) -> UserExposureCounts {
     let mut tx = Transaction::new(&empty);
     shard.apply(&mut tx, 1, UserCommand::Append { events: events.collect(), received_ms: 0 }).unwrap();
 
-    let reader = SignalReader { shard, schema: &Default::default(), roles: &Default::default() };
+    let schema = Default::default();
+    let activity = UserActivity::read_all(&shard, &tx, &user_id, &schema).unwrap();
     let item_number = &mut |id: &str| id.parse().unwrap();
-    reader.read_user(&tx, &user_id, item_number).unwrap().into_exposure_counts(&[], TODAY, item_number)
+    UserSignals::new(&activity, u64::MAX, &schema, &Default::default(), item_number).into_exposure_counts(
+        &[],
+        TODAY,
+        item_number,
+    )
 }
 
 /// Returns the rates of three items with equal clicks and with 40, 80 and 160 orders, of which some came back.

@@ -3,23 +3,25 @@
 use super::chunks::EncodedCounts;
 use super::products::CountedProducts;
 use super::{CountBaseline, UncountedUserChanges};
+use crate::active_users::{ActiveUsers, PositionedView};
+use docent_feedback::activity::{UserActivity, scan_activities};
 use docent_feedback::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
-use docent_feedback::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, SignalChange, SignalReader, UserSignals,
-};
+use docent_feedback::popularity_counts::{BucketLayout, ItemCounts, PopularityCounts, UserSignals};
 use docent_placement::SlotHasher;
+use docent_shard::users::enrollments::FULL_CONSENT;
 use docent_shard::{StateView, UserShard};
 use docent_types::goal::EventTypeRoles;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
+use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// How events are turned into counts.
 pub struct CountRules<'a> {
     pub hasher: SlotHasher,
-    pub schema: &'a Schema,
+    pub schema: &'a Arc<Schema>,
     pub roles: &'a EventTypeRoles,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
@@ -30,24 +32,23 @@ impl CountRules<'_> {
     pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
         let mut numbering = ItemNumbering::new(self.products);
         let mut counts = CountsByNumber::default();
-        let reader = self.signal_reader();
-        let scanned = reader.scan(
-            view,
-            slots,
-            window_start_ms(self.layout.day()),
-            &mut |id| numbering.number_event(id, 1),
-            &mut |number, signal| counts.of_item(number).add_signal(signal, self.layout),
-        )?;
-        for user_id in &scanned.with_exposure {
-            let signals = reader.read_user(view, user_id, &mut |id| numbering.number_item(id))?;
+        let mut user_count = 0;
+        scan_activities(&UserShard::new(self.hasher), view, slots, self.schema, &mut |user_id, activity| {
+            user_count += u64::from(activity.event_count() > 0);
+            counts.add_events(activity.items_of_events(0..=u64::MAX), 1, &mut numbering);
+            let signals = self.read_signals(activity, u64::MAX, &mut numbering);
+            for (number, signal) in &signals.items {
+                counts.of_item(*number).add_signal(*signal, self.layout);
+            }
             let lists = self.read_lists(view, user_id)?;
-            let exposure = self.count_exposure(signals, &lists, &mut numbering);
+            let exposure = self.count_exposure(view, user_id, signals, &lists, &mut numbering)?;
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
-        }
+            Ok(())
+        })?;
         let mut encoded = EncodedCounts::default();
         let catalog = counts.sum();
         encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
-        Ok((encoded, scanned.user_count))
+        Ok((encoded, user_count))
     }
 
     /// Turns the counts of the state `before` into those of the state `after`. `users` must include everyone whose
@@ -56,24 +57,32 @@ impl CountRules<'_> {
         &self,
         encoded: &mut EncodedCounts,
         before: &CountBaseline,
-        after: &dyn StateView,
+        after: PositionedView<'_>,
+        active_users: &ActiveUsers,
         users: &[(UserId, UncountedUserChanges)],
     ) -> Result<i64> {
-        let reader = self.signal_reader();
+        let shard = UserShard::new(self.hasher);
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
         let mut user_count_change = 0;
         for (user_id, change) in users {
-            let SignalChange { old, new } = if change.has_other_changes {
-                SignalChange {
-                    old: reader.read_user(&*before.view, user_id, &mut |id| numbering.number_event(id, -1))?,
-                    new: reader.read_user(after, user_id, &mut |id| numbering.number_event(id, 1))?,
-                }
+            let old_activity;
+            let new_activity;
+            if change.has_other_changes {
+                old_activity = Arc::new(UserActivity::read_all(&shard, &*before.view, user_id, self.schema)?);
+                new_activity = Arc::new(UserActivity::read_all(&shard, after.view, user_id, self.schema)?);
+                changes.add_events(old_activity.items_of_events(0..=u64::MAX), -1, &mut numbering);
+                changes.add_events(new_activity.items_of_events(0..=u64::MAX), 1, &mut numbering);
             } else {
-                reader.read_change(after, user_id, before.max_sequence, &mut |id, is_new| {
-                    if is_new { numbering.number_event(id, 1) } else { numbering.number_item(id) }
-                })?
-            };
+                new_activity =
+                    active_users.activity_for_count(&shard, user_id, self.schema, before.max_sequence, after)?;
+                old_activity = new_activity.clone();
+                let added = new_activity.items_of_events(before.max_sequence + 1..=after.max_sequence);
+                changes.add_events(added, 1, &mut numbering);
+            }
+
+            let old = self.read_signals(&old_activity, before.max_sequence, &mut numbering);
+            let new = self.read_signals(&new_activity, after.max_sequence, &mut numbering);
             user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
             for (number, signal) in entries_not_in(&old.items, &new.items) {
                 changes.of_item(*number).subtract_signal(*signal, self.layout);
@@ -83,11 +92,11 @@ impl CountRules<'_> {
             }
 
             let mut lists = self.read_lists(&*before.view, user_id)?;
-            let old_exposure = self.count_exposure(old, &lists, &mut numbering);
+            let old_exposure = self.count_exposure(&*before.view, user_id, old, &lists, &mut numbering)?;
             if change.has_changed_lists || change.has_other_changes {
-                lists = self.read_lists(after, user_id)?;
+                lists = self.read_lists(after.view, user_id)?;
             }
-            let new_exposure = self.count_exposure(new, &lists, &mut numbering);
+            let new_exposure = self.count_exposure(after.view, user_id, new, &lists, &mut numbering)?;
             changes.replace_exposure(&old_exposure, &new_exposure);
         }
         let catalog = changes.sum();
@@ -95,8 +104,13 @@ impl CountRules<'_> {
         Ok(user_count_change)
     }
 
-    fn signal_reader(&self) -> SignalReader<'_> {
-        SignalReader { shard: UserShard::new(self.hasher), schema: self.schema, roles: self.roles }
+    fn read_signals(
+        &self,
+        activity: &UserActivity,
+        max_sequence: u64,
+        numbering: &mut ItemNumbering<'_>,
+    ) -> UserSignals {
+        UserSignals::new(activity, max_sequence, self.schema, self.roles, &mut |id| numbering.number_item(id))
     }
 
     fn read_lists(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<StoredRecommendation>> {
@@ -104,13 +118,23 @@ impl CountRules<'_> {
         machine.stored_recommendations(user_id).read_since(view, window_start_ms(self.layout.day()))
     }
 
+    /// The result is empty for an alias, and after any opt-out.
     fn count_exposure(
         &self,
+        view: &dyn StateView,
+        user_id: &UserId,
         signals: UserSignals,
         lists: &[StoredRecommendation],
         numbering: &mut ItemNumbering<'_>,
-    ) -> UserExposureCounts {
-        signals.into_exposure_counts(lists, self.layout.day(), &mut |id| numbering.number_item(id))
+    ) -> Result<UserExposureCounts> {
+        if signals.has_exposure(lists, self.layout.day())
+            && let Some(user) = UserShard::new(self.hasher).user_record(view, user_id)?
+            && user.consent == FULL_CONSENT
+            && user.merged_into().is_none()
+        {
+            return Ok(signals.into_exposure_counts(lists, self.layout.day(), &mut |id| numbering.number_item(id)));
+        }
+        Ok(UserExposureCounts::default())
     }
 }
 
@@ -128,15 +152,15 @@ fn entries_not_in<'a, T: PartialEq>(
 /// Numbers item ids in order of first appearance. The variants of a product share the number of the first of them.
 struct ItemNumbering<'a> {
     products: &'a CountedProducts,
-    numbers: HashMap<Arc<str>, u32>,
+    numbers: HashMap<Arc<str>, u32, RandomState>,
     ids: Vec<Arc<str>>,
     /// The number of events of each variant, or its change.
-    variant_events: HashMap<Arc<str>, i64>,
+    variant_events: HashMap<Arc<str>, i64, RandomState>,
 }
 
 impl ItemNumbering<'_> {
     fn new(products: &CountedProducts) -> ItemNumbering<'_> {
-        ItemNumbering { products, numbers: HashMap::new(), ids: Vec::new(), variant_events: HashMap::new() }
+        ItemNumbering { products, numbers: HashMap::default(), ids: Vec::new(), variant_events: HashMap::default() }
     }
 
     /// Returns the number of an event's item. `sign` is 1 for an event that is added, and -1 for one that is subtracted.
@@ -185,6 +209,18 @@ impl CountsByNumber {
             self.items.resize(index + 1, PopularityCounts::default());
         }
         &mut self.items[index]
+    }
+
+    /// Counts an event on each of these items, or subtracts one if `sign` is -1.
+    fn add_events<'a>(
+        &mut self,
+        item_ids: impl Iterator<Item = &'a str>,
+        sign: i64,
+        numbering: &mut ItemNumbering<'_>,
+    ) {
+        for item_id in item_ids {
+            self.of_item(numbering.number_event(item_id, sign)).event_count += sign;
+        }
     }
 
     /// Replaces one user's contribution. Most items of a long history are the same in both, and are skipped.

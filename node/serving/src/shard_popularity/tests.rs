@@ -1,6 +1,10 @@
 //! Tests that updates give the same counts as full scans, and when each is due.
 
+mod long_histories;
+
 use super::*;
+use crate::cache::CachePool;
+use crate::change_tracker::ChangeTracker;
 use docent_feedback::popularity_counts::{decode_segments, encode_segment, sum_by_item};
 use docent_placement::SlotHasher;
 use docent_shard::state::view::ScanVisitor;
@@ -45,6 +49,9 @@ struct TestShard {
     log_index: u64,
     now_ms: i64,
     popularity: ShardPopularity,
+    changes: Arc<ChangeTracker>,
+    active_users: ActiveUsers,
+    schema: Arc<Schema>,
     /// The range scans of all counts, in any state.
     scan_count: Arc<Mutex<usize>>,
 }
@@ -52,11 +59,15 @@ struct TestShard {
 impl TestShard {
     /// Returns a shard that has counted 30 users with 20 likes each.
     fn counted() -> TestShard {
+        let changes = Arc::new(ChangeTracker::new(100));
         let mut shard = TestShard {
             view: InMemoryView::default(),
             log_index: 0,
             now_ms: START_MS,
             popularity: Default::default(),
+            active_users: ActiveUsers::new(&CachePool::new(64 << 20), ALL_SLOTS, changes.clone()),
+            changes,
+            schema: Arc::default(),
             scan_count: Arc::default(),
         };
         shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
@@ -74,9 +85,14 @@ impl TestShard {
         let (_, effects) = UserShard::new(Self::hasher()).apply(&mut tx, self.log_index, command).unwrap();
         let batch = tx.into_batch();
         self.view.commit(batch);
+        self.changes.record(self.log_index, []);
         if effects.has_only_added_events {
+            for (user_id, records) in &effects.added_events {
+                self.active_users.add_events(user_id, records);
+            }
             self.popularity.record_added_events(self.log_index, &effects.users_changed);
         } else {
+            self.active_users.invalidate(&effects.users_changed);
             self.popularity.record_changes(self.log_index, &effects.users_changed);
         }
         self.popularity.record_changed_lists(self.log_index, &effects.users_with_changed_lists);
@@ -123,7 +139,7 @@ impl TestShard {
         CountInput {
             roles_hash: 0,
             change_index: self.log_index,
-            schema_revision: 1,
+            schema_revision: self.schema.revision,
             products_generation: 0,
             layout: BucketLayout::at(self.now_ms),
         }
@@ -141,11 +157,11 @@ impl TestShard {
         let rules = CountRules {
             roles: &Default::default(),
             hasher: Self::hasher(),
-            schema: &Schema::default(),
+            schema: &self.schema,
             layout: self.input().layout,
             products: &CountedProducts::default(),
         };
-        let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
+        let method = self.popularity.count(current, self.input(), &rules, &self.active_users, ALL_SLOTS).unwrap();
         let (scanned, user_count) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
         assert_eq!(self.popularity.latest.lock().user_count, user_count, "at log index {}", self.log_index);
         assert!(sums(&self.popularity.latest.lock().counts) == sums(&scanned), "at log index {}", self.log_index);
@@ -199,7 +215,7 @@ fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
     assert_eq!(shard.count(), CountMethod::FullScan, "after the leadership was lost");
     shard.now_ms -= 2 * HOUR_MS;
     assert_eq!(shard.count(), CountMethod::FullScan, "after the clock was set back");
-    for number in 0..20 {
+    for number in 0..2 * MIN_UPDATED_USERS {
         shard.like(user(number));
     }
     assert_eq!(shard.count(), CountMethod::FullScan, "after most users changed");
@@ -238,7 +254,7 @@ fn without_budget_a_shard_is_counted_once_its_writes_have_stopped_or_its_counts_
 fn a_full_scan_waits_during_an_import_but_not_under_the_few_writes_after_it() {
     let mut shard = TestShard::counted();
     shard.popularity.record_count_duration(CountMethod::FullScan, Duration::ZERO, Duration::from_secs(1), 4);
-    for number in 0..20 {
+    for number in 0..2 * MIN_UPDATED_USERS {
         shard.like(user(number));
     }
     assert_eq!(shard.reason_without_budget(20_000), None);

@@ -12,6 +12,7 @@ use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::import::{RejectedUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
 use docent_types::limits::MAX_ATTRIBUTES;
+use docent_types::user::Consent;
 use std::collections::BTreeMap;
 
 /// Removed attributes keep their times too. All replicas must use the same value.
@@ -28,6 +29,8 @@ impl UserShard {
         let mut outcome = UpdateOutcome::default();
         let mut users_changed = Vec::new();
         let mut bytes_read = 0;
+        // An import lifts no opt-out, so one without any leaves the consent of known users as it is.
+        let has_only_added_events = updates.iter().all(|update| update.user.consent == Consent::default());
         for (index, mut update) in (0..).zip(updates) {
             if bytes_read > MAX_COMMAND_READ_BYTES {
                 outcome.rejected.push(overload_rejection(index));
@@ -79,7 +82,10 @@ impl UserShard {
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((UserOutcome::Updated(outcome), ApplyEffects { users_changed, ..ApplyEffects::default() }))
+        Ok((
+            UserOutcome::Updated(outcome),
+            ApplyEffects { users_changed, has_only_added_events, ..ApplyEffects::default() },
+        ))
     }
 }
 

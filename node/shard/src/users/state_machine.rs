@@ -155,8 +155,10 @@ impl UserShard {
             UserCommand::ImportUpdates { updates, options } => self.import_updates(tx, log_index, updates, options),
             UserCommand::PutProfiles { profiles } => self.put_profiles(tx, profiles),
             UserCommand::SetConsent { user_id, consent } => {
+                let has_only_added_events = self.record_or_initial(tx, &user_id)?.consent == consent;
                 self.update_record(tx, &user_id, |user| user.consent = consent)?;
-                let effects = ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() };
+                let effects =
+                    ApplyEffects { users_changed: vec![user_id], has_only_added_events, ..ApplyEffects::default() };
                 Ok((UserOutcome::Done, effects))
             }
             UserCommand::SetBlocks { user_id, blocks } => self.set_blocks(tx, user_id, blocks),
@@ -383,10 +385,12 @@ impl UserShard {
         }
 
         let mut evicted_event_count = 0;
+        let mut users_with_evictions = Vec::new();
         for state in user_states.values().filter(|state| state.is_record_changed) {
             tx.put(self.key(RecordKind::User, &state.user_id), encode(&state.user));
             if state.user.browser_usage.is_over_quota() {
                 evicted_event_count += self.enforce_browser_quota(tx, &state.user_id)?;
+                users_with_evictions.push(state.user_id.clone());
             }
         }
         let mut users_changed = Vec::new();
@@ -397,10 +401,11 @@ impl UserShard {
             }
             users_changed.push(state.user_id);
         }
-        let has_only_added_events = !may_have_corrections && evicted_event_count == 0;
+        let has_only_added_events = !may_have_corrections;
         let effects = ApplyEffects {
             users_changed,
             has_only_added_events,
+            users_with_evictions,
             added_events,
             evicted_event_count,
             ..ApplyEffects::default()
@@ -484,7 +489,10 @@ impl UserShard {
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((batch_outcome(Vec::new(), redirected), ApplyEffects { users_changed, ..ApplyEffects::default() }))
+        Ok((
+            batch_outcome(Vec::new(), redirected),
+            ApplyEffects { users_changed, has_only_added_events: true, ..ApplyEffects::default() },
+        ))
     }
 
     /// Imports users. Their links to other users are ignored here, because only the merge protocol may create one.
@@ -574,7 +582,9 @@ impl UserShard {
         // A user with blocks must have a record, so create one if necessary.
         self.update_record(tx, &user_id, |_| ())?;
         self.put_blocks(tx, &user_id, blocks);
-        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
+        let effects =
+            ApplyEffects { users_changed: vec![user_id], has_only_added_events: true, ..ApplyEffects::default() };
+        Ok((UserOutcome::Done, effects))
     }
 
     fn apply_change(
@@ -586,6 +596,7 @@ impl UserShard {
         let mut user = self.record_or_initial(tx, &user_id)?;
         let mut blocks = self.blocks(tx, &user_id)?;
         let mut attributes = user.attributes.clone();
+        let old_consent = user.consent;
         change.apply_to(&mut attributes, &mut user.consent);
         user.set_attributes(attributes);
 
@@ -605,7 +616,11 @@ impl UserShard {
         if have_blocks_changed {
             self.put_blocks(tx, &user_id, blocks);
         }
-        Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
+        let has_only_added_events = user.consent == old_consent;
+        Ok((
+            UserOutcome::Done,
+            ApplyEffects { users_changed: vec![user_id], has_only_added_events, ..ApplyEffects::default() },
+        ))
     }
 
     /// Replaces a user's block list. It is stored sorted and without duplicates, or deleted if it is empty.

@@ -1,6 +1,6 @@
 //! Helpers that run shards on the in-memory view, and small sets of ids and events for random commands.
 
-use docent_feedback::popularity_counts::{SignalReader, UserItemSignal};
+use docent_feedback::activity::scan_activities;
 use docent_placement::SlotHasher;
 use docent_shard::{ApplyEffects, InMemoryView, ItemShard, Transaction, UserShard, WriteBatch};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -14,21 +14,14 @@ pub(crate) const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 
 /// Returns the number of stored events on each item, as the popularity scan counts them.
 pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64> {
-    // The scan identifies items by numbers. An item's number is its first position in `ids`.
-    let mut ids: Vec<String> = Vec::new();
-    let mut item_number = |id: &str| {
-        ids.push(id.to_owned());
-        ids.iter().position(|known| known == id).unwrap_or_default() as u32
-    };
-    let mut pair_counts = Vec::new();
-    let mut visit = |item: u32, signal: UserItemSignal| pair_counts.push((item, signal.event_count));
-    let reader = SignalReader { shard: user_shard(), schema: &Schema::default(), roles: &Default::default() };
-    reader.scan(state, ALL_SLOTS, i64::MAX, &mut item_number, &mut visit).unwrap();
-
     let mut counts = BTreeMap::new();
-    for (item, count) in pair_counts {
-        *counts.entry(ids[item as usize].clone()).or_default() += count;
-    }
+    let scan = scan_activities(&user_shard(), state, ALL_SLOTS, &Schema::default(), &mut |_, activity| {
+        for item_id in activity.items_of_events(0..=u64::MAX) {
+            *counts.entry(item_id.to_owned()).or_default() += 1;
+        }
+        Ok(())
+    });
+    scan.unwrap();
     counts
 }
 

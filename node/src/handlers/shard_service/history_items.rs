@@ -1,22 +1,20 @@
-//! Serves the items of a user's history that filters name, and the event that an explanation names.
+//! Serves the items of a user's history that filters name, those to buy again, and the event that an explanation names.
 
 use super::ShardService;
-use crate::queries::histories::MAX_INLINE_EVENTS;
 use docent_feedback::history::find_hiding_event;
 use docent_feedback::history_items::history_items;
-use docent_proto::internal::shard::HistoryItemsRequest;
+use docent_feedback::purchases::purchased_items;
+use docent_proto::internal::shard::{HistoryItemsRequest, PurchasesRequest, PurchasesResponse};
 use docent_runtime::Deadline;
 use docent_serving::products::ProductDirectory;
 use docent_serving::scan_pool::ScanPriority;
-use docent_shard::StateView;
 use docent_types::history_items::HistoryItems;
 use docent_types::query::HidingEvent;
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 
 impl ShardService {
-    /// Reads the items behind the leader's read barrier. They are not cached, so a long history is read at low
-    /// priority, where it cannot delay other queries.
+    /// Reads the items behind the leader's read barrier.
     pub(super) async fn read_history_items(
         &self,
         request: HistoryItemsRequest,
@@ -26,26 +24,11 @@ impl ShardService {
         let (replica, users) = self.readable_user_replica(shard)?;
         let collection = self.collections.get(shard.collection)?;
         let user_queries = self.user_queries.in_collection(shard.collection)?;
-        let schema = collection.state().schema.clone();
-        let read_lists = move |view: &dyn StateView, max_events: usize| {
-            history_items(
-                &users.machine,
-                view,
-                &user_id,
-                &selectors,
-                user_queries.event_interpretation(&schema),
-                max_events,
-            )
-        };
-
-        let (mut lists, _) = replica.read_at_leader(deadline, |view| read_lists(view, MAX_INLINE_EVENTS)).await?;
-        if lists.is_none() {
-            let view = replica.view()?;
-            let long_read =
-                self.scan_pool.run(shard.collection, ScanPriority::Low, move || read_lists(&*view, usize::MAX));
-            lists = deadline.run_with_timeout("reading a long history", long_read).await??;
-        }
-        let lists = lists.unwrap_or_default();
+        let read =
+            user_queries.histories.read_events(&replica, &users, &user_id, deadline, |activity, interpretation| {
+                history_items(activity, &selectors, interpretation)
+            });
+        let lists = read.await?;
 
         let Some(attribute) = product_attribute else {
             return Ok(lists.into_iter().map(HistoryItems::bounded).collect());
@@ -55,7 +38,7 @@ impl ShardService {
         self.scan_pool.run(shard.collection, ScanPriority::Normal, add_variants).await
     }
 
-    /// Finds the event behind the leader's read barrier. That reads the whole history, and so has low priority.
+    /// Finds the event behind the leader's read barrier.
     pub(super) async fn read_hiding_event(
         &self,
         shard: ShardId,
@@ -65,12 +48,30 @@ impl ShardService {
     ) -> Result<Option<HidingEvent>> {
         let (replica, users) = self.readable_user_replica(shard)?;
         let user_queries = self.user_queries.in_collection(shard.collection)?;
-        let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
-        let read = self.scan_pool.run(shard.collection, ScanPriority::Low, move || {
-            let schema = user_queries.schema();
-            find_hiding_event(&users.machine, &*view, &user_id, &item_id, user_queries.event_interpretation(&schema))
-        });
-        deadline.run_with_timeout("reading a history", read).await?
+        let read =
+            user_queries.histories.read_events(&replica, &users, &user_id, deadline, |activity, interpretation| {
+                find_hiding_event(activity, &item_id, interpretation)
+            });
+        read.await
+    }
+
+    /// Reads a user's purchases behind the leader's read barrier.
+    pub(super) async fn read_purchases(
+        &self,
+        request: PurchasesRequest,
+        deadline: Deadline,
+    ) -> Result<PurchasesResponse> {
+        let (replica, users) = self.readable_user_replica(request.shard)?;
+        let user_queries = self.user_queries.in_collection(request.shard.collection)?;
+        let read = user_queries.histories.read_events(
+            &replica,
+            &users,
+            &request.user_id,
+            deadline,
+            |activity, interpretation| purchased_items(activity, request.event_types.as_deref(), interpretation),
+        );
+        let items = read.await?;
+        Ok(PurchasesResponse { items, does_model_rank_repeats: user_queries.ranks_repeats(request.version) })
     }
 }
 

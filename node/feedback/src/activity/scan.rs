@@ -1,0 +1,86 @@
+//! Reads the activities of all users of a shard in one pass.
+
+use super::UserActivity;
+use docent_shard::layout::key::{self, RecordKind};
+use docent_shard::layout::record::check_stored_id;
+use docent_shard::{StateView, UserShard};
+use docent_types::schema::Schema;
+use docent_types::{Keyspace, Result, SlotRange, UserId};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Visits each user of `slots` who has events or stored recommendations, once and with an untrimmed activity.
+///
+/// # Errors
+/// Fails if the store cannot be read, a record is corrupt, or `visit` fails.
+pub fn scan_activities(
+    shard: &UserShard,
+    view: &dyn StateView,
+    slots: SlotRange,
+    schema: &Schema,
+    visit: &mut dyn FnMut(&UserId, &UserActivity) -> Result<()>,
+) -> Result<()> {
+    let mut user = CurrentUser::default();
+    let mut early_refunds_by_user = BTreeMap::new();
+    let (from, to) = key::slot_bounds(Keyspace::Users, slots);
+    view.scan(&from, Some(&to), &mut |key, value| {
+        let Some(parsed) = key::parse(key) else { return Ok(ControlFlow::Continue(())) };
+        match parsed.kind {
+            // Within a slot, all user records sort before the first event.
+            RecordKind::User => {
+                let early_refunds = shard.decode_early_refunds(value)?;
+                if !early_refunds.is_empty() {
+                    early_refunds_by_user.insert(parsed.suffix.to_vec(), early_refunds);
+                }
+            }
+            RecordKind::Event => {
+                if user.key.is_empty() || !parsed.suffix.starts_with(&user.key) {
+                    user.finish(visit)?;
+                    let (_, event_id) = key::split_id(parsed.suffix)?;
+                    user.key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
+                    user.activity.early_refunds = early_refunds_by_user.remove(&user.key).unwrap_or_default();
+                }
+                user.activity.push_record(shard, schema, value, 0)?;
+            }
+            RecordKind::RecommendationWindow => {
+                let user_id = user_of_key(parsed.suffix)?;
+                if !shard.has_events(view, &user_id)? {
+                    visit(&user_id, &UserActivity::default())?;
+                }
+            }
+            _ => {}
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    user.finish(visit)
+}
+
+/// The user whom the scan is reading. The buffers are reused from user to user.
+#[derive(Default)]
+struct CurrentUser {
+    /// The id as encoded in keys. It includes the terminator, so it is not a prefix of any other user's keys.
+    key: Vec<u8>,
+    activity: UserActivity,
+}
+
+impl CurrentUser {
+    /// Visits the user, if there is one, and empties the buffers.
+    fn finish(&mut self, visit: &mut dyn FnMut(&UserId, &UserActivity) -> Result<()>) -> Result<()> {
+        if self.key.is_empty() {
+            return Ok(());
+        }
+        self.activity.sort();
+        visit(&user_of_key(&self.key)?, &self.activity)?;
+        self.key.clear();
+        self.activity.events.clear();
+        self.activity.item_ids.clear();
+        self.activity.types.clear();
+        self.activity.type_indexes.clear();
+        Ok(())
+    }
+}
+
+fn user_of_key(suffix: &[u8]) -> Result<UserId> {
+    let (user_id, _) = key::split_id(suffix)?;
+    check_stored_id(UserId::new(user_id))
+}

@@ -745,6 +745,10 @@ pub struct RecommendRequest {
     /// and it is not returned.
     #[prost(string, tag = "52")]
     pub item_id: ::prost::alloc::string::String,
+    /// At most 20 events of the user that may not be stored yet, such as the view of this page. They count in this list
+    /// together with the history. They are not stored, so send them to IngestEvents too.
+    #[prost(message, repeated, tag = "53")]
+    pub pending_events: ::prost::alloc::vec::Vec<BasketEvent>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SimilarRequest {

@@ -187,3 +187,28 @@ fn the_history_of_a_regular_visitor_is_read_once_and_stays_fresh() {
     let read_count = client.metric("docent_user_state_events_read_total").unwrap();
     assert!((3_000.0..10_000.0).contains(&read_count), "{read_count} events were read");
 }
+
+#[test]
+fn a_pending_event_counts_in_its_list_as_a_stored_one_would_and_leaves_no_trace() {
+    let cluster = start_trained_shop();
+    let client = cluster.client(0);
+    let list = |user: &str, pending: &[Value]| {
+        must(client.post(
+            "/v1/recommend",
+            &json!({ "user_id": user, "pending_events": pending, "explain": true, "deadline_ms": 10_000 }),
+        ))
+    };
+    let like = [json!({ "item_id": "good-20", "type": "like" })];
+    let personal = list("newcomer", &like);
+    assert!(personal["items"][0]["reasons"].to_string().contains("good-20"), "{personal}");
+    assert!(!item_ids(&personal).contains(&"good-20".to_owned()));
+    assert_eq!(client.get("/v1/users/newcomer").unwrap().0, 404);
+
+    assert!(list("u0", &like)["items"].to_string().contains("good-20"));
+    assert!(!list("u0", &[])["items"].to_string().contains("good-20"));
+
+    must(client.patch("/v1/users/newcomer", &json!({ "consent": { "collect": false } })));
+    assert_eq!(list("newcomer", &like)["backfilled"], 10);
+    must(client.delete("/v1/users/newcomer"));
+    assert_eq!(list("newcomer", &like)["backfilled"], 10, "an erasure must not lift the opt-out");
+}

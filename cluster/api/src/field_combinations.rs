@@ -13,7 +13,10 @@ const BUILT_IN_ITEM_FIELDS: [&str; 6] = ["id", "item_id", "title", "description"
 /// Adds the conditions to `schemas`, the named schemas of the document.
 pub(crate) fn add_to(schemas: &mut Value) {
     for (name, condition) in [
-        ("RecommendRequest", all_of([fields_of_each_list(), scores_belong_to_candidates()])),
+        (
+            "RecommendRequest",
+            all_of([fields_of_each_list(), scores_belong_to_candidates(), pending_events_need_a_user()]),
+        ),
         ("Reserve", count_or_share()),
         ("ChangePlacementRequest", fields_of_each_placement_action()),
         ("CreateKeyRequest", fields_of_each_kind_of_key()),
@@ -65,6 +68,11 @@ fn fields_of_each_list() -> Value {
             lacks(&["item_ids", "events", "event_types", "user_vector"]),
         ]),
     ])
+}
+
+fn pending_events_need_a_user() -> Value {
+    let are_empty = has_matching("pending_events", json!({"type": "array", "maxItems": 0}));
+    any_of([lacks(&["pending_events"]), are_empty, has("user_id"), has("session_id")])
 }
 
 fn scores_belong_to_candidates() -> Value {

@@ -18,12 +18,15 @@ use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
     MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES,
-    MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS,
-    MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
+    MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PENDING_EVENTS, MAX_RESPONSE_ITEMS, MAX_ROWS,
+    MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES,
+    MAX_VECTOR_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
-use docent_types::model_import::{MAX_IMPORTED_DIM, MAX_IMPORTED_VALUE};
-use docent_types::model_import::{MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SAMPLE_FEATURES, MAX_SOURCE_BYTES};
+use docent_types::model_import::{
+    MAX_IMPORTED_DIM, MAX_IMPORTED_VALUE, MAX_MODEL_CHUNK_BYTES, MAX_MODEL_CHUNKS, MAX_SAMPLE_FEATURES,
+    MAX_SOURCE_BYTES,
+};
 use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
 use docent_types::results::MAX_RESULT_ROWS;
 use docent_types::retention::MAX_KEEP_DAYS;
@@ -191,6 +194,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "event_types", All(&[Entries(1, MAX_BUY_AGAIN_TYPES), Each(&LABEL)])),
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "events", Entries(0, MAX_BASKET_SIZE)),
+    ("RecommendRequest", "pending_events", Entries(0, MAX_PENDING_EVENTS)),
     ("RecommendRequest", "candidates", Entries(0, MAX_RESPONSE_ITEMS as usize)),
     ("RecommendRequest", "candidate_scores", Entries(0, MAX_RESPONSE_ITEMS as usize)),
     ("RecommendRequest", "context", All(&[EVENT_CONTEXT, Keywords(context_with_valid_place)])),

@@ -3,19 +3,16 @@
 use crate::attributes::{self, AttributeValue};
 use crate::errors::ErrorDetail;
 use crate::experiments::ExperimentRef;
-use crate::external_schemas;
-use crate::ids;
 use crate::items::Item;
-use crate::list;
 use crate::request_options::struct_with_rule_fields;
 use crate::rules::{Boost, Cap, FilterRule, Pin, Reserve, Scenario};
 use crate::time::Timestamp;
-use docent_types::ItemId;
+use crate::{external_schemas, ids, list};
 use docent_types::list_kind::{FallbackReason, ListKind};
 use docent_types::query::{self, ExplainVerdict, ItemSource};
 use docent_types::reason::{self, ReasonKind};
 use docent_types::schema::AttributeTypes;
-use docent_types::with_request_options;
+use docent_types::{ItemId, with_request_options};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,6 +52,10 @@ with_request_options! {
         /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub events: Option<Vec<BasketEvent>>,
+        /// At most 20 events of the user that may not be stored yet, such as the view of this page. They count in this
+        /// list together with the history. They are not stored, so send them to `/v1/events` too.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        pub pending_events: Option<Vec<BasketEvent>>,
         /// The user's vector, for a version with imported vectors of the same length. It needs no `user_id`.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub user_vector: Option<Vec<f32>>,

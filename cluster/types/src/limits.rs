@@ -58,6 +58,8 @@ pub const MAX_STORED_ITEMS: usize = 100;
 pub const MAX_STORED_DAYS: u32 = 366;
 /// The maximum number of items or events in a basket.
 pub const MAX_BASKET_SIZE: usize = 200;
+/// The maximum number of a user's pending events in a request for a list.
+pub const MAX_PENDING_EVENTS: usize = 20;
 /// The maximum number of queries in one batch.
 pub const MAX_BATCH_QUERIES: usize = 100;
 /// The most rows in a request for a page.

@@ -21,6 +21,8 @@ pub struct RecommendRequest {
     pub viewer: Option<UserId>,
     /// The item on whose page the list is shown. Rules name it as `item`, and the list leaves it out.
     pub page_item_id: Option<ItemId>,
+    /// Events of the user that may not be stored yet, such as the view of this page. They count in this list only.
+    pub pending_events: Vec<BasketEvent>,
     /// Takes the place of the user's vector in a version with imported vectors.
     pub user_vector: Option<UserVector>,
     /// The time for which the model ranks, in milliseconds since 1970. By default it is the cursor's, or else now.
@@ -60,6 +62,7 @@ impl RecommendRequest {
             subject,
             viewer: None,
             page_item_id: None,
+            pending_events: Vec::new(),
             user_vector: None,
             at_ms: None,
             scenario: None,
@@ -83,6 +86,20 @@ impl RecommendRequest {
     pub fn with_page_size(mut self, n: u32) -> RecommendRequest {
         self.rules.n = Some(n);
         self
+    }
+
+    /// Checks the pending events.
+    ///
+    /// # Errors
+    /// `Invalid` for too many, for an invalid one, and for any in a request without a user.
+    pub fn validate_pending_events(&self) -> Result<()> {
+        if !self.pending_events.is_empty() && self.user_id().is_none() {
+            let message = "pending_events needs user_id or session_id; without a user, send events";
+            return Err(Error::invalid("pending_events", message));
+        }
+        validate_list("pending_events", Some(&self.pending_events), limits::MAX_PENDING_EVENTS, |event, _| {
+            event.validate()
+        })
     }
 
     /// Returns the user whom the list is for, if there is one.

@@ -7,7 +7,7 @@ use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
 use crate::stages::assign::{ArmAssignment, PageModel};
 use docent_proto::convert::query::DEFAULT_PAGE_SIZE;
-use docent_proto::internal::shard::ReasonOptions;
+use docent_proto::internal::shard::{PENDING_EVENTS_FORMAT, ReasonOptions};
 use docent_rules::cursor::PageCursor;
 use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::ParseContext;
@@ -18,7 +18,7 @@ use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
 use docent_types::list_kind::FallbackReason;
 use docent_types::product::product_id;
-use docent_types::query::{QuerySubject, RecommendRequest};
+use docent_types::query::{EventSignal, QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
@@ -163,6 +163,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         }
         // Only a preview may choose the date, or a page could see a promotion before it begins.
         rules.retain_rules_at(if is_preview { request.at_ms.unwrap_or(now_ms) } else { now_ms });
+        request.validate_pending_events()?;
         if let Some(scores) = &request.candidate_scores {
             // The score at which two items change places gives the ratio of their factors, and so of private values.
             if rules.formula.is_some() && backend.is_browser() {
@@ -278,6 +279,15 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let vector = self.request.user_vector.as_ref()?;
         let set = self.backend.collection().vector_set_of_version(self.model_version())?;
         (vector.len() == usize::from(set.dim)).then(|| vector.clone())
+    }
+
+    /// Returns the pending events for the user's shard. There are none until the upgrade is finalized.
+    pub(crate) fn pending_signals(&self) -> Vec<EventSignal> {
+        if self.backend.metadata().format() < PENDING_EVENTS_FORMAT {
+            return Vec::new();
+        }
+        let signals = crate::basket::signals(&self.request.pending_events, self.schema(), self.request_time_ms());
+        signals.map(|signal| signal.to_event_signal(self.schema())).collect()
     }
 
     /// Returns the number of items that the page should have.

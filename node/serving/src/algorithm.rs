@@ -10,10 +10,11 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KEY};
 use docent_types::item::{Item, ItemState};
-use docent_types::query::FeatureContribution;
+use docent_types::query::{EventSignal, FeatureContribution};
 use docent_types::scratch::ScratchSpace;
 use docent_types::training::AlgorithmSpec;
 use docent_types::user_vector::UserVector;
+use docent_types::visit::EventMoment;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -58,6 +59,42 @@ impl UserFeedback {
             disliked: keep_newest(disliked, Self::MAX_DISLIKES),
             ..UserFeedback::default()
         }
+    }
+
+    /// Adds an event that is not stored yet. The newer of a like and a dislike wins, and the dislike wins a tie.
+    pub fn add_pending_event(&mut self, event: &EventSignal) {
+        let EventSignal { item_id, weight, timestamp_ms, is_purchase } = event.clone();
+        if weight == 0.0 {
+            return;
+        }
+        let is_like = weight > 0.0;
+        let (same, opposite) =
+            if is_like { (&mut self.liked, &mut self.disliked) } else { (&mut self.disliked, &mut self.liked) };
+        if let Ok(index) = opposite.binary_search_by(|other| other.item_id.cmp(&item_id)) {
+            let opposite_ms = opposite[index].last_ms;
+            if opposite_ms > timestamp_ms || (is_like && opposite_ms == timestamp_ms) {
+                return;
+            }
+            opposite.remove(index);
+        }
+
+        let index = same.binary_search_by(|other| other.item_id.cmp(&item_id)).unwrap_or_else(|index| {
+            same.insert(index, Interaction::new(item_id, weight.abs(), timestamp_ms));
+            index
+        });
+        let interaction = &mut same[index];
+        interaction.confidence = interaction.confidence.max(weight.abs());
+        interaction.is_purchased |= is_like && is_purchase;
+        // A like in the same visit may be this very event, which the client has sent to be stored at the same time.
+        let moment = EventMoment { time_ms: timestamp_ms, session: 0 };
+        if is_like && moment.starts_visit_after(interaction.newest_moment()) {
+            if interaction.earlier_likes.len() == Interaction::MAX_EARLIER_LIKES {
+                interaction.earlier_likes.remove(0);
+            }
+            interaction.earlier_likes.push(interaction.newest_moment());
+            interaction.session = moment.session;
+        }
+        interaction.last_ms = interaction.last_ms.max(timestamp_ms);
     }
 }
 

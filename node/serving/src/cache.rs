@@ -322,6 +322,22 @@ mod tests {
     }
 
     #[test]
+    fn a_pending_event_counts_like_a_stored_one_and_only_once() {
+        let like = (1.0, 5);
+        let next_day_ms = 86_400_000;
+        for events in
+            [[like, (2.0, next_day_ms)], [like, (-1.0, 5)], [(-1.0, 5), like], [(-1.0, 4), like], [like, (0.0, 6)]]
+        {
+            let mut feedback = UserFeedback::default();
+            for (weight, timestamp_ms) in events.repeat(2) {
+                let item_id = ItemId::new("lamp").unwrap();
+                feedback.add_pending_event(&EventSignal { item_id, weight, timestamp_ms, is_purchase: false });
+            }
+            assert_eq!(hash_feedback(&feedback), hash_of_events(&events), "{events:?}");
+        }
+    }
+
+    #[test]
     fn a_value_read_before_a_change_is_not_cached() {
         let (changes, queries) = cache(10_000);
         let user: Arc<str> = "u".into();

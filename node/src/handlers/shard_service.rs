@@ -168,6 +168,7 @@ impl ShardService {
                 at_ms,
                 experiment,
                 user_vector,
+                pending_events,
             } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 self.flood_throttle.record_shard_query(shard.collection);
@@ -182,6 +183,7 @@ impl ShardService {
                         &attribute_names,
                         requested,
                         user_vector,
+                        &pending_events,
                         at_ms,
                         deadline,
                     )
@@ -213,11 +215,12 @@ impl ShardService {
                     .await?;
                 Ok(ShardResponse::PopularityCounts(chunks))
             }
-            ShardRequest::Explain { shard, user_id, version, candidates, reasons } => {
+            ShardRequest::Explain { shard, user_id, version, candidates, reasons, pending_events } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let user_queries = self.user_queries.in_collection(shard.collection)?;
-                let contributions =
-                    user_queries.explain(&replica, &users, &user_id, version, &candidates, reasons, deadline).await?;
+                let contributions = user_queries
+                    .explain(&replica, &users, &user_id, &pending_events, version, &candidates, reasons, deadline)
+                    .await?;
                 Ok(ShardResponse::Contributions(contributions))
             }
             ShardRequest::MeasureReasons(request) => Box::pin(self.measure_reasons(&request, deadline)).await,

@@ -22,6 +22,7 @@ use docent_serving::models::LoadedModel;
 use docent_serving::scan_pool::ScanPool;
 use docent_shard::users::recommendation_store::UserRecommendationStore;
 use docent_types::context::{ContextFeature, RequestContext};
+use docent_types::query::EventSignal;
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
 use docent_types::{CollectionId, ItemId, LogPosition, NodeId, Result, UserId};
@@ -90,6 +91,7 @@ impl UserQueryService {
         attribute_names: &[String],
         requested: CacheVersion,
         request_vector: Option<UserVector>,
+        pending_events: &[EventSignal],
         at_ms: Option<i64>,
         deadline: Deadline,
     ) -> Result<UserState> {
@@ -101,7 +103,11 @@ impl UserQueryService {
         let active = user.as_ref().and_then(|user| user.active.clone());
         let (restrictions, history) = match user {
             Some(user) => (user.restrictions, Some(user.history)),
-            None => (UserRestrictions::default(), None),
+            None if pending_events.is_empty() => (UserRestrictions::default(), None),
+            None => {
+                let consent = users.machine.consent_after_erasure(&*replica.view()?, user_id)?;
+                (UserRestrictions { consent, ..UserRestrictions::default() }, None)
+            }
         };
         let attributes = attribute_names.iter().filter_map(|name| restrictions.attributes.get_key_value(name));
         let mut state = UserState {
@@ -121,11 +127,14 @@ impl UserQueryService {
             earlier_purchases: None,
             exposure: None,
         };
-        if state.merged_into.is_some() || !state.consent.recommend {
+        // An alias has no events, so to a caller who may not follow merges it looks like an unknown user.
+        if (state.merged_into.is_some() && pending_events.is_empty()) || !state.consent.recommend {
             return Ok(state);
         }
+        let pending_events = if state.consent.collect { pending_events } else { &[] };
+        let adds_to_history = request_vector.is_some() || !pending_events.is_empty();
         let history = match history {
-            None if request_vector.is_some() => Arc::default(),
+            None if adds_to_history => Arc::default(),
             None => return Ok(state),
             Some(Ok(history)) => history,
             Some(Err(error)) => {
@@ -158,12 +167,13 @@ impl UserQueryService {
         if self.histories.limits_repeats(version) {
             state.earlier_purchases.clone_from(&history.earlier_purchases);
         }
-        state.history_sample = sample_feedback(&history.feedback, max_history_sample);
+        let feedback = with_pending_events(&history.feedback, pending_events);
+        state.history_sample = sample_feedback(&feedback, max_history_sample);
         if version == 0 {
             return Ok(state);
         }
 
-        let query_holder = active.filter(|_| request_vector.is_none());
+        let query_holder = active.filter(|_| !adds_to_history);
         if let Some(cached) = query_holder.as_ref().and_then(|user| user.query())
             && cached.model_version == version
             && cached.feedback_hash == history.feedback_hash
@@ -174,7 +184,7 @@ impl UserQueryService {
             Some(vector) => Some(vector),
             None => self.stored_vector(replica, users, user_id, version)?,
         };
-        let feedback = with_user_vector(&history.feedback, user_vector);
+        let feedback = with_user_vector(&feedback, user_vector);
         // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
         let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
         match self.build_query(&feedback, version, fold_in_deadline).await {
@@ -294,18 +304,17 @@ impl UserQueryService {
         replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         user_id: &UserId,
+        pending_events: &[EventSignal],
         version: u64,
         candidates: &[ItemId],
         options: ReasonOptions,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
-        let schema = self.histories.schema();
-        let (user, _) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
-        let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
+        let Some(feedback) =
+            self.feedback_for_reasons(replica, users, user_id, pending_events, version, deadline).await?
+        else {
             return Ok(vec![Vec::new(); candidates.len()]);
         };
-        let history = user.history?;
-        let feedback = with_user_vector(&history.feedback, self.stored_vector(replica, users, user_id, version)?);
         self.compute_reasons(&feedback, version, candidates, options, deadline).await
     }
 
@@ -355,15 +364,36 @@ impl UserQueryService {
         request: &MeasureReasonsRequest,
         deadline: Deadline,
     ) -> Result<MeasuredReasons> {
-        let schema = self.histories.schema();
-        let (user, _) = self.histories.read(replica, users, user_id, &schema, deadline).await?;
-        let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
-            return Ok(MeasuredReasons::default());
-        };
-        let history = user.history?;
-        let feedback =
-            with_user_vector(&history.feedback, self.stored_vector(replica, users, user_id, request.version)?);
+        let read =
+            self.feedback_for_reasons(replica, users, user_id, &request.pending_events, request.version, deadline);
+        let Some(feedback) = read.await? else { return Ok(MeasuredReasons::default()) };
         self.measure_reasons(&feedback, request, deadline).await
+    }
+
+    /// Returns the feedback from which a user's list was computed, or `None` if the list was not personal.
+    async fn feedback_for_reasons(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        user_id: &UserId,
+        mut pending_events: &[EventSignal],
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<UserFeedback>> {
+        let (user, _) = self.histories.read(replica, users, user_id, &self.schema(), deadline).await?;
+        let history = match user {
+            None if pending_events.is_empty() => return Ok(None),
+            None => Arc::default(),
+            Some(user) if !user.restrictions.consent.recommend => return Ok(None),
+            Some(user) => {
+                if !user.restrictions.consent.collect {
+                    pending_events = &[];
+                }
+                user.history?
+            }
+        };
+        let user_vector = self.stored_vector(replica, users, user_id, version)?;
+        Ok(Some(UserFeedback { user_vector, ..with_pending_events(&history.feedback, pending_events).into_owned() }))
     }
 
     /// Measures which items of a basket or a cart raised the rows of a list.
@@ -481,6 +511,15 @@ impl UserQueryService {
     pub fn event_interpretation<'a>(&'a self, schema: &'a Schema) -> EventInterpretation<'a> {
         self.histories.event_interpretation(schema)
     }
+}
+
+/// Adds pending events, which are ordered newest first, to a cached history. It is copied only if there are any.
+fn with_pending_events<'f>(feedback: &'f UserFeedback, events: &[EventSignal]) -> Cow<'f, UserFeedback> {
+    let mut feedback = Cow::Borrowed(feedback);
+    for event in events.iter().rev() {
+        feedback.to_mut().add_pending_event(event);
+    }
+    feedback
 }
 
 /// Adds a vector to a cached history, which is copied only if there is one.

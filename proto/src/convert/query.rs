@@ -82,11 +82,11 @@ fn parse_optional_category(category: String) -> Result<Option<String>> {
 }
 
 /// Converts the events of a basket. An error names the index of the event.
-fn basket_events_from_proto(events: Vec<v1::BasketEvent>) -> Result<Vec<BasketEvent>> {
+fn basket_events_from_proto(field: &str, events: Vec<v1::BasketEvent>) -> Result<Vec<BasketEvent>> {
     let mut basket = Vec::with_capacity(events.len());
     for (i, event) in events.into_iter().enumerate() {
         let v1::BasketEvent { item_id, r#type, value, timestamp_ms } = event;
-        let item_id = ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("events[{i}]")))?;
+        let item_id = ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("{field}[{i}]")))?;
         basket.push(BasketEvent { item_id, event_type: absent_if_empty(r#type), value, timestamp_ms });
     }
     Ok(basket)
@@ -104,7 +104,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
         let subject_fields = SubjectFields {
             list: if request.list.is_empty() { ListKind::default() } else { request.list.parse()? },
             has_scenario: !request.scenario.is_empty(),
-            events: non_empty(basket_events_from_proto(request.events)?),
+            events: non_empty(basket_events_from_proto("events", request.events)?),
             user_id: parse_user_or_visitor(request.user_id, request.session_id)?,
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
             user_vector: non_empty(request.user_vector).map(Into::into),
@@ -115,6 +115,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
         Ok(RecommendRequest {
             subject,
             viewer,
+            pending_events: basket_events_from_proto("pending_events", request.pending_events)?,
             page_item_id: absent_if_empty(request.item_id).map(ItemId::new).transpose()?,
             user_vector,
             at_ms: request.at_ms,

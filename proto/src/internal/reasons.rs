@@ -1,5 +1,6 @@
 //! The request that measures which items of a history raised the rows of a list (decision 0108).
 
+use docent_types::codec::FieldSince35;
 use docent_types::context::RequestContext;
 use docent_types::query::EventSignal;
 use docent_types::{ItemId, ShardId, UserId};
@@ -21,6 +22,9 @@ pub struct MeasureReasonsRequest {
     pub candidates: Vec<ItemId>,
     /// The likes to test in addition to the newest ones, most promising first.
     pub shortlist: Vec<ItemId>,
+    /// The events that count as if they were in the history.
+    #[serde(with = "FieldSince35::<8>")]
+    pub pending_events: Vec<EventSignal>,
 }
 
 /// The history from which a list was computed.

@@ -11,7 +11,7 @@ use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec::{self, FieldSince34};
+use docent_types::codec::{self, FieldSince34, FieldSince35};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -25,7 +25,7 @@ use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
-use docent_types::query::{FeatureContribution, HidingEvent, ScoredItem, WindowScore};
+use docent_types::query::{EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
@@ -81,6 +81,9 @@ pub enum ShardRequest {
         /// The request's vector, which fits the version's imported vectors.
         #[serde(with = "FieldSince34::<11>")]
         user_vector: Option<UserVector>,
+        /// The events that count as if they were in the history.
+        #[serde(with = "FieldSince35::<12>")]
+        pending_events: Vec<EventSignal>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
     ReplicaBlocks { shard: ShardId, user_id: UserId },
@@ -93,6 +96,9 @@ pub enum ShardRequest {
         /// The items of the response.
         candidates: Vec<ItemId>,
         reasons: ReasonOptions,
+        /// The events that count as if they were in the history.
+        #[serde(with = "FieldSince35::<6>")]
+        pending_events: Vec<EventSignal>,
     },
     /// Returns each shard's best items for a query; any replica.
     Search(SearchRequest),
@@ -236,6 +242,8 @@ pub enum ShardRequest {
 
 /// The first format that has [`ShardRequest::FindHidingEvent`].
 pub const HIDING_EVENT_FORMAT: u8 = 35;
+/// The first format in which requests carry a user's pending events.
+pub const PENDING_EVENTS_FORMAT: u8 = 35;
 
 impl ShardRequest {
     /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to

@@ -36,6 +36,8 @@ impl RecommendHandlers<'_> {
             subject,
             viewer: _,
             page_item_id: _,
+            // The pipeline removes those on items that a browser may not know of.
+            pending_events: _,
             user_vector,
             at_ms: _,
             scenario,

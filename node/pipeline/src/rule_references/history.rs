@@ -54,7 +54,7 @@ pub(super) async fn read(
             let count = items.ids.len();
             report.warn_once(&format!("history is cut to its newest {count} items; narrow it to some event types"));
         }
-        apply_basket(context, selector, &mut items);
+        apply_request_events(context, user, selector, &mut items);
         histories.insert(selector.clone(), items);
     }
     Ok(histories)
@@ -70,7 +70,7 @@ pub(crate) async fn read_likes(
     }
     let selectors = [HistorySelector::default()];
     let mut items = read_stored(context, user, &selectors).await?.pop().unwrap_or_default();
-    apply_basket(context, &selectors[0], &mut items);
+    apply_request_events(context, user, &selectors[0], &mut items);
     Ok(items)
 }
 
@@ -112,15 +112,19 @@ async fn read_stored(
     }
 }
 
-/// Applies the events of the request's basket, if it has one, as if they followed the stored ones.
-fn apply_basket(
+/// Applies the request's pending events and its basket as if they followed the stored ones.
+fn apply_request_events(
     context: &QueryContext<'_, impl PipelineBackend>,
+    user: &UserContext,
     selector: &HistorySelector,
     items: &mut HistoryItems,
 ) {
-    let QuerySubject::Basket(events, _) = &context.request.subject else { return };
+    let mut events = user.usable_pending_events(&context.request).to_vec();
+    if let QuerySubject::Basket(basket, _) = &context.request.subject {
+        events.extend_from_slice(basket);
+    }
     let mut changes = Vec::new();
-    for signal in basket::signals(events, context.schema(), context.request_time_ms()) {
+    for signal in basket::signals(&events, context.schema(), context.request_time_ms()) {
         if let Some(change) = selector.change_for(signal.event.event_type.as_deref(), signal.weight) {
             changes.push((signal.timestamp_ms, change, &signal.event.item_id));
         }

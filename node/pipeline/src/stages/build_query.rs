@@ -8,18 +8,17 @@ mod personalized_similar;
 mod series;
 
 use crate::backend::{PipelineBackend, read_one_shard};
-use crate::basket;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
-use crate::exposure;
 use crate::report::QueryReport;
 use crate::rule_references::resolve_rules;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
+use crate::{basket, exposure};
 use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest,
-    ShardResponse,
+    FoldInRequest, FoldInResponse, ItemReadRequest, PENDING_EVENTS_FORMAT, PopularitySearch, ReadKind, RetrievalSource,
+    ShardRequest, ShardResponse,
 };
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
@@ -155,9 +154,16 @@ pub(crate) async fn build_query(
             excluded.add(backend, ItemId::new(backend.reveal_user_id(user_id)?).ok())?;
         }
     }
+    warn_about_pending_events(context, report);
+    let include_seen = context.rules.options.include_seen == Some(true);
     // A purchase hides its item from every other list.
     if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
         excluded.set_seen(backend, &history.seen);
+        let pending_events = user.usable_pending_events(request);
+        excluded.add(
+            backend,
+            basket::hidden_items(pending_events, context.schema(), context.request_time_ms(), include_seen),
+        )?;
     }
     if context.is_onboarding() {
         // Onboarding never asks about an item twice.
@@ -193,7 +199,7 @@ pub(crate) async fn build_query(
         }
         QuerySubject::Basket(events, _) => {
             warn_about_undeclared_event_types(context, events, report);
-            let include_seen = context.rules.options.include_seen == Some(true);
+
             let hidden = basket::hidden_items(events, context.schema(), context.request_time_ms(), include_seen);
             excluded.add(backend, hidden)?;
 
@@ -336,6 +342,16 @@ fn warn_about_outdated_anonymity(
             "similar items and reasons use only the items' metadata: model version {version} was trained with a lower \
              anonymity_threshold than the schema's; train again"
         ));
+    }
+}
+
+fn warn_about_pending_events(context: &QueryContext<'_, impl PipelineBackend>, report: &mut QueryReport) {
+    let events = &context.request.pending_events;
+    warn_about_undeclared_event_types(context, events, report);
+    if !events.is_empty()
+        && let Err(error) = context.backend.metadata().require_format(PENDING_EVENTS_FORMAT, "ranking by them")
+    {
+        report.warn(format!("pending_events had no effect on the model: {}", error.message));
     }
 }
 

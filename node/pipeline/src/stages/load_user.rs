@@ -6,13 +6,14 @@
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
+use crate::stages::public_basket;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState, unexpected_shard_response};
 use docent_rules::filter::{ItemFilter, Predicate};
 use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
-use docent_types::query::QuerySubject;
+use docent_types::query::{BasketEvent, QuerySubject, RecommendRequest};
 use docent_types::user::Consent;
 use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
@@ -84,6 +85,12 @@ pub(crate) struct LoadedUser {
 impl UserContext {
     pub(crate) fn are_blocks_known(&self) -> bool {
         self.blocks.is_some()
+    }
+
+    /// Returns the request's pending events, unless they would not count if they were sent to be stored.
+    pub(crate) fn usable_pending_events<'r>(&self, request: &'r RecommendRequest) -> &'r [BasketEvent] {
+        let has_consent = self.resolved.as_ref().is_some_and(|user| user.consent.collect && user.consent.recommend);
+        if has_consent { &request.pending_events } else { &[] }
     }
 
     /// Returns true if the user has blocked the item, or if the blocks are unknown.
@@ -176,6 +183,10 @@ async fn read_state_following_merges(
     context: &QueryContext<'_, impl PipelineBackend>,
     route: &mut UserRoute,
 ) -> Result<UserState> {
+    let mut pending_events = context.pending_signals();
+    if context.backend.is_browser() && !pending_events.is_empty() {
+        Box::pin(public_basket::retain_public_events(context, &mut pending_events)).await?;
+    }
     let deadline = context.partial_deadline(50);
     for _ in 0..MAX_REDIRECTS {
         let request = ShardRequest::UserState {
@@ -188,6 +199,7 @@ async fn read_state_following_merges(
             context: context.request.context.clone(),
             at_ms: context.at_ms(),
             user_vector: context.user_vector(),
+            pending_events: pending_events.clone(),
             experiment: context.assignment.map(|assignment| assignment.experiment.id),
         };
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;

@@ -86,7 +86,7 @@ fn choose_write_policy(
     let has_consent = user.consent.collect && user.consent.recommend && (user.consent.train || stores_all_lists);
     if has_consent && is_wanted && user.is_known {
         ListWritePolicy::Immediate
-    } else if has_consent && counts_as_exposure {
+    } else if has_consent && (counts_as_exposure || (is_wanted && !context.request.pending_events.is_empty())) {
         ListWritePolicy::OnFirstEvent
     } else {
         ListWritePolicy::Never

@@ -4,7 +4,7 @@ use crate::layout::key::RecordKind;
 use crate::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
-use docent_types::user::User;
+use docent_types::user::{Consent, User};
 use docent_types::{ItemId, Result, UserId};
 use std::ops::ControlFlow;
 
@@ -50,6 +50,11 @@ impl UserShard {
             return Ok(None);
         }
         Ok(self.erasures(view, user_id)?.latest_ms())
+    }
+
+    /// Returns the consent of an unknown user, which has the opt-outs from before their erasure, if there was one.
+    pub fn consent_after_erasure(&self, view: &dyn StateView, user_id: &UserId) -> Result<Consent> {
+        Ok(self.erasures(view, user_id)?.initial_record().consent)
     }
 
     /// Returns true if at least one event of the user is stored.

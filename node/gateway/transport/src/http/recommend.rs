@@ -66,6 +66,7 @@ fn to_request_with_draft(
     Ok(RecommendRequest {
         subject,
         viewer,
+        pending_events: body.pending_events.into_iter().flatten().map(Into::into).collect(),
         page_item_id: body.item_id.map(ItemId::new).transpose()?,
         user_vector,
         at_ms: body.at.map(|time| time.0),

@@ -41,6 +41,7 @@ pub(super) async fn estimates(
         version,
         candidates: candidates.to_vec(),
         reasons: context.reason_options(version),
+        pending_events: context.pending_signals(),
     };
     match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(60)).await? {
         ShardResponse::Contributions(contributions) => Ok(contributions),
@@ -81,6 +82,7 @@ pub(super) async fn measure(
         at_ms: context.at_ms().unwrap_or(context.now_ms),
         candidates: candidates.to_vec(),
         shortlist,
+        pending_events: context.pending_signals(),
     });
     let deadline = context.partial_deadline(70);
     if !is_stored {

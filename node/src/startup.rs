@@ -52,8 +52,8 @@ use crate::training::system_memory::read_headroom;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
+use docent_gateway::data::deferred_writes;
 use docent_gateway::data::recommendation_store::RecommendationStore;
-use docent_gateway::data::served_lists;
 use docent_gateway::{Gateway, GatewaySettings, QueryServer};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -384,7 +384,7 @@ impl Node {
             let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
             // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
             transfer_all_leaderships(&self.replicas, step_timeout).await;
-            served_lists::flush(&self.gateway).await;
+            deferred_writes::flush(&self.gateway).await;
             // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
             let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
             let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
@@ -954,9 +954,9 @@ impl NodeDependencies {
         supervisor.spawn_cancellable("stored bytes", OnExit::Fatal, size_counter);
         let merge_recovery = crate::housekeeping::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
-        supervisor.spawn_cancellable("recommendation writer", OnExit::Fatal, {
+        supervisor.spawn_cancellable("held lists", OnExit::Fatal, {
             let gateway = gateway.clone();
-            async move { RecommendationStore::new(&gateway).run_recommendation_writer().await }
+            async move { RecommendationStore::new(&gateway).maintain_held_lists().await }
         });
         let enrollment_sweeper = EnrollmentSweeper {
             replicas: shared.replicas.clone(),
@@ -964,7 +964,7 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("enrollment sweeper", OnExit::Fatal, enrollment_sweeper.run());
-        supervisor.spawn_cancellable("served list writer", OnExit::Fatal, served_lists::run_writer(gateway.clone()));
+        supervisor.spawn_cancellable("deferred writer", OnExit::Fatal, deferred_writes::run_writer(gateway.clone()));
         let results_updater = ResultsUpdater {
             replicas: shared.replicas.clone(),
             collections: shared.collections.clone(),

@@ -43,6 +43,10 @@ pub struct IngestEventsRequest {
     /// If false, it is reported as a duplicate.
     #[prost(bool, tag = "2")]
     pub replace: bool,
+    /// If true, the write may wait up to a second to share its cost with others. The response still comes only when the
+    /// events are durable. ImportEvents never waits.
+    #[prost(bool, tag = "20")]
+    pub defer: bool,
     /// Each has one result, after those of the events. ImportEvents accepts none.
     #[prost(message, repeated, tag = "21")]
     pub impressions: ::prost::alloc::vec::Vec<ListImpressions>,

@@ -295,7 +295,9 @@ impl SimClient {
     }
 
     async fn post_events(&mut self, calls: &[ClientCall]) -> Vec<CallOutcome> {
-        let body = json!({ "events": calls.iter().filter_map(event_json).collect::<Vec<Value>>() });
+        // Few requests are deferred, because each stops its client for up to a second.
+        let defer = matches!(calls.first(), Some(ClientCall::Event { event_id, .. }) if event_id.ends_with("37"));
+        let body = json!({ "events": calls.iter().filter_map(event_json).collect::<Vec<Value>>(), "defer": defer });
         let decode = |response: &_| response_decoder::decode_event_outcomes(calls.len(), response);
         self.post_batch(calls, "/v1/events", &body, decode).await
     }

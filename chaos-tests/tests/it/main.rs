@@ -28,6 +28,7 @@ mod console_api;
 mod containers;
 mod content;
 mod default_model;
+mod deferred_writes;
 mod deletions;
 mod disaster_guide;
 mod drills;

@@ -26,6 +26,10 @@ pub struct IngestEventsRequest {
     /// rating. Default: false, which reports it as a duplicate.
     #[serde(default)]
     pub replace: bool,
+    /// Whether the write may wait up to a second to share its cost with others. The response still comes only when the
+    /// events are durable. Default: false.
+    #[serde(default)]
+    pub defer: bool,
 }
 
 /// The items of one list that a user has seen. Each becomes an event of the type `impression`, and counts once for the

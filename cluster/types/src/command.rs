@@ -23,6 +23,12 @@ use crate::user_vector::{SkippedUserVectors, UserVectorRow};
 use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
+/// The `received_ms` of a [`UserCommand::Append`] that combines several requests. Any of its events may have got its
+/// timestamp from the gateway.
+pub const SHARED_APPEND_RECEIVED_MS: i64 = i64::MIN;
+/// The first format whose replicas know [`SHARED_APPEND_RECEIVED_MS`].
+pub const SHARED_APPEND_FORMAT: u8 = 35;
+
 /// A command of a user shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
@@ -31,7 +37,7 @@ pub enum UserCommand {
         /// The events, in the order in which the client sent them.
         #[serde(with = "after_namespace")]
         events: Vec<Event>,
-        /// The time of receipt by the proposer's clock, in milliseconds since 1970.
+        /// The time of receipt by the proposer's clock, in milliseconds since 1970, or [`SHARED_APPEND_RECEIVED_MS`].
         received_ms: i64,
     },
     /// Creates users or replaces their attributes.

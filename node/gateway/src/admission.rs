@@ -10,12 +10,3 @@ mod minimum_rate;
 pub mod request_count;
 pub mod shares;
 pub(crate) mod slot_queue;
-
-/// The callers who share one pool of slots and memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CallerClass {
-    /// Callers with a secret key, the node itself, and callers without a key on a port that needs none.
-    Backend,
-    /// Publishable keys, user tokens, and callers who have not proved who they are.
-    Public,
-}

@@ -9,7 +9,7 @@
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
 //! | `recommendation_store` | stored recommendations |
-//! | `served_lists` | writes the counts of served lists for the results |
+//! | `deferred_writes` | writes deferred events, served lists and their counts in rounds |
 //! | `exposure` | what lists have shown by day, and whether they are narrow |
 //! | `model_search` | searches of a model version, without the stages of a request |
 //! | `purges`, `erasure_list` | receipts of erasures, and the list that a restore applies |
@@ -20,6 +20,7 @@
 //! | `list_cursor` | the cursors of listings |
 
 pub mod attribute_check;
+pub mod deferred_writes;
 pub mod erasure_list;
 pub mod events;
 pub mod export;
@@ -32,7 +33,6 @@ pub mod purges;
 pub mod recommendation_store;
 pub mod repeated_ids;
 pub mod retention;
-pub mod served_lists;
 pub mod snapshot;
 pub mod users;
 pub mod verify;

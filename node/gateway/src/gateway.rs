@@ -21,12 +21,12 @@ use crate::identity::principal::Principal;
 use crate::routing::router::ShardRouter;
 use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
+use crate::state::deferred_writes::DeferredWriteQueue;
 use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, SampledWrite};
 use crate::state::held_lists::HeldLists;
 use crate::state::known_items::{KnownItems, LocalItems};
 use crate::state::list_references::ListReferenceQueue;
 use crate::state::metadata_age::MetadataConfirmations;
-use crate::state::outbox::RecommendationOutbox;
 use crate::state::pauses::PauseDetector;
 use crate::state::public_items::PublicItems;
 use crate::state::served_lists::ServedLists;
@@ -129,7 +129,7 @@ struct GatewayInner {
     /// It is weak, so that a handle which outlives its node does not keep the node's store open.
     local_items: OnceLock<Weak<dyn LocalItems>>,
     public_items: Mutex<PublicItems>,
-    recommendation_outbox: RecommendationOutbox,
+    deferred_writes: DeferredWriteQueue,
     list_references: ListReferenceQueue,
     served_lists: ServedLists,
     freshness: FreshnessSampler,
@@ -201,7 +201,7 @@ impl Gateway {
             known_items: KnownItems::new(settings.known_items_max),
             local_items: OnceLock::new(),
             public_items: Mutex::default(),
-            recommendation_outbox: RecommendationOutbox::default(),
+            deferred_writes: DeferredWriteQueue::default(),
             list_references: ListReferenceQueue::default(),
             freshness: FreshnessSampler::default(),
             clock,
@@ -293,8 +293,8 @@ impl Gateway {
         &self.inner.public_items
     }
 
-    pub fn recommendation_outbox(&self) -> &RecommendationOutbox {
-        &self.inner.recommendation_outbox
+    pub(crate) fn deferred_writes(&self) -> &DeferredWriteQueue {
+        &self.inner.deferred_writes
     }
 
     pub fn served_lists(&self) -> &ServedLists {

@@ -19,6 +19,7 @@
 
 pub mod admission;
 pub mod audit;
+mod caller_class;
 pub mod counters;
 pub mod data;
 pub mod gateway;

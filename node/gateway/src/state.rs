@@ -1,11 +1,11 @@
 //! The caches, queues and statistics that a gateway keeps between requests. None of them is durable.
 
+pub(crate) mod deferred_writes;
 pub mod freshness;
 pub mod held_lists;
 pub mod known_items;
 pub(crate) mod list_references;
 pub(crate) mod metadata_age;
-pub mod outbox;
 pub(crate) mod pauses;
 pub(crate) mod public_items;
 pub mod served_lists;

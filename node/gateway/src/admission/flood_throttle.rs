@@ -6,7 +6,7 @@
 //! have. A window below one means pauses between requests, as in Kumar et al., "Swift: Delay is Simple and Effective
 //! for Congestion Control in the Datacenter", SIGCOMM 2020. The window applies only above the `MinimumRate`.
 
-use crate::admission::CallerClass;
+use crate::caller_class::CallerClass;
 use docent_types::{CollectionId, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@
 
 use super::flood_throttle::UnfinishedRequest;
 use super::minimum_rate::{MIN_STARTS_PER_SECOND, MinimumRate};
-use super::shares::CollectionShares;
+use super::shares::{CollectionPermit, CollectionShares};
 use docent_types::api_key::ApiKeyId;
 use docent_types::collection::CollectionId;
 use futures::future::BoxFuture;
@@ -15,7 +15,9 @@ use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -30,6 +32,13 @@ const THROTTLED_ACTIVE_PERIOD: Duration = Duration::from_millis(1_000 / MIN_STAR
 tokio::task_local! {
     /// True once the current request has called [`end_active_period`].
     static HAS_ACTIVE_PERIOD_ENDED: Cell<bool>;
+    /// The permit that the current request has passed to [`exchange_slot_for`].
+    static SLOT_REPLACEMENT: Cell<Option<CollectionPermit>>;
+}
+
+/// Frees the current request's slot at its next wait. The request holds `permit` instead until it ends.
+pub(crate) fn exchange_slot_for(permit: CollectionPermit) {
+    let _outside_of_request = SLOT_REPLACEMENT.try_with(|replacement| replacement.set(Some(permit)));
 }
 
 /// Stops counting the current request as active from its next wait, because another limit bounds its processor time.
@@ -258,6 +267,11 @@ impl RequestSlot<'_> {
         let mut timer = pin!(tokio::time::sleep(active_period)); // Only its age shows that a request is stuck.
         let request = poll_fn(|context| {
             let polled = work.as_mut().poll(context);
+            if polled.is_pending()
+                && let Some(permit) = SLOT_REPLACEMENT.with(Cell::take)
+            {
+                return Poll::Ready(ControlFlow::Continue(permit));
+            }
             let is_still_active = self.is_active && polled.is_pending();
             if is_still_active && HAS_ACTIVE_PERIOD_ENDED.with(Cell::get) {
                 self.deactivate();
@@ -265,9 +279,17 @@ impl RequestSlot<'_> {
                 self.deactivate();
                 self.load = None;
             }
-            polled
+            polled.map(ControlFlow::Break)
         });
-        let output = HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await;
+        let request = SLOT_REPLACEMENT.scope(Cell::new(None), request);
+        let progress = HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await;
+        let output = match progress {
+            ControlFlow::Break(output) => output,
+            ControlFlow::Continue(_permit) => {
+                drop(self);
+                return work.await;
+            }
+        };
         if self.is_active && self.window < 1.0 && !self.is_below_minimum_rate() {
             let paced_duration = started_at.elapsed().div_f64(self.window).min(active_period);
             timer.as_mut().reset(started_at + paced_duration);

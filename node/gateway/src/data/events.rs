@@ -9,6 +9,7 @@ pub mod collected;
 mod impressions;
 mod json;
 
+use crate::data::deferred_writes::defer_append;
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
 use crate::data::recommendation_store::RecommendationStore;
@@ -383,12 +384,19 @@ impl AppendRoundResult {
 #[derive(Clone, Copy)]
 pub struct EventIngester<'a> {
     gateway: &'a Gateway,
+    can_defer: bool,
 }
 
 impl<'a> EventIngester<'a> {
     /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
-        Self { gateway }
+        Self { gateway, can_defer: false }
+    }
+
+    /// Sets whether events may wait up to a second to share a log entry. Their results still follow the commit.
+    #[must_use]
+    pub fn with_deferral(self, can_defer: bool) -> Self {
+        Self { can_defer, ..self }
     }
 
     /// Ingests a batch of events.
@@ -677,7 +685,14 @@ impl<'a> EventIngester<'a> {
             remaining_indexes = rest;
             let command = self.append_command(params, round == 0, events, Vec::new());
             let request = ShardRequest::WriteUsers { shard, command };
-            let (position, outcomes) = match self.write_events(shard, &request, deadline).await {
+            let can_defer = self.can_defer && round == 0 && params.mode == IngestMode::Append;
+            let deferred_write = if can_defer { defer_append(self.gateway, &request, deadline) } else { None };
+            let is_deferred = deferred_write.is_some();
+            let response = match deferred_write {
+                Some(write) => write.await,
+                None => self.write_events(shard, &request, deadline).await,
+            };
+            let (position, outcomes) = match response {
                 Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
                     if outcomes.len() == batch_indexes.len() =>
                 {
@@ -709,6 +724,10 @@ impl<'a> EventIngester<'a> {
                     }
                     EventOutcome::Alias(link) => EventRoute::Forwarded(Box::new(link)),
                     EventOutcome::MergePending => EventRoute::AfterMerge,
+                    // In a shared append, the shard cannot see that a deleted event has come back with its own time.
+                    EventOutcome::Erased if is_deferred && event.timestamp_ms != params.received_ms => {
+                        EventRoute::Direct
+                    }
                     EventOutcome::ValueDiffers if params.mode == IngestMode::Replace => EventRoute::Direct,
                     outcome => {
                         result.finished.push(to_indexed_result(batch_index, outcome, position));
@@ -849,7 +868,7 @@ struct ForwardedEvent {
 }
 
 /// Returns the error for events whose proposal did not give each of them an outcome.
-fn append_error(shard: ShardId, response: Result<ShardResponse>) -> Error {
+pub(super) fn append_error(shard: ShardId, response: Result<ShardResponse>) -> Error {
     match response {
         Ok(_) => {
             Error::new(ErrorKind::Unknown, format!("shard {shard} sent a response that does not match the events"))

@@ -6,9 +6,9 @@
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
+use crate::state::deferred_writes::ListBatch;
 use crate::state::held_lists;
 use crate::state::list_references::ReferenceBatchKey;
-use crate::state::outbox::{RecommendationBatch, size_in_items};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::held_lists::{ListReference, StoreHeldListsRequest};
@@ -18,7 +18,7 @@ use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
-use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::recommendation_store::{RecommendationWithEvents, StoredRecommendation};
 use docent_types::{Keyspace, Result, ShardId, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -44,19 +44,11 @@ impl<'a> RecommendationStore<'a> {
         Self { gateway }
     }
 
-    /// Writes queued recommendations for the life of the node. Batches are written concurrently, so a shard without a
-    /// leader delays no other. Also tells other nodes which of their held lists to store, and drops the held lists that
-    /// no event has referred to, and the state of deleted collections.
-    pub fn run_recommendation_writer(self) -> BoxFuture<'a, Result<()>> {
-        let batches = stream::repeat(())
-            .then(move |()| self.gateway.recommendation_outbox().take_batches())
-            .flat_map(stream::iter);
-        let writes: BoxFuture<'a, ()> =
-            Box::pin(batches.for_each_concurrent(None, move |(destination, recommendations)| {
-                self.write_recommendation_batch(destination, recommendations)
-            }));
+    /// Tells other nodes which of their held lists to store, for the life of the node. Also drops the held lists that no
+    /// event has referred to, and the state of deleted collections.
+    pub fn maintain_held_lists(self) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            futures::join!(writes, self.send_list_references(), self.expire_held_lists());
+            futures::join!(self.send_list_references(), self.expire_held_lists());
             Ok(())
         })
     }
@@ -135,12 +127,12 @@ impl<'a> RecommendationStore<'a> {
         }
     }
 
-    async fn write_recommendation_batch(self, destination: ShardId, recommendations: RecommendationBatch) {
-        let count = recommendations.len() as u64;
-        let item_count: usize = recommendations.iter().map(|(_, recommendation)| size_in_items(recommendation)).sum();
+    pub(super) async fn write_recommendation_batch(self, destination: ShardId, batch: ListBatch) {
+        let ListBatch { lists, reservations } = batch;
+        let count = lists.len() as u64;
         let write = async {
             let gateway = self.gateway.in_collection(destination.collection)?;
-            RecommendationStore::new(&gateway).store_recommendations(recommendations, gateway.write_deadline()).await
+            RecommendationStore::new(&gateway).store_recommendations(lists, gateway.write_deadline()).await
         };
         match write.await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
@@ -149,10 +141,14 @@ impl<'a> RecommendationStore<'a> {
                 count_dropped("write_failed", count);
             }
         }
-        self.gateway.recommendation_outbox().release(destination, item_count);
+        drop(reservations);
     }
 
-    async fn store_recommendations(self, recommendations: RecommendationBatch, deadline: Deadline) -> Result<()> {
+    async fn store_recommendations(
+        self,
+        recommendations: Vec<(UserId, StoredRecommendation)>,
+        deadline: Deadline,
+    ) -> Result<()> {
         let schema = self.gateway.current_schema();
         let schema_revision = schema.revision;
         let needs_train_consent = schema.recommendations.is_none();

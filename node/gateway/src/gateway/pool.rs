@@ -3,12 +3,13 @@
 //! Anybody can get a page's credentials, so nothing that such a request holds may be missing for the backend's.
 
 use super::Gateway;
-pub use crate::admission::CallerClass;
 use crate::admission::decoding_queue::DecodingQueue;
 use crate::admission::large_body_queue::LargeBodyQueue;
 use crate::admission::long_list_queue::LongListQueue;
 use crate::admission::memory_budget::MemoryBudget;
+use crate::admission::shares::CollectionPermitPool;
 use crate::admission::slot_queue::{SlotLimits, SlotQueue};
+pub use crate::caller_class::CallerClass;
 use crate::settings::GatewaySettings;
 use crate::state::held_lists::HeldLists;
 use docent_runtime::{Deadline, RecentAlerts};
@@ -29,6 +30,8 @@ const MIN_PUBLIC_MEMORY_BYTES: usize = 2 * MAX_REQUEST_BYTES;
 const MAX_PUBLIC_EVENTS_IN_FLIGHT: usize = 1_000;
 /// The most queries, and the most writes, that wait for a slot: one for each connection of a default port.
 const MAX_WAITING_REQUESTS: usize = 4_096;
+/// The most requests that have given up their slots to wait for a deferred write.
+const MAX_DEFERRED_REQUESTS: usize = 1_024;
 
 /// The resources of one class of callers.
 pub struct AdmissionPool {
@@ -37,6 +40,7 @@ pub struct AdmissionPool {
     /// The backend has none, and may decode on all processors.
     pub decoding_queue: Option<DecodingQueue>,
     pub(crate) held_lists: HeldLists,
+    pub(crate) deferred_requests: CollectionPermitPool,
     pub(super) query_slots: SlotQueue,
     pub(super) long_lists: LongListQueue,
     pub(super) write_slots: SlotQueue,
@@ -57,6 +61,7 @@ impl AdmissionPool {
             large_body_queue: LargeBodyQueue::default(),
             decoding_queue: (class == CallerClass::Public).then_some(decoding_queue),
             held_lists: HeldLists::default(),
+            deferred_requests: CollectionPermitPool::new(MAX_DEFERRED_REQUESTS),
             query_slots: new_slot_queue(settings.in_flight_max, settings.active_queries_max),
             long_lists: LongListQueue::new(settings.large_queries_in_flight_max),
             // Concurrent writes share messages and syncs, so all of them may be active.
@@ -132,7 +137,7 @@ impl Gateway {
         self.pool(self.caller_class())
     }
 
-    pub(super) fn caller_class(&self) -> CallerClass {
+    pub(crate) fn caller_class(&self) -> CallerClass {
         if self.principal.is_browser() { CallerClass::Public } else { CallerClass::Backend }
     }
 
@@ -157,7 +162,7 @@ impl Gateway {
         Ok(permit)
     }
 
-    /// Queues a served list for storage, and returns false if the queue is full. Browsers may fill only half of it.
+    /// Queues a served list for storage, and returns false if the queue is full. Browsers have their own part of it.
     pub fn enqueue_recommendation(
         &self,
         destination: ShardId,
@@ -165,11 +170,8 @@ impl Gateway {
         recommendation: StoredRecommendation,
         is_from_browser: bool,
     ) -> bool {
-        let outbox = self.recommendation_outbox();
-        if is_from_browser && outbox.is_half_full(&destination) {
-            return false;
-        }
-        outbox.push(destination, user_id, recommendation)
+        let class = if is_from_browser { CallerClass::Public } else { CallerClass::Backend };
+        self.deferred_writes().push_list(class, destination, user_id, recommendation)
     }
 }
 

@@ -3,7 +3,6 @@
 //! A list is not stored while the cluster gets no feedback on lists, or while its user is unknown. Without this buffer,
 //! a site's first clicks and each new visitor's first click would have no list to be compared with.
 
-use crate::state::outbox::size_in_items;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::held_lists::ListReference;
 use docent_types::recommendation_store::StoredRecommendation;
@@ -19,6 +18,14 @@ const MAX_HELD_ITEMS: usize = 60_000;
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Together with [`EXPIRY_INTERVAL`], this keeps no list for more than half an hour.
 const MAX_AGE: Duration = Duration::from_secs(29 * 60);
+/// The largest stored context takes about as much memory as this many items.
+const ITEMS_PER_CONTEXT: usize = 10;
+
+/// Returns the number of items that a recommendation counts as, towards the limit on memory.
+fn size_in_items(recommendation: &StoredRecommendation) -> usize {
+    let context_size = if recommendation.context.is_empty() { 0 } else { ITEMS_PER_CONTEXT };
+    recommendation.items.len() + context_size
+}
 
 /// A gateway's newest lists that were not stored. Times are monotonic.
 #[derive(Default)]

@@ -1,12 +1,15 @@
 //! The bounded queue of events' references to lists that other nodes hold.
 
 use crate::state::held_lists::MAX_HELD_LISTS;
-use crate::state::outbox::LINGER;
 use docent_proto::internal::held_lists::ListReference;
 use docent_types::{CollectionId, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// How long to wait for a batch to fill.
+const LINGER: Duration = Duration::from_millis(100);
 
 /// What the references of one call share. Each batch has its own limit, so browsers cannot displace the backend's
 /// references, nor one collection those of another.

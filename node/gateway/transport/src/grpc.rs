@@ -86,7 +86,8 @@ impl Docent for GrpcService {
     async fn ingest_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         let events = request.events.into_iter().map(Into::into).collect();
         let lists = request.impressions.into_iter().map(convert::decode_impressions).collect();
-        let result = self.gateway.events().ingest_with_impressions(events, lists, request.replace).await;
+        let ingester = self.gateway.events().with_deferral(request.defer);
+        let result = ingester.ingest_with_impressions(events, lists, request.replace).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 

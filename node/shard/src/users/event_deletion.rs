@@ -11,7 +11,7 @@ use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::EventLocation;
 use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
-use docent_types::command::{DeletionReason, EventSelector, UserOutcome};
+use docent_types::command::{DeletionReason, EventSelector, SHARED_APPEND_RECEIVED_MS, UserOutcome};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::packed_impressions::{PACKED_POSITION, packed_record_id};
 use docent_types::{EventId, Result, UserId};
@@ -65,6 +65,7 @@ impl UserShard {
         }
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
         let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
+        let received_ms = received_ms.filter(|received_ms| *received_ms != SHARED_APPEND_RECEIVED_MS);
         let has_own_time = received_ms.is_some_and(|received_ms| received_ms != event.timestamp_ms);
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)

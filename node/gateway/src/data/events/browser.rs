@@ -79,8 +79,13 @@ impl EventIngester<'_> {
         params: IngestParams,
     ) -> Result<IndexedResults> {
         let deadline = self.gateway.write_deadline();
-        let _permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
+        let mut permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
+        if let Some(permit) = &mut permit {
+            // Otherwise a few deferred requests could hold all permits for a second, with events that fill no round.
+            let unused_count = permit.num_permits().saturating_sub(super::impressions::count_records(&events));
+            drop(permit.split(unused_count));
+        }
         let indexed_results = self.pack_and_append(events, params, deadline).await?;
         for (_, result) in &indexed_results {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);

@@ -240,6 +240,11 @@ fn for_list(error: Error, list_index: usize) -> Error {
     for_field(error, &field)
 }
 
+/// Returns about how many records the events will be once they are packed.
+pub(super) fn count_records(events: &[(usize, Event)]) -> usize {
+    events.chunk_by(|(_, a), (_, b)| record_id(a).is_some() && is_same_report(a, b)).count()
+}
+
 fn record_id(event: &Event) -> Option<&str> {
     packed_record_id(event.event_id.as_str())
 }

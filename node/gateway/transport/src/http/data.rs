@@ -66,7 +66,8 @@ pub(super) async fn post_events(
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
     let events = body.events.into_iter().map(Into::into).collect();
-    let response = app.gateway.events().ingest_with_impressions(events, body.impressions, body.replace).await?;
+    let ingester = app.gateway.events().with_deferral(body.defer);
+    let response = ingester.ingest_with_impressions(events, body.impressions, body.replace).await?;
     Ok(axum::Json(response.into()))
 }
 

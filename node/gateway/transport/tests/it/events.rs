@@ -2,13 +2,15 @@
 
 use crate::fake_cluster::*;
 use docent_api::events::ListImpressions;
-use docent_gateway::Gateway;
+use docent_gateway::data::deferred_writes;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_gateway::state::known_items::LocalItems;
+use docent_gateway::{Gateway, GatewaySettings};
 use docent_proto::internal::shard::ShardRequest;
 use docent_transport::HandlerGroups;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::*;
+use futures::future::join_all;
 use std::sync::Arc;
 
 fn event(user: &str, item: &str, id: &str) -> EventInput {
@@ -255,5 +257,43 @@ async fn impressions_are_packed_in_hundreds_once_the_upgrade_is_finalized() {
         let fields = Vec::from_iter(results.iter().filter_map(|result| result.outcome.error()?.field.as_deref()));
         assert_eq!(fields, ["impressions[0].positions", "impressions[1].user_id"]);
         assert_eq!(append_sizes(&fake).iter().map(|(_, count)| count).sum::<usize>(), event_count);
+    }
+}
+
+async fn ingest_deferred(gateway: &Gateway, events: Vec<EventInput>) -> Vec<EventResult> {
+    gateway.events().with_deferral(true).ingest_events(events, false).await.unwrap().results
+}
+
+#[tokio::test(start_paused = true)]
+async fn deferred_requests_hold_no_slot_share_an_entry_and_get_their_own_outcomes() {
+    let fake = FakeCluster::new();
+    fake.state().metadata.upgrade.finalized_format = Some(command::SHARED_APPEND_FORMAT);
+    let gateway = fake.gateway_with(GatewaySettings { writes_in_flight_max: 1, ..GatewaySettings::default() });
+    let batches = [["a", "b"], ["b", "c"], ["d", "urgent"]].map(|ids| ids.map(|id| event("ann", "i1", id)).to_vec());
+    let deferred = join_all(batches.map(|events| ingest_deferred(&gateway, events)));
+    let overtake_and_flush = async {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await; // The clock is paused.
+        assert!(append_sizes(&fake).is_empty());
+        assert_eq!(outcome_names(&ingest(&gateway, vec![event("ann", "i1", "urgent")]).await), ["accepted"]);
+        gateway.drain();
+        deferred_writes::flush(&gateway).await;
+    };
+    let (results, ()) = tokio::join!(deferred, overtake_and_flush);
+    let outcomes: Vec<_> = results.iter().map(|results| outcome_names(results)).collect();
+    assert_eq!(outcomes, [["accepted", "accepted"], ["duplicate", "accepted"], ["accepted", "duplicate"]]);
+    assert_eq!(append_sizes(&fake).last().unwrap().1, 6);
+}
+
+/// No writer runs here, so an event that was queued would get the outcome `unknown`.
+#[tokio::test(start_paused = true)]
+async fn events_are_not_deferred_during_an_upgrade_near_their_deadline_or_by_a_stopping_node() {
+    for (format, write_deadline_ms, is_draining) in [(34, 10_000, false), (35, 1_500, false), (35, 10_000, true)] {
+        let fake = FakeCluster::new();
+        fake.state().metadata.upgrade.finalized_format = Some(format);
+        let gateway = fake.gateway_with(GatewaySettings { write_deadline_ms, ..settings() });
+        if is_draining {
+            gateway.drain();
+        }
+        assert_eq!(outcome_names(&ingest_deferred(&gateway, vec![event("ann", "i1", "a")]).await), ["accepted"]);
     }
 }

@@ -13,6 +13,9 @@ use docent_types::{CollectionId, Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The time constant with which events stop counting as recent.
+const RECENT_EVENT_LIFETIME: Duration = Duration::from_secs(15 * 60);
+
 /// The leader's observations, timestamped with its monotonic clock.
 #[derive(Clone, Debug, Default)]
 pub struct LivenessTracker {
@@ -40,6 +43,7 @@ pub struct LivenessTracker {
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
+    event_loads: BTreeMap<CollectionId, EventLoad>,
     /// The bytes of each shard whose collection has a limit on them.
     stored_bytes: BTreeMap<ShardId, StoredBytes>,
     /// The collections of which any shard has reported events or items to this leader.
@@ -52,6 +56,15 @@ pub struct LivenessTracker {
     /// When a node last reported queries for each collection.
     last_queried: BTreeMap<CollectionId, Duration>,
     pub(crate) move_plan_cache: MovePlanCache,
+}
+
+/// The events that a collection's user shards have accepted. A split does not change their sum.
+#[derive(Clone, Copy, Debug)]
+struct EventLoad {
+    total_count: u64,
+    /// The growth of the total, with exponential decay.
+    recent_count: f64,
+    observed_at: Duration,
 }
 
 /// A node's last report on its replicas, arranged so that a lookup does not scan thousands of them.
@@ -211,6 +224,11 @@ impl LivenessTracker {
         self.shard_sizes.get(&shard).copied()
     }
 
+    /// Returns about how many events a collection has accepted within [`RECENT_EVENT_LIFETIME`], under this leader.
+    pub(crate) fn recent_event_count(&self, collection: CollectionId) -> u64 {
+        self.event_loads.get(&collection).map_or(0, |load| load.recent_count as u64)
+    }
+
     pub(crate) fn record_stored_bytes(&mut self, sizes: Vec<(ShardId, StoredBytes)>) {
         self.stored_bytes.extend(sizes);
     }
@@ -249,6 +267,7 @@ impl LivenessTracker {
         self.observe_jobs(metadata, now);
         self.observe_models(metadata, now);
         self.observe_catalogs(metadata, now);
+        self.observe_event_loads(metadata, now);
     }
 
     fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
@@ -310,6 +329,23 @@ impl LivenessTracker {
                 let key = (collection.id, model.version);
                 self.validated_since.insert(key, earlier.get(&key).copied().unwrap_or(now));
             }
+        }
+    }
+
+    fn observe_event_loads(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.event_loads.retain(|id, _| metadata.collections.get(*id).is_some());
+        for collection in metadata.collections.active() {
+            let mut shards = collection.shards_in_keyspace(Keyspace::Users);
+            let total = shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?));
+            let Some(total_count) = total else { continue };
+            let first_load = EventLoad { total_count, recent_count: 0.0, observed_at: now };
+            let load = self.event_loads.entry(collection.id).or_insert(first_load);
+            let elapsed = now.saturating_sub(load.observed_at);
+            load.recent_count *= (-elapsed.div_duration_f64(RECENT_EVENT_LIFETIME)).exp();
+            load.recent_count += total_count.saturating_sub(load.total_count) as f64;
+            // A shard's new leader may briefly report less than the old one did.
+            load.total_count = load.total_count.max(total_count);
+            load.observed_at = now;
         }
     }
 

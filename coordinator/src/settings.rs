@@ -1,6 +1,7 @@
 //! A coordinator's settings. Keys end in their unit.
 
 use crate::planner_policy::PlannerPolicy;
+use crate::splits::SPREAD_USER_SHARDS;
 use docent_placement::initial::VIRTUAL_WORKERS;
 use docent_runtime::net::parse_host;
 use docent_runtime::telemetry;
@@ -43,7 +44,8 @@ pub struct CoordinatorSettings {
     pub expect_nodes: u16,
     /// The number of replicas per shard, limited by the number of nodes.
     pub replication: u8,
-    /// The initial number of user shards, 1 to 64. They are split as the data and the cluster grow.
+    /// The initial number of user shards, 1 to 64. They are split as the load, the data and the cluster grow. 0 means
+    /// one, or eight if `expect_nodes` exceeds `replication`.
     pub user_shards: u16,
     /// The initial number of item shards, 1 to 64. `docent shards split` adds more.
     pub item_shards: u16,
@@ -122,7 +124,7 @@ impl Default for CoordinatorSettings {
             certificate_lifetime_s: 90 * SECONDS_PER_DAY,
             expect_nodes: 3,
             replication: 3,
-            user_shards: 8,
+            user_shards: 0,
             item_shards: 4,
             placement_key: None,
             node_timeout_ms: 3_000,
@@ -225,7 +227,7 @@ impl CoordinatorSettings {
     }
 
     fn validate_bootstrap(&self) -> Result<()> {
-        for (key, shards) in [("user_shards", self.user_shards), ("item_shards", self.item_shards)] {
+        for (key, shards) in [("user_shards", self.initial_user_shards()), ("item_shards", self.item_shards)] {
             if !(1..=VIRTUAL_WORKERS).contains(&shards) {
                 return reject_setting(key, &format!("must be 1 to {VIRTUAL_WORKERS}"));
             }
@@ -237,6 +239,15 @@ impl CoordinatorSettings {
             );
         }
         self.parse_placement_key().map(drop)
+    }
+
+    /// Few shards let more writes share a log entry, but a single one would leave nodes without a replica of it idle.
+    fn initial_user_shards(&self) -> u16 {
+        match self.user_shards {
+            0 if self.expect_nodes > u16::from(self.replication) => SPREAD_USER_SHARDS,
+            0 => 1,
+            count => count,
+        }
     }
 
     fn parse_placement_key(&self) -> Result<Option<[u8; 16]>> {
@@ -261,7 +272,7 @@ impl CoordinatorSettings {
             bootstrap_config: ClusterConfig {
                 id: cluster,
                 placement_key: self.parse_placement_key()?.unwrap_or(drawn_key),
-                user_shards: self.user_shards,
+                user_shards: self.initial_user_shards(),
                 item_shards: self.item_shards,
                 replication: self.replication,
                 expect_nodes: self.expect_nodes,
@@ -311,6 +322,13 @@ mod tests {
             id: 1,
             coordinators: vec!["127.0.0.1:7000".into(), "127.0.0.1:7001".into()],
             ..CoordinatorSettings::default()
+        }
+    }
+
+    #[test]
+    fn a_cluster_starts_with_one_user_shard_unless_it_has_more_nodes_than_replicas() {
+        for (user_shards, expect_nodes, expected) in [(0, 1, 1), (0, 3, 1), (0, 12, 8), (5, 3, 5)] {
+            assert_eq!(CoordinatorSettings { user_shards, expect_nodes, ..settings() }.initial_user_shards(), expected);
         }
     }
 

@@ -17,8 +17,14 @@ use docent_types::{Keyspace, ShardId};
 const USER_SHARDS_PER_NODE: usize = 2;
 /// Shards with fewer events on average are not split for the sake of more nodes, so small collections stay cheap.
 const MIN_EVENTS_TO_SPREAD: u64 = 10_000;
+/// This many user shards spread the work over the nodes and processors of a small cluster.
+pub(crate) const SPREAD_USER_SHARDS: u16 = 8;
+/// A shard with this many recent events is busy. A large import has them, and so do about 1,100 events a second.
+const MIN_RECENT_EVENTS_OF_BUSY_SHARD: u64 = 1_000_000;
+/// Shards of this size are split until each node can lead one, because a job reads a shard's users on its leader.
+const MIN_EVENTS_TO_SPREAD_TRAINING: u64 = 5_000_000;
 
-/// Returns the command that splits all user shards of a collection, if they are too large or too few for the nodes.
+/// Returns the command that splits all user shards of a collection, if they are large, busy or too few for the nodes.
 ///
 /// Ids are hashed evenly, so the shards grow together. A split cannot be undone and needs disk space, so it waits until
 /// all nodes are healthy.
@@ -39,7 +45,11 @@ pub(crate) fn automatic_split(
     let nodes: Vec<_> = metadata.nodes.values().filter(|node| node.state == NodeState::Active).collect();
     let has_spare_nodes = nodes.len() > usize::from(metadata.cluster.as_ref()?.replication);
     let are_too_few = has_spare_nodes && shards.len() < USER_SHARDS_PER_NODE * nodes.len();
-    let is_due = mean_events > policy.split_advice_events || (are_too_few && mean_events >= MIN_EVENTS_TO_SPREAD);
+    let is_busy = liveness.recent_event_count(collection.id) >= MIN_RECENT_EVENTS_OF_BUSY_SHARD * shards.len() as u64;
+    let is_due = mean_events > policy.split_advice_events
+        || (are_too_few && mean_events >= MIN_EVENTS_TO_SPREAD)
+        || (shards.len() < nodes.len() && mean_events >= MIN_EVENTS_TO_SPREAD_TRAINING)
+        || (shards.len() < usize::from(SPREAD_USER_SHARDS) && is_busy);
     if !is_due || nodes.iter().any(|node| !node.is_alive || liveness.has_full_disk(node.id)) {
         return None;
     }

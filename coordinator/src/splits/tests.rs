@@ -6,6 +6,7 @@ use crate::planner::tests::policy;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::training::TrainSettings;
 use docent_types::{ErrorKind, NodeId, SLOTS};
+use std::time::Duration;
 
 const PARENT: ShardId = ShardId::in_default_collection(Keyspace::Users, 0);
 const ALL_USERS: SplitTarget = SplitTarget::Keyspace(Keyspace::Users);
@@ -130,5 +131,23 @@ fn user_shards_split_by_themselves_when_they_are_large_or_too_few_for_the_nodes(
             log.expect_ok(command);
             assert_eq!(automatic_split(&automatic, log.state.metadata(), log.collection(), &liveness), None);
         }
+    }
+}
+
+#[test]
+fn few_user_shards_split_early_under_load_and_otherwise_only_for_training() {
+    let policy = PlannerPolicy { split_advice_events: 20_000_000, ..policy() };
+    let log = MetadataFixture::with_nodes(3);
+    for (events, hours, is_due) in
+        [(500_000, 1, false), (2_000_000, 1, true), (2_000_000, 20, false), (6_000_000, 20, true)]
+    {
+        let mut liveness = LivenessTracker::default();
+        for hour in 0..=hours {
+            let sizes: Vec<_> = log.collection().shards.keys().map(|shard| (*shard, events * hour / hours)).collect();
+            liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
+            liveness.observe_metadata(log.state.metadata(), Duration::from_secs(3_600 * hour));
+        }
+        let command = automatic_split(&policy, log.state.metadata(), log.collection(), &liveness);
+        assert_eq!(command.is_some(), is_due, "{events} events in {hours} hours");
     }
 }

@@ -70,6 +70,7 @@ impl CoordinatorTestCluster {
                 id,
                 coordinators: addrs.clone(),
                 secret_file: secret_file.clone(),
+                user_shards: 8,
                 reconcile_interval_ms: 100,
                 node_timeout_ms: 120_000,
                 raft: raft(),

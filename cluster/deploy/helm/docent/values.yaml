@@ -36,7 +36,8 @@ coordinator:
   # The first three apply only when the cluster is created.
   settings:
     replication: 3
-    user_shards: 8
+    # 0 chooses by the number of nodes.
+    user_shards: 0
     item_shards: 4
     telemetry:
       format: json

@@ -274,7 +274,8 @@ impl TrainableAlgorithm for CompositePreset {
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
         let channels = self.trainers().map(|trainer| trainer.estimate_memory(settings, share));
-        Ok(estimate_composite_memory(share, &channels.collect::<Result<Vec<_>, _>>()?))
+        let replay_points = settings.get::<u32>("replay_points").ok();
+        Ok(estimate_composite_memory(share, &channels.collect::<Result<Vec<_>, _>>()?, replay_points))
     }
 
     fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {

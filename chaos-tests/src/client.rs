@@ -6,6 +6,7 @@ use crate::credentials::{self, ClientCredentials, TlsTrust};
 use anyhow::{Context, Result, ensure};
 use docent_types::collection::COLLECTION_HEADER;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -105,6 +106,17 @@ impl NodeClient {
         let text = self.metrics()?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.map_or(Ok(0.0), |value| value.parse().with_context(|| format!("{name} is {value}")))
+    }
+
+    /// Returns the values of a gauge of the memory budget, such as `docent_memory_used_bytes`, by part.
+    pub fn memory_parts(&self, gauge: &str) -> Result<BTreeMap<String, f64>> {
+        let mut parts = BTreeMap::new();
+        for line in self.metrics()?.lines().filter(|line| line.starts_with(gauge)) {
+            let sample = line.split_once("part=\"").and_then(|(_, rest)| rest.split_once("\"} "));
+            let (part, value) = sample.with_context(|| format!("{line} names no part"))?;
+            parts.insert(part.to_owned(), value.parse::<f64>()?);
+        }
+        Ok(parts)
     }
 
     pub fn delete(&self, path: &str) -> Result<HttpResponse> {

@@ -16,12 +16,14 @@
 //! | [`models`] | stores, loads and indexes model versions |
 //! | [`membership`] | identity, certificates, joining, the cluster metadata and heartbeats |
 //! | [`replicas`] | the shard replicas and their logs |
+//! | [`memory_budget`] | divides the node's memory among its caches and buffers |
 //! | [`settings`] | the node's configuration file |
 
 pub mod handlers;
 pub mod housekeeping;
 pub mod live_counts;
 pub mod membership;
+pub mod memory_budget;
 pub mod models;
 pub mod queries;
 pub mod replicas;

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+/// With a smaller budget, the share for requests would not fit the largest batch.
+pub(crate) const MIN_MEMORY_BUDGET_BYTES: u64 = 512 << 20;
+
 /// The settings of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -41,6 +44,10 @@ pub struct NodeSettings {
     pub token_file: Option<PathBuf>,
     /// Timeout for a graceful shutdown.
     pub shutdown_timeout_ms: u64,
+    /// Memory for the whole node, at least 512 MiB. Each cache and buffer gets a share of it, up to its own setting,
+    /// and a training job gets what is left. The default is the container's or the machine's memory, less a tenth of it
+    /// or 2 GiB, whichever is smaller.
+    pub memory_budget_bytes: Option<u64>,
     /// Free space to maintain on the disk of `data_dir`, capped at an eighth of the disk. Below it the node rejects
     /// writes but still serves reads.
     pub disk_reserve_bytes: u64,
@@ -102,7 +109,7 @@ pub struct ServingSettings {
     /// Memory for cached item records, shared by all item shards.
     pub item_cache_bytes: u64,
     /// Memory for the items and model versions of all item replicas. The node gets serving replicas, which do not vote,
-    /// while they fit. 0 means half of the machine's or the container's memory.
+    /// while they fit. 0 means half of `memory_budget_bytes`.
     pub catalog_bytes_max: u64,
     /// A replica whose last contact with its leader is older than this stops serving.
     pub refuse_after_ms: u64,
@@ -156,8 +163,8 @@ pub struct NodeTrainSettings {
     /// who changed; 0 disables the cache.
     pub history_cache_bytes_max: u64,
     /// Memory that a training job may add to this node, to train and then to index its model. A job that is estimated
-    /// to need more fails before it trains. 0 means the memory that is available on the machine or in the cgroup, less
-    /// a reserve for serving.
+    /// to need more fails before it trains. 0 means the memory that is available on the machine, in the cgroup and
+    /// within `memory_budget_bytes`, less a reserve for serving.
     pub memory_bytes_max: u64,
 }
 
@@ -188,6 +195,7 @@ impl Default for NodeSettings {
             coordinators: vec!["127.0.0.1:7401".to_owned()],
             token_file: None,
             shutdown_timeout_ms: 10_000,
+            memory_budget_bytes: None,
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
             purge_wait_s: 14_400,
@@ -239,6 +247,10 @@ impl NodeSettings {
         self.validate_addresses()?;
         if self.zone.is_empty() || self.zone.len() > 64 {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));
+        }
+        if self.memory_budget_bytes.is_some_and(|bytes| bytes < MIN_MEMORY_BUDGET_BYTES) {
+            let message = format!("memory_budget_bytes must be at least {MIN_MEMORY_BUDGET_BYTES}, which is 512 MiB");
+            return Err(Error::invalid("memory_budget_bytes", message));
         }
         if self.purge_wait_s > 604_800 {
             return Err(Error::invalid("purge_wait_s", "purge_wait_s must be at most 604800, which is a week"));

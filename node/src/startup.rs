@@ -4,6 +4,7 @@ use crate::handlers::examples::ExampleService;
 use crate::handlers::export::ExportService;
 use crate::handlers::exposure_gauges::ExposureGauges;
 use crate::handlers::held_lists::HeldListService;
+use crate::handlers::memory_gauges::MemoryGauges;
 use crate::handlers::monitoring::{self, NodeGauges};
 use crate::handlers::readiness::{self, ReadinessMonitor};
 use crate::handlers::shard_service::{ShardService, StalenessLimits};
@@ -29,6 +30,7 @@ use crate::membership::peer_metadata::{PeerMetadataPoller, PeerMetadataService};
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::membership::stored_metadata::read_stored_metadata;
 use crate::membership::{data_key, query_tls, stale_data_dir};
+use crate::memory_budget::{MemoryParts, apply_budget};
 use crate::models::part_cleanup;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
@@ -40,15 +42,16 @@ use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::replica_manager::{ReplicaManager, ServiceStateFactory};
 use crate::replicas::service_state::ServiceStates;
 use crate::replicas::user_snapshots::ReplicaSnapshots;
-use crate::settings::NodeSettings;
+use crate::settings::{MIN_MEMORY_BUDGET_BYTES, NodeSettings};
 use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
+use crate::training::item_cache::TrainingItemCache;
 use crate::training::job_runner::JobRunner;
 use crate::training::live_recommender::ServingRecommender;
-use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory};
+use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory, reserve_bytes};
 use crate::training::snapshot::TrainingSnapshots;
-use crate::training::system_memory::read_headroom;
+use crate::training::system_memory::read_limit_bytes;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
@@ -69,13 +72,14 @@ use docent_runtime::{
 };
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{CertificateFiles, ServerTls};
-use docent_serving::active_users::ActiveUsers;
+use docent_serving::active_users::{ActiveUserEntry, ActiveUsers};
 use docent_serving::cache::CachePool;
 use docent_serving::scan_pool::ScanPool;
 use docent_serving::shard_popularity::ShardPopularity;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
+use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::training::AlgorithmRegistry;
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result};
@@ -94,9 +98,8 @@ fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-/// Lists what the services keep for each replica of a user shard. The caches of all replicas share `cache_bytes`.
-fn service_state_factory(cache_bytes: u64) -> ServiceStateFactory {
-    let pool = CachePool::new(cache_bytes);
+/// Lists what the services keep for each replica of a user shard. The active users of all replicas share `pool`.
+fn service_state_factory(pool: Arc<CachePool<ActiveUserEntry>>) -> ServiceStateFactory {
     Arc::new(move |slots, changes| {
         ServiceStates::default()
             .with(ActiveUsers::new(&pool, slots, changes.clone()))
@@ -105,6 +108,19 @@ fn service_state_factory(cache_bytes: u64) -> ServiceStateFactory {
             .with(LiveResults::default())
             .with(ReplicaSnapshots::default())
     })
+}
+
+/// Returns the default of `memory_budget_bytes`, or `None` if the system does not report its memory.
+fn default_memory_budget(platform: &Platform) -> Option<u64> {
+    // A simulated node must not depend on the real machine.
+    if platform.threads == BlockingExecutor::Inline {
+        return None;
+    }
+    let limit_bytes = read_limit_bytes("/".as_ref())?;
+    if limit_bytes < MIN_MEMORY_BUDGET_BYTES {
+        tracing::warn!(limit_bytes, "this node may run out of memory; give it at least 512 MiB");
+    }
+    Some((limit_bytes - reserve_bytes(limit_bytes)).max(MIN_MEMORY_BUDGET_BYTES))
 }
 
 /// Timeout for one leadership transfer.
@@ -137,6 +153,9 @@ pub struct Node {
 /// Dependencies shared by a node's components during startup.
 struct NodeDependencies {
     settings: Arc<NodeSettings>,
+    memory_limits: MemoryParts,
+    /// `None` for the default budget, which training already keeps to by leaving a reserve of the system's memory.
+    configured_budget_bytes: Option<u64>,
     data_key: DataKey,
     /// The query port's certificate, unless it uses the cluster's own.
     certificate_files: Option<Arc<CertificateFiles>>,
@@ -176,6 +195,9 @@ struct SharedComponents {
     scratch: Arc<DiskScratchSpace>,
     disk_reserve: DiskReserve,
     training_snapshots: Arc<TrainingSnapshots>,
+    training_items: Arc<TrainingItemCache>,
+    item_records: Arc<CachePool<Option<Arc<ItemState>>>>,
+    active_users: Arc<CachePool<ActiveUserEntry>>,
 }
 
 /// Starts the tasks that each collection has for itself, so that a slow one holds up no other.
@@ -252,13 +274,16 @@ impl Node {
     }
 
     async fn join_and_serve(
-        settings: NodeSettings,
+        mut settings: NodeSettings,
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
         query_server: Arc<dyn QueryServer>,
     ) -> Result<Node> {
         settings.validate()?;
+        let configured_budget_bytes = settings.memory_budget_bytes;
+        settings.memory_budget_bytes = configured_budget_bytes.or_else(|| default_memory_budget(&platform));
+        let memory_limits = apply_budget(&mut settings);
         monitoring::register_counters();
         let settings = Arc::new(settings);
         let data_key = data_key::load(&settings, &*platform.disk)?;
@@ -318,6 +343,8 @@ impl Node {
 
         let dependencies = NodeDependencies {
             settings,
+            memory_limits,
+            configured_budget_bytes,
             data_key,
             certificate_files,
             query_server,
@@ -456,6 +483,7 @@ impl NodeDependencies {
     ) -> Result<Node> {
         let cluster = cluster_metadata.borrow().cluster.clone();
         let cluster = cluster.ok_or_else(|| internal_error("the cluster has not been bootstrapped"))?;
+
         let shared = SharedComponents {
             node_id,
             hasher: SlotHasher::new(&cluster.placement_key),
@@ -468,6 +496,9 @@ impl NodeDependencies {
             scratch: storage.scratch.clone(),
             disk_reserve: storage.reserve.clone(),
             training_snapshots: Arc::default(),
+            training_items: Arc::new(TrainingItemCache::new(self.memory_limits.training_items)),
+            item_records: CachePool::new(self.memory_limits.item_records),
+            active_users: CachePool::new(self.memory_limits.users),
         };
         let multi_raft = self.build_multi_raft(&storage)?;
         multi_raft.set_disk_reserve(storage.reserve.clone());
@@ -485,6 +516,10 @@ impl NodeDependencies {
         );
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
         gateway.set_local_items(&shared.replicas);
+        gateway.deferred_writes().set_max_bytes(self.memory_limits.deferred_writes as usize);
+        for pool in gateway.pools() {
+            pool.held_lists.set_max_bytes(self.memory_limits.held_lists as usize / 2);
+        }
 
         // The internal port.
         let user_queries = self.build_user_query_service(&shared);
@@ -514,6 +549,18 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             exposure: exposure.clone(),
+            memory: MemoryGauges {
+                budget_bytes: self.settings.memory_budget_bytes,
+                limits: self.memory_limits,
+                store: storage.store.clone(),
+                journal: storage.journal.clone(),
+                gateway: gateway.clone(),
+                replicas: shared.replicas.clone(),
+                active_users: shared.active_users.clone(),
+                item_records: shared.item_records.clone(),
+                worker: worker.clone(),
+                training_items: shared.training_items.clone(),
+            },
             refuse_after_ms: self.settings.serving.refuse_after_ms,
         };
         self.serve_queries(&gateway, query_listener, metrics, gauges)?;
@@ -589,7 +636,7 @@ impl NodeDependencies {
             inputs: Arc::new(NodeInputs {
                 training_snapshots: shared.training_snapshots.clone(),
                 hasher: shared.hasher,
-                item_cache: Arc::default(),
+                item_cache: shared.training_items.clone(),
             }),
             sink: Arc::new(DiskPartSink(shared.part_store.clone())),
             source: Arc::new(ModelPartFetcher {
@@ -606,6 +653,7 @@ impl NodeDependencies {
             scratch: shared.scratch.clone(),
             memory: Arc::new(TrainingMemory {
                 configured_bytes: self.settings.train.memory_bytes_max,
+                node_budget_bytes: self.configured_budget_bytes,
                 replicas: shared.replicas.clone(),
                 threads: self.platform.threads,
             }),
@@ -706,8 +754,8 @@ impl NodeDependencies {
             threads: self.platform.threads,
             clock: self.platform.clock.clone(),
             collections: shared.collections.clone(),
-            new_service_states: service_state_factory(self.settings.serving.user_cache_bytes),
-            item_records: CachePool::new(self.settings.serving.item_cache_bytes),
+            new_service_states: service_state_factory(shared.active_users.clone()),
+            item_records: shared.item_records.clone(),
             preferred_leaders: Arc::default(),
             deleted_replicas: deleted_sender,
             cancellation_times: Arc::default(),
@@ -762,7 +810,7 @@ impl NodeDependencies {
         match (self.settings.serving.catalog_bytes_max, self.platform.threads) {
             // A simulated node must not depend on the real machine.
             (0, BlockingExecutor::Inline) => u64::MAX,
-            (0, BlockingExecutor::Os) => read_headroom("/".as_ref()).map_or(0, |memory| memory.limit_bytes / 2),
+            (0, BlockingExecutor::Os) => self.settings.memory_budget_bytes.map_or(0, |bytes| bytes / 2),
             (configured_bytes, _) => configured_bytes,
         }
     }
@@ -803,7 +851,11 @@ impl NodeDependencies {
                 OnExit::Log,
                 monitor.run(shared.cluster_metadata.clone()),
             );
-            let monitor = MemoryMonitor { node: shared.node_id, worker: worker.clone() };
+            let monitor = MemoryMonitor {
+                node: shared.node_id,
+                node_budget_bytes: self.configured_budget_bytes,
+                worker: worker.clone(),
+            };
             supervisor.spawn_cancellable(
                 "training memory monitor",
                 OnExit::Log,
@@ -900,6 +952,7 @@ impl NodeDependencies {
     fn spawn_periodic_tasks(&self, shared: &SharedComponents, gateway: &Gateway) {
         let supervisor = &self.supervisor;
         let monitor = CollectionMonitor {
+            memory_limits: self.memory_limits,
             collections: shared.collections.clone(),
             replicas: shared.replicas.clone(),
             scratch: shared.scratch.clone(),

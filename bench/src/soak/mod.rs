@@ -2,11 +2,12 @@
 //! backend's events and queries, merges and training of the default model.
 //!
 //! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if memory still rises
-//! in the last ten minutes, if a node uses more memory than the reference documentation promises, if a request fails,
+//! in the last ten minutes, if a node uses more memory than its budget, if a request fails,
 //! or if an acknowledged event is lost.
 //!
 //! The load adds data throughout, so each job needs more memory than the last. Growth is therefore judged between
-//! jobs, and the limit on memory at all times (decision 0159).
+//! jobs, and without the caches and buffers, which may still be filling. The budget applies to all memory at all times
+//! (decisions 0159 and 0168).
 
 mod page_views;
 pub(crate) mod resource_usage;
@@ -40,10 +41,6 @@ const FULL_RUN_MINUTES: f64 = 30.0;
 const MAX_FINAL_MIB_PER_MINUTE: f64 = 1.0;
 /// The time after a job in which the nodes unload the previous version and return the job's memory to the kernel.
 const JOB_CLEANUP_TIME: Duration = Duration::from_secs(15);
-/// Limits that the load reaches in the first third of a run. With the defaults, the cache of users and the logs would
-/// grow to the end, which looks like a leak, and eviction and purging would hardly be tested.
-const LOWERED_LIMITS: [(&str, u64); 3] =
-    [("serving.user_cache_bytes", 8 << 20), ("raft.snapshot_entries", 5_000), ("raft.purge_margin_entries", 2_500)];
 
 /// Runs a soak test on a local cluster of three coordinators and three nodes.
 #[derive(Debug, clap::Args)]
@@ -75,9 +72,9 @@ pub(crate) struct SoakArgs {
     /// Minutes from the end of one training job to the start of the next
     #[arg(long, default_value_t = 2.0)]
     training_pause: f64,
-    /// Limit on a node's resident memory in MiB, as documented in docs/reference.md
-    #[arg(long, default_value_t = 640.0)]
-    memory_max: f64,
+    /// Each node's memory budget in MiB, which its resident memory must not exceed
+    #[arg(long, default_value_t = 768)]
+    memory_max: u32,
     /// Additional setting for every node, such as `store.memtable_bytes = 8388608`; may be repeated
     #[arg(long)]
     set: Vec<String>,
@@ -95,7 +92,7 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.page_views > 0.0 && args.merges > 0.0, "--page-views and --merges must be above 0");
     let mut cluster = TestCluster::start(&TestClusterOptions {
         collection: args.collection.clone(),
-        node_settings: node_settings(&args.set),
+        node_settings: format!("memory_budget_bytes = {}\n{}", u64::from(args.memory_max) << 20, args.set.join("\n")),
         ..TestClusterOptions::default()
     })?;
     let gateways = GatewayPool::with_max_idle_connections(&cluster.addresses(), MAX_IDLE_CONNECTIONS);
@@ -159,7 +156,7 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         problems.extend(print_and_check_growth(chart));
     }
     println!("\n{}: at most {:.0}", memory.name, memory.peak());
-    problems.extend(memory.limit_violations(args.memory_max));
+    problems.extend(memory.limit_violations(f64::from(args.memory_max)));
     if args.minutes >= FULL_RUN_MINUTES {
         problems.extend(print_and_check_final_growth(memory_between_jobs));
     }
@@ -172,17 +169,6 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         bail!("{}", problems.join("; "));
     }
     Ok(())
-}
-
-/// Returns the lines of the nodes' settings file: those given, and the lowered limits that they do not replace.
-fn node_settings(given: &[String]) -> String {
-    let mut lines = given.to_vec();
-    for (name, value) in LOWERED_LIMITS {
-        if !given.iter().any(|line| line.starts_with(name)) {
-            lines.push(format!("{name} = {value}"));
-        }
-    }
-    lines.join("\n")
 }
 
 /// Turns on the recommendation store, and declares the event types and the attribute that the load uses.
@@ -299,8 +285,7 @@ fn train_and_activate(cluster: &TestCluster) -> Result<()> {
 fn print_memory_of_first_node(cluster: &TestCluster) -> Result<()> {
     let node = &cluster.nodes[0];
     let mut parts = vec![format!("resident {:.0}", ResourceUsage::sample(node)?.memory_mib)];
-    for part in ["store_memtable", "store_cache", "journal_cache"] {
-        let bytes = cluster.client(0).metric(&format!("docent_{part}_bytes"))?;
+    for (part, bytes) in cluster.client(0).memory_parts("docent_memory_used_bytes")? {
         parts.push(format!("{part} {:.0}", bytes / f64::from(1 << 20)));
     }
     println!("MiB of {}: {}", node.name, parts.join(", "));

@@ -30,8 +30,8 @@ const COLORS: [RGBColor; 6] = [
 pub(crate) struct ResourceUsage {
     /// Anonymous resident memory in MiB. Unlike file-backed pages, it cannot be dropped under memory pressure.
     pub(crate) memory_mib: f64,
-    /// The part of that memory in the store's write buffers, which fill and are flushed every few minutes.
-    pub(crate) write_buffers_mib: f64,
+    /// The part of that memory in caches and buffers, according to the node's gauges.
+    pub(crate) caches_mib: f64,
     /// Open file descriptors, without those of the store's current tables. These grow with the stored data, up to
     /// `store.files_max`.
     pub(crate) descriptors: f64,
@@ -51,11 +51,14 @@ impl ResourceUsage {
         let kib: f64 = anonymous.context("/proc has no RssAnon")?.parse()?;
         let descriptors = count_descriptors(&format!("/proc/{pid}/fd"))? as f64;
         let is_node = !member.query_addr.is_empty();
-        let write_buffer_bytes =
-            if is_node { NodeClient::new(&member.query_addr).metric("docent_store_memtable_bytes")? } else { 0.0 };
+        let cache_bytes: f64 = if is_node {
+            NodeClient::new(&member.query_addr).memory_parts("docent_memory_used_bytes")?.values().sum()
+        } else {
+            0.0
+        };
         Ok(ResourceUsage {
             memory_mib: kib / 1024.0,
-            write_buffers_mib: write_buffer_bytes / f64::from(1 << 20),
+            caches_mib: cache_bytes / f64::from(1 << 20),
             descriptors,
             disk_mib: allocated_bytes(&member.data_dir) as f64 / f64::from(1 << 20),
         })
@@ -157,8 +160,8 @@ impl UsageHistory {
         between_jobs.samples.retain(|sample| !sample.is_training);
         [
             self.chart("resident memory, MiB", |usage, _| usage.memory_mib),
-            between_jobs.chart("memory between jobs, without write buffers, MiB", |usage, _| {
-                usage.memory_mib - usage.write_buffers_mib
+            between_jobs.chart("memory between jobs, without caches and buffers, MiB", |usage, _| {
+                usage.memory_mib - usage.caches_mib
             }),
             self.chart("open descriptors", |usage, _| usage.descriptors),
             self.chart("disk, KiB per event", |usage, events| usage.disk_mib * 1024.0 / events.max(1) as f64),
@@ -329,8 +332,7 @@ mod tests {
 
     #[test]
     fn charts_show_disk_usage_per_event_and_name_their_members() {
-        let usage =
-            |mib: f64| ResourceUsage { memory_mib: 100.0, write_buffers_mib: 10.0, descriptors: 50.0, disk_mib: mib };
+        let usage = |mib: f64| ResourceUsage { memory_mib: 100.0, caches_mib: 10.0, descriptors: 50.0, disk_mib: mib };
         let members = |at: u64| vec![("node-1".to_owned(), usage(at as f64))];
         let sample =
             |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, is_training: at > 2, members: members(at) };

@@ -10,7 +10,7 @@ const LARGE_ITEMS: usize = 80;
 
 #[test]
 fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
-    let node_settings = format!("gateway.memory_bytes_max = {}", 32 << 20);
+    let node_settings = format!("gateway.memory_bytes_max = {}\nmemory_budget_bytes = {}", 32 << 20, 1_000_000_000);
     let options = TestClusterOptions {
         nodes: 1,
         coordinators: 1,
@@ -27,6 +27,16 @@ fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
     put_large_items(&client);
     a_batch_does_not_wait_for_its_own_memory(&client);
     a_patch_of_many_large_items_is_applied_in_order(&client);
+    each_part_of_the_memory_budget_reports_its_limit_and_usage(&client);
+}
+
+fn each_part_of_the_memory_budget_reports_its_limit_and_usage(client: &NodeClient) {
+    let limits = client.memory_parts("docent_memory_limit_bytes").unwrap();
+    assert_eq!([limits["requests"], limits["log"]].map(|bytes| bytes as u64), [32 << 20, 10_000_000]);
+    assert!(limits.values().sum::<f64>() < 500_000_000.0, "{limits:?}");
+    let used = client.memory_parts("docent_memory_used_bytes").unwrap();
+    assert!(limits.keys().all(|part| used.contains_key(part)), "{used:?}");
+    assert!(used["log"] > 0.0 && used["log"] <= limits["log"], "{used:?}");
 }
 
 fn a_comparison_with_values_of_another_type_warns(client: &NodeClient) {

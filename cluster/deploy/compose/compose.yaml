@@ -48,7 +48,7 @@ x-coordinator-environment: &coordinator-environment
 x-node: &node
   <<: *member
   command: [node]
-  # Without a limit, each node would count on the whole machine's free memory for training.
+  # Without a limit, each node would count on the whole machine's memory for its caches and for training.
   mem_limit: ${DOCENT_NODE_MEMORY:-2g}
   healthcheck:
     <<: *healthcheck

@@ -113,6 +113,18 @@ impl Journal {
         }
     }
 
+    /// Returns the memory of the cached entries.
+    #[must_use]
+    pub fn cache_bytes(&self) -> u64 {
+        self.inner.memory_index.lock().cache_bytes
+    }
+
+    /// Estimates the memory that records where each entry is on disk.
+    #[must_use]
+    pub fn index_bytes(&self) -> u64 {
+        self.inner.memory_index.lock().index_bytes()
+    }
+
     /// Returns true if the disk is full apart from the journal's preallocated space (an eighth of a segment, at most 4
     /// MiB). Callers should then reject new proposals, so that votes and other small records still fit. It becomes
     /// false again when a later write finds free space.

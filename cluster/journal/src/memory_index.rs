@@ -103,7 +103,7 @@ pub(crate) struct MemoryIndexState {
     groups: BTreeMap<GroupId, GroupMemoryIndex>,
     segments: BTreeMap<u64, Arc<SegmentFile>>,
     cache_queue: VecDeque<CachedEntry>,
-    cache_bytes: u64,
+    pub(crate) cache_bytes: u64,
     cache_bytes_max: u64,
     next_ticket: u64,
     /// The error that all further writes fail with, once the journal has failed or been closed.
@@ -253,6 +253,12 @@ impl GroupMemoryIndex {
 }
 
 impl MemoryIndexState {
+    /// Estimates the memory of this index and of the writer's, which has the same entries.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        let entry_count: usize = self.groups.values().map(|group| group.entries.len()).sum();
+        (entry_count * (size_of::<IndexedEntry>() + size_of::<DiskEntry>())) as u64
+    }
+
     /// Returns the group, creating it if necessary. Fails if the journal has stopped or the group is quarantined.
     pub(crate) fn writable_group(&mut self, id: GroupId) -> Result<&mut GroupMemoryIndex, JournalError> {
         if let Some(error) = &self.stop_error {

@@ -293,7 +293,7 @@ impl Gateway {
         &self.inner.public_items
     }
 
-    pub(crate) fn deferred_writes(&self) -> &DeferredWriteQueue {
+    pub fn deferred_writes(&self) -> &DeferredWriteQueue {
         &self.inner.deferred_writes
     }
 

@@ -1,6 +1,6 @@
 //! The caches, queues and statistics that a gateway keeps between requests. None of them is durable.
 
-pub(crate) mod deferred_writes;
+pub mod deferred_writes;
 pub mod freshness;
 pub mod held_lists;
 pub mod known_items;

@@ -166,6 +166,11 @@ impl<V: Clone + HeapSize> CachePool<V> {
         }
     }
 
+    /// Returns the estimated size of all entries.
+    pub fn used_bytes(&self) -> u64 {
+        self.entries.weight()
+    }
+
     fn update_claims(&self, update: impl FnOnce(u64) -> u64) {
         let mut claimed_bytes = self.claimed_bytes.lock();
         *claimed_bytes = update(*claimed_bytes);

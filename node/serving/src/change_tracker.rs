@@ -4,6 +4,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The memory of a pseudonym and of its entry in the map.
+const BYTES_PER_ID: u64 = 96;
+
 /// The log index of the last committed change to each id of one replica. When the tracker is full it drops all ids, and
 /// from then on reports that any id may have changed before that point.
 #[derive(Debug)]
@@ -62,6 +65,20 @@ impl ChangeTracker {
         };
     }
 
+    /// Estimates the memory of the tracked ids.
+    pub fn used_bytes(&self) -> u64 {
+        self.inner.lock().changed.len() as u64 * BYTES_PER_ID
+    }
+
+    /// Drops all ids, as a full tracker does, if they take more than `max_bytes`.
+    pub fn clear_if_above(&self, max_bytes: u64) {
+        let mut inner = self.inner.lock();
+        if inner.changed.len() as u64 * BYTES_PER_ID > max_bytes {
+            inner.changed.clear();
+            inner.floor_index = inner.last_change_index;
+        }
+    }
+
     /// Returns the log index up to which changes have been recorded.
     pub fn last_recorded_index(&self) -> u64 {
         self.inner.lock().last_recorded_index
@@ -116,6 +133,17 @@ mod tests {
             (changes.has_changed_since("a", 6), changes.has_changed_since("b", 6), changes.last_recorded_index()),
             (true, false, 7)
         );
+    }
+
+    #[test]
+    fn a_tracker_that_gives_up_its_memory_hides_no_change() {
+        let changes = ChangeTracker::new(10);
+        changes.record(5, ids("a b"));
+        changes.clear_if_above(2 * BYTES_PER_ID);
+        assert_eq!(changes.changed_between(4, 5), Some(ids("a b")));
+        changes.clear_if_above(BYTES_PER_ID);
+        assert_eq!((changes.used_bytes(), changes.changed_between(4, 5)), (0, None));
+        assert!(changes.has_changed_since("a", 4) && !changes.has_changed_since("a", 5));
     }
 
     #[test]

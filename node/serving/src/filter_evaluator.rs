@@ -18,7 +18,7 @@ use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The size of a table's cache of evaluated filters. It holds about 80 filters over a million items.
+/// The largest size of a table's cache of evaluated filters. It holds about 80 filters over a million items.
 const CACHE_BYTES: u64 = 32 << 20;
 
 /// The size up to which an encoded filter is always quick to evaluate, because it has at most about a dozen clauses.
@@ -122,6 +122,19 @@ impl Default for FilterEvaluator {
 }
 
 impl FilterEvaluator {
+    pub(crate) fn cache_bytes(&self) -> u64 {
+        self.cache.lock().weight()
+    }
+
+    pub(crate) fn set_max_cache_bytes(&self, max_bytes: u64) {
+        // The library rounds its targets down at each call, so the capacity changes rarely, in powers of two.
+        let capacity: u64 = 1 << max_bytes.clamp(1, CACHE_BYTES).ilog2();
+        let mut cache = self.cache.lock();
+        if cache.capacity() != capacity {
+            cache.set_capacity(capacity);
+        }
+    }
+
     pub(crate) fn facets(&self) -> RwLockReadGuard<'_, FacetIndex> {
         self.facets.0.read()
     }

@@ -243,9 +243,20 @@ impl ItemTable {
         self.search_cache.remove_expired();
     }
 
-    /// Divides the memory for cached results among this many collections. Returns true if this table needs a share.
-    pub fn share_search_cache(&self, busy_collection_count: usize) -> bool {
-        self.search_cache.share_among(busy_collection_count)
+    /// Returns the size of the cached results of searches.
+    pub fn search_cache_bytes(&self) -> u64 {
+        self.search_cache.used_bytes()
+    }
+
+    /// Returns the size of the cached evaluations of filters.
+    pub fn filter_cache_bytes(&self) -> u64 {
+        self.filter_evaluator.cache_bytes()
+    }
+
+    /// Limits both caches, and evicts what no longer fits.
+    pub fn set_cache_limits(&self, search_bytes: u64, filter_bytes: u64) {
+        self.search_cache.set_max_bytes(search_bytes);
+        self.filter_evaluator.set_max_cache_bytes(filter_bytes);
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as

@@ -15,10 +15,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The memory for all results. It is divided among the collections whose caches are busy.
-const TOTAL_BYTES: usize = 32 << 20;
-/// A cache is busy while it holds more than one part in this many of that memory.
-const BUSY_SHARE_DIVISOR: usize = 256;
+/// The size of a new cache, until the node gives it a share of its memory budget.
+const INITIAL_MAX_BYTES: usize = 4 << 20;
 /// The memory of an entry apart from its hits, whose ids it shares with the index.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// How long a result is reused. Its scores miss this much of the ageing of items and of other users' likes.
@@ -55,7 +53,6 @@ struct EvictionQueueEntry {
 /// The recent results of one item table. They all live equally long, so the oldest is evicted first.
 #[derive(Debug)]
 pub(crate) struct SearchCache {
-    max_bytes: usize,
     max_age: Duration,
     state: Mutex<SearchCacheState>,
 }
@@ -66,7 +63,7 @@ struct SearchCacheState {
     entries: HashMap<SearchDigest, CachedHits, foldhash::fast::RandomState>,
     queue: VecDeque<EvictionQueueEntry>,
     bytes: usize,
-    busy_collection_count: usize,
+    max_bytes: usize,
     /// The catalog's likes when the counts last invalidated the results.
     catalog_likes: u64,
     /// Whether the counts have changed since then.
@@ -74,6 +71,12 @@ struct SearchCacheState {
 }
 
 impl SearchCacheState {
+    fn evict_excess(&mut self) {
+        while self.bytes > self.max_bytes {
+            self.evict_oldest();
+        }
+    }
+
     fn evict_oldest(&mut self) {
         if let Some(oldest) = self.queue.pop_front() {
             self.bytes -= oldest.bytes;
@@ -84,7 +87,8 @@ impl SearchCacheState {
 
 impl SearchCache {
     pub(crate) fn new() -> SearchCache {
-        SearchCache { max_bytes: TOTAL_BYTES, max_age: Duration::from_millis(MAX_AGE_MS), state: Mutex::default() }
+        let state = SearchCacheState { max_bytes: INITIAL_MAX_BYTES, ..SearchCacheState::default() };
+        SearchCache { max_age: Duration::from_millis(MAX_AGE_MS), state: Mutex::new(state) }
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -125,11 +129,14 @@ impl SearchCache {
         }
     }
 
-    /// Divides the memory among this many collections, and returns true if this cache is busy.
-    pub(crate) fn share_among(&self, busy_collection_count: usize) -> bool {
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.state.lock().bytes as u64
+    }
+
+    pub(crate) fn set_max_bytes(&self, max_bytes: u64) {
         let mut state = self.state.lock();
-        state.busy_collection_count = busy_collection_count;
-        state.bytes > self.max_bytes / BUSY_SHARE_DIVISOR.max(2 * busy_collection_count)
+        state.max_bytes = max_bytes as usize;
+        state.evict_excess();
     }
 
     fn find(&self, key: SearchKey) -> Option<Arc<[ScoredItem]>> {
@@ -158,9 +165,7 @@ impl SearchCache {
         state.entries.insert(key.digest, entry);
         state.queue.push_back(EvictionQueueEntry { digest: key.digest, bytes, expiry });
         state.bytes += bytes;
-        while state.bytes > self.max_bytes / state.busy_collection_count.max(1) {
-            state.evict_oldest();
-        }
+        state.evict_excess();
     }
 }
 
@@ -274,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_full_cache_evicts_its_oldest_results() {
-        let cache = SearchCache { max_bytes: 2 * ENTRY_OVERHEAD_BYTES, ..SearchCache::new() };
+        let cache = SearchCache::new();
+        cache.set_max_bytes(2 * ENTRY_OVERHEAD_BYTES as u64);
         for number in 0..3 {
             cache.insert(key(number, 0), &[]);
         }

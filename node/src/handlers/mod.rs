@@ -10,6 +10,7 @@
 //! | `held_lists` | stores the lists that wait in this node's memory, at another gateway's request |
 //! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
 //! | `exposure_gauges` | the gauges of what lists have shown |
+//! | `memory_gauges` | the gauges of the memory budget |
 //! | `monitoring` | creates the counters at zero, and reports this node's own view of its health |
 //! | `readiness` | decides whether this node is ready for requests |
 
@@ -17,6 +18,7 @@ pub(crate) mod examples;
 pub mod export;
 pub(crate) mod exposure_gauges;
 pub(crate) mod held_lists;
+pub(crate) mod memory_gauges;
 pub(crate) mod monitoring;
 pub(crate) mod readiness;
 pub(crate) mod rejected_events;

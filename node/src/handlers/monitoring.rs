@@ -4,6 +4,7 @@
 //! also learns of danger while there is no such leader.
 
 use crate::handlers::exposure_gauges::ExposureGauges;
+use crate::handlers::memory_gauges::MemoryGauges;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::replicas::local_replica::LocalReplicas;
 use docent_gateway::CoordinatorClient;
@@ -47,6 +48,7 @@ pub(crate) struct NodeGauges {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) exposure: ExposureGauges,
+    pub(crate) memory: MemoryGauges,
     /// A replica counts as leaderless after this long without contact to a leader.
     pub(crate) refuse_after_ms: u64,
 }
@@ -69,6 +71,7 @@ impl NodeGauges {
         }
         let metadata = self.cluster_metadata.borrow().clone();
         self.exposure.add_to(&mut page, &metadata);
+        self.memory.add_to(&mut page);
         page.render()
     }
 

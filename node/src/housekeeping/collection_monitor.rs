@@ -4,6 +4,7 @@
 //! were reported twice in a row with the same revisions, and its local replicas have not changed either. An idle
 //! collection therefore costs a few bytes in each response, and any doubt makes its tasks poll their shards again.
 
+use crate::memory_budget::{MemoryParts, fair_limit};
 use crate::models::huge_pages;
 use crate::models::scratch_space::DiskScratchSpace;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
@@ -60,21 +61,21 @@ pub(crate) struct CollectionMonitor {
     pub(crate) scratch: Arc<DiskScratchSpace>,
     pub(crate) gateway: Gateway,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) memory_limits: MemoryParts,
 }
 
 impl CollectionMonitor {
     /// Runs for the life of the node.
     pub(crate) async fn run(self) -> Result<()> {
         let mut fingerprints: BTreeMap<CollectionId, u64> = BTreeMap::new();
-        let mut busy_cache_count = 0;
         loop {
             let next_check = Deadline::after(CHECK_INTERVAL);
             self.scratch.check_readable()?;
             huge_pages::enable_if_useful(|| self.replicas.largest_catalog_size());
+            self.divide_memory();
 
             let revisions = self.fetch_revisions().await;
             let previous_fingerprints = std::mem::take(&mut fingerprints);
-            let previous_busy_cache_count = std::mem::take(&mut busy_cache_count);
             let now_ms = self.clock.now_ms();
             let mut idle_count = 0;
             let mut model_count = 0;
@@ -93,17 +94,32 @@ impl CollectionMonitor {
                         items.serving.titles().clear_if_idle(now_ms);
                     }
                 }
-                if let Some(table) = self.replicas.item_table(collection.id) {
-                    if is_idle {
-                        table.advance_to(now_ms);
-                    }
-                    busy_cache_count += usize::from(table.share_search_cache(previous_busy_cache_count));
+                if is_idle && let Some(table) = self.replicas.item_table(collection.id) {
+                    table.advance_to(now_ms);
                 }
                 model_count += collection.models.all().len();
             }
             metrics::gauge!("docent_collections_idle").set(idle_count);
             metrics::gauge!("docent_models_staged").set(model_count as f64);
             tokio::time::sleep(next_check.remaining()).await;
+        }
+    }
+
+    /// Divides the parts of the memory budget that have a cache in each collection or replica.
+    fn divide_memory(&self) {
+        let limits = &self.memory_limits;
+        let tables = self.replicas.item_tables();
+        let search_bytes = fair_limit(limits.searches, tables.iter().map(|table| table.search_cache_bytes()));
+        let filter_bytes = fair_limit(limits.filters, tables.iter().map(|table| table.filter_cache_bytes()));
+        for table in &tables {
+            table.set_cache_limits(search_bytes, filter_bytes);
+        }
+
+        let replicas = self.replicas.all();
+        let tracker_sizes = replicas.iter().map(|replica| replica.state.changes().used_bytes());
+        let tracker_bytes = fair_limit(limits.changed_users, tracker_sizes);
+        for replica in &replicas {
+            replica.state.changes().clear_if_above(tracker_bytes);
         }
     }
 

@@ -415,6 +415,11 @@ impl LocalReplicas {
         self.item_tables.lock().get(&collection)?.upgrade()
     }
 
+    /// Returns the item tables of all collections.
+    pub(crate) fn item_tables(&self) -> Vec<Arc<ItemTable>> {
+        self.item_tables.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
     pub(super) fn get_or_create_item_table(
         &self,
         collection: CollectionId,

@@ -2,7 +2,7 @@
 //! Estimates can be wrong, so a monitor also stops a running job before the kernel would kill the node.
 
 use super::cpu_monitor::{running_job, wait_for_running_job};
-use super::system_memory::{MemoryHeadroom, read_headroom, read_resident_bytes};
+use super::system_memory::{MemoryHeadroom, read_budget_headroom, read_headroom, read_resident_bytes};
 use crate::replicas::local_replica::LocalReplicas;
 use docent_runtime::BlockingExecutor;
 use docent_train::memory::{MemoryBudget, format_bytes};
@@ -20,25 +20,34 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RESERVE_BYTES: u64 = 2 << 30;
 
 /// Returns the memory that is left for serving: a tenth of the limit, up to [`MAX_RESERVE_BYTES`].
-fn reserve_bytes(headroom: MemoryHeadroom) -> u64 {
-    (headroom.limit_bytes / 10).min(MAX_RESERVE_BYTES)
+pub(crate) fn reserve_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes / 10).min(MAX_RESERVE_BYTES)
 }
 
 /// Returns the budget of a node without a configured one. A small job still gets one on a machine that is nearly full.
 pub fn default_budget_bytes(headroom: MemoryHeadroom) -> u64 {
-    headroom.available_bytes - reserve_bytes(headroom).min(headroom.available_bytes / 2)
+    headroom.available_bytes - reserve_bytes(headroom.limit_bytes).min(headroom.available_bytes / 2)
 }
 
 /// Returns true if half of the reserve is used up, and the process has grown by more than is left since the job began.
 /// Without the second condition, other processes could make every job fail, although stopping it would not help.
 pub fn should_stop_job(headroom: MemoryHeadroom, growth_bytes: u64) -> bool {
-    headroom.available_bytes < reserve_bytes(headroom) / 2 && growth_bytes > headroom.available_bytes
+    headroom.available_bytes < reserve_bytes(headroom.limit_bytes) / 2 && growth_bytes > headroom.available_bytes
+}
+
+/// Returns the tighter of the system's limit and the node's configured budget.
+fn read_node_headroom(node_budget_bytes: Option<u64>) -> Option<MemoryHeadroom> {
+    let root = Path::new("/");
+    let within_budget = node_budget_bytes.and_then(|bytes| read_budget_headroom(root, bytes));
+    read_headroom(root).into_iter().chain(within_budget).min_by_key(|headroom| headroom.available_bytes)
 }
 
 /// Derives the budget of a job on this node.
 pub struct TrainingMemory {
     /// The setting `train.memory_bytes_max`.
     pub configured_bytes: u64,
+    /// The setting `memory_budget_bytes`, if an operator has set it.
+    pub node_budget_bytes: Option<u64>,
     pub replicas: Arc<LocalReplicas>,
     /// A simulated node runs inline. It must not depend on the real machine, so it has no default budget.
     pub threads: BlockingExecutor,
@@ -48,7 +57,7 @@ impl NodeMemory for TrainingMemory {
     fn budget(&self) -> Option<MemoryBudget> {
         let bytes = match (self.configured_bytes, self.threads) {
             (0, BlockingExecutor::Inline) => return None,
-            (0, BlockingExecutor::Os) => default_budget_bytes(read_headroom(Path::new("/"))?),
+            (0, BlockingExecutor::Os) => default_budget_bytes(read_node_headroom(self.node_budget_bytes)?),
             (configured_bytes, _) => configured_bytes,
         };
         let item_replicas =
@@ -62,6 +71,8 @@ impl NodeMemory for TrainingMemory {
 /// Watches the memory of this process while a job is running.
 pub struct MemoryMonitor {
     pub node: NodeId,
+    /// The setting `memory_budget_bytes`, if an operator has set it.
+    pub node_budget_bytes: Option<u64>,
     pub worker: Arc<TrainingWorker>,
 }
 
@@ -86,7 +97,7 @@ impl MemoryMonitor {
         let initial_bytes = read_resident_bytes(root)?;
         let mut is_stopped = false;
         while running_job(&cluster_metadata.borrow()).is_some_and(|running| running.id == job) {
-            let headroom = read_headroom(root)?;
+            let headroom = read_node_headroom(self.node_budget_bytes)?;
             let growth_bytes = read_resident_bytes(root)?.saturating_sub(initial_bytes);
             if !is_stopped && should_stop_job(headroom, growth_bytes) {
                 self.stop_job(job, headroom, growth_bytes);

@@ -42,24 +42,35 @@ const CGROUP_LAYOUTS: [CgroupLayout; 2] = [
 /// Returns the limit under which the least memory is left, or `None` on a system without `/proc`. `root` is the root of
 /// the file system.
 pub fn read_headroom(root: &Path) -> Option<MemoryHeadroom> {
+    read_all_headrooms(root)?.into_iter().min_by_key(|headroom| headroom.available_bytes)
+}
+
+/// Returns the lowest limit, which does not depend on what other processes use.
+pub fn read_limit_bytes(root: &Path) -> Option<u64> {
+    read_all_headrooms(root)?.into_iter().map(|headroom| headroom.limit_bytes).min()
+}
+
+/// Returns what this process has left of `budget_bytes`. Mapped files count as available, as in a cgroup.
+pub fn read_budget_headroom(root: &Path, budget_bytes: u64) -> Option<MemoryHeadroom> {
+    let used_bytes = field(&read_file(&root.join("proc/self/status"))?, "RssAnon:")? * 1024;
+    Some(MemoryHeadroom { limit_bytes: budget_bytes, available_bytes: budget_bytes.saturating_sub(used_bytes) })
+}
+
+fn read_all_headrooms(root: &Path) -> Option<Vec<MemoryHeadroom>> {
     let meminfo = read_file(&root.join("proc/meminfo"))?;
     let machine_bytes = field(&meminfo, "MemTotal:")? * 1024;
     let available_bytes = field(&meminfo, "MemAvailable:")? * 1024;
-    let mut tightest = MemoryHeadroom { limit_bytes: machine_bytes, available_bytes };
+    let mut headrooms = vec![MemoryHeadroom { limit_bytes: machine_bytes, available_bytes }];
 
     let memberships = read_file(&root.join("proc/self/cgroup")).unwrap_or_default();
     for layout in &CGROUP_LAYOUTS {
         let Some(group) = memberships.lines().find_map(|line| layout.group_path(line)) else { continue };
         // The limit of every ancestor applies too. In a container, only the last ancestor may exist.
         for ancestor in group.ancestors() {
-            if let Some(headroom) = layout.read_headroom(&root.join(layout.mount_point).join(ancestor), machine_bytes)
-                && headroom.available_bytes < tightest.available_bytes
-            {
-                tightest = headroom;
-            }
+            headrooms.extend(layout.read_headroom(&root.join(layout.mount_point).join(ancestor), machine_bytes));
         }
     }
-    Some(tightest)
+    Some(headrooms)
 }
 
 /// Returns the resident memory of this process.

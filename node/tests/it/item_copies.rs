@@ -2,6 +2,7 @@
 
 use docent_node::replicas::local_replica::LocalReplicas;
 use docent_node::training::input::NodeInputs;
+use docent_node::training::item_cache::TrainingItemCache;
 use docent_node::training::item_copies::add_page;
 use docent_node::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use docent_placement::SlotHasher;
@@ -37,7 +38,11 @@ async fn an_owner_reads_copied_items_until_the_next_attempt() {
 
     let snapshots = Arc::new(TrainingSnapshots::default());
     let hasher = SlotHasher::new(&[0; 16]);
-    let inputs = NodeInputs { training_snapshots: snapshots.clone(), hasher, item_cache: Arc::default() };
+    let inputs = NodeInputs {
+        training_snapshots: snapshots.clone(),
+        hasher,
+        item_cache: Arc::new(TrainingItemCache::new(32 << 20)),
+    };
     let deadline = Deadline::after(Duration::from_secs(1));
     snapshots.pin(&LocalReplicas::default(), attempt(1), &[], deadline).await.unwrap();
     snapshots.add_copied_items(7, 1, 1, copy.clone()).unwrap();

@@ -16,6 +16,7 @@ mod item_copies;
 mod job_runner;
 mod local_collection;
 mod membership_reconciler;
+mod memory_budget;
 mod memory_monitor;
 mod part_store;
 mod recovery_check;

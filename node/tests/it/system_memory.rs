@@ -1,6 +1,6 @@
 //! Tests the reading of the machine's and the cgroups' memory limits.
 
-use docent_node::training::system_memory::read_headroom;
+use docent_node::training::system_memory::{read_budget_headroom, read_headroom};
 
 /// Returns the limit and the available bytes on a machine with 8,192,000 bytes and these further files.
 fn headroom_with(files: &[(&str, &str)]) -> (u64, u64) {
@@ -32,4 +32,13 @@ fn the_tightest_limit_applies_and_the_page_cache_counts_as_available() {
         ("sys/fs/cgroup/memory/memory.stat", "active_file 1\ntotal_active_file 50\ntotal_inactive_file 50\n"),
     ];
     assert_eq!(headroom_with(&container_in_v1), (2_000, 1_200));
+}
+
+#[test]
+fn only_anonymous_memory_counts_towards_the_nodes_budget() {
+    let root = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(root.path().join("proc/self")).unwrap();
+    std::fs::write(root.path().join("proc/self/status"), "VmRSS: 9 kB\nRssAnon: 2 kB\n").unwrap();
+    let available = [3_000, 1_000].map(|budget| read_budget_headroom(root.path(), budget).unwrap().available_bytes);
+    assert_eq!(available, [952, 0]);
 }

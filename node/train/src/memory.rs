@@ -132,7 +132,7 @@ impl MemoryCheck {
         let limit = if self.budget.is_configured {
             format!("train.memory_bytes_max allows {budget}")
         } else {
-            format!("{budget} is available (the setting train.memory_bytes_max overrides this figure)")
+            format!("{budget} is available (see the settings memory_budget_bytes and train.memory_bytes_max)")
         };
         let reason = format!("the job needs an estimated {} {purpose}, and {limit}. {advice}", format_bytes(needed));
         Err(TrainError::OutOfMemory { node: self.node, reason })

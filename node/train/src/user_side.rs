@@ -373,7 +373,7 @@ fn flag_used_items(cached_item_count: usize, batches: &[LoadedBatch]) -> Vec<boo
 }
 
 /// Estimates the memory that a user's history takes in the history cache.
-fn history_bytes(user: &UserHistory) -> u64 {
+pub(crate) fn history_bytes(user: &UserHistory) -> u64 {
     let mut bytes = size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives);
     if let Some(features) = &user.side_features {
         bytes += size_of_val(&**features) + size_of_val(&*features.contexts) + size_of_val(&*features.repeated_events);

@@ -12,19 +12,21 @@ type FolderTable = [(&'static str, &'static [&'static str])];
 
 const NODE_FOLDERS: &FolderTable = &[
     ("settings", &[]),
+    ("memory_budget", &["settings"]),
     ("replicas", &["settings"]),
     ("membership", &["settings", "replicas"]),
     ("models", &["replicas", "membership"]),
     ("live_counts", &["replicas"]),
     ("queries", &["replicas", "models"]),
     ("training", &["replicas", "membership", "models", "queries"]),
-    ("housekeeping", &["replicas", "membership", "models", "live_counts", "training"]),
-    ("handlers", &["replicas", "membership", "live_counts", "queries", "training", "housekeeping"]),
+    ("housekeeping", &["memory_budget", "replicas", "membership", "models", "live_counts", "training"]),
+    ("handlers", &["memory_budget", "replicas", "membership", "live_counts", "queries", "training", "housekeeping"]),
     ("settings_check", &["settings", "membership"]),
     (
         "startup",
         &[
             "settings",
+            "memory_budget",
             "replicas",
             "membership",
             "models",

@@ -77,7 +77,7 @@ node:
     # Kubernetes allows no change of these two after the installation. The guide shows how to enlarge volumes.
     size: 32Gi
     className: ""
-  # A node derives the memory that a training job may use from the limit. A limit on the CPU would delay queries.
+  # A node derives its memory budget, for caches and training, from the limit. A limit on the CPU would delay queries.
   resources:
     requests: {cpu: "1", memory: 4Gi}
     limits: {memory: 4Gi}

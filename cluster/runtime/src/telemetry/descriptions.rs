@@ -127,6 +127,9 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_journal_sync_seconds", Histogram, "Duration of a journal sync (fdatasync)."),
     ("docent_lists_total", Counter, "Lists of items that were served, by method and by how much of them was backfill."),
     ("docent_member_info", Gauge, "Always 1. The labels give this member's cluster, id and role."),
+    ("docent_memory_budget_bytes", Gauge, "This node's memory budget."),
+    ("docent_memory_limit_bytes", Gauge, "Memory that a cache or buffer may use, by part of the budget."),
+    ("docent_memory_used_bytes", Gauge, "Estimated memory that a cache or buffer uses, by part of the budget."),
     (
         "docent_merges_pending",
         Gauge,

@@ -203,7 +203,8 @@ impl MemoryBudget {
             let attainable = max_bytes.saturating_sub(self.held_by_current_request());
             if attainable == 0 {
                 self.inner.recent_alerts.record_limit_reached(self.inner.limit_name);
-                let message = "the response is larger than this node's memory limit allows (gateway.memory_bytes_max); \
+                let message = "the response is larger than this node's memory limit allows (gateway.memory_bytes_max, \
+                               within its share of memory_budget_bytes); \
                                ask for fewer items or send smaller batches";
                 return Err(Error::invalid("n", message));
             }
@@ -247,7 +248,8 @@ impl MemoryBudget {
 
     fn exhausted_error(&self) -> Error {
         self.inner.recent_alerts.record_limit_reached(self.inner.limit_name);
-        let message = "this node has reached its memory limit for requests and responses (gateway.memory_bytes_max); \
+        let message = "this node has reached its memory limit for requests and responses (gateway.memory_bytes_max, \
+                       within its share of memory_budget_bytes); \
                        try again, ask another node or send smaller batches";
         Error::overloaded(message, self.inner.retry_after_ms)
     }

@@ -33,13 +33,18 @@ const MAX_WAITING_REQUESTS: usize = 4_096;
 /// The most requests that have given up their slots to wait for a deferred write.
 const MAX_DEFERRED_REQUESTS: usize = 1_024;
 
+/// Returns the memory for the requests of callers without a secret key, given that for the backend's.
+pub fn public_memory_bytes(backend_bytes: usize) -> usize {
+    (backend_bytes / 4).max(MIN_PUBLIC_MEMORY_BYTES)
+}
+
 /// The resources of one class of callers.
 pub struct AdmissionPool {
     pub memory_budget: MemoryBudget,
     pub large_body_queue: LargeBodyQueue,
     /// The backend has none, and may decode on all processors.
     pub decoding_queue: Option<DecodingQueue>,
-    pub(crate) held_lists: HeldLists,
+    pub held_lists: HeldLists,
     pub(crate) deferred_requests: CollectionPermitPool,
     pub(super) query_slots: SlotQueue,
     pub(super) long_lists: LongListQueue,
@@ -52,7 +57,7 @@ impl AdmissionPool {
     pub(super) fn new(class: CallerClass, settings: &GatewaySettings, alerts: RecentAlerts) -> AdmissionPool {
         let (memory_bytes, limit_name) = match class {
             CallerClass::Backend => (settings.memory_bytes_max, "gateway.memory_bytes_max"),
-            CallerClass::Public => ((settings.memory_bytes_max / 4).max(MIN_PUBLIC_MEMORY_BYTES), PUBLIC_LIMIT_NAME),
+            CallerClass::Public => (public_memory_bytes(settings.memory_bytes_max), PUBLIC_LIMIT_NAME),
         };
         let stall_timeout = Duration::from_millis(settings.stall_timeout_ms);
         let decoding_queue = DecodingQueue::new(parallelism(settings) / 2, settings.retry_after_ms);

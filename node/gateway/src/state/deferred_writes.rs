@@ -8,11 +8,16 @@ use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::{Result, ShardId, UserId, codec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use tokio::sync::{Notify, oneshot, watch};
 
 /// The most encoded bytes that one class of callers may have queued or in flight. A collection gets half of them, and a
 /// shard a quarter, so that one without a leader cannot fill the queue.
 const MAX_BYTES_PER_CLASS: usize = 8 << 20;
+/// A record takes about this many times its encoded size in memory.
+const MEMORY_FACTOR: usize = 3;
+/// The memory for both classes, unless the node's memory budget lowers it.
+pub const MAX_BYTES: usize = 2 * MEMORY_FACTOR * MAX_BYTES_PER_CLASS;
 /// A round is full with this many events and lists. More would save little, and would hold connections and the
 /// browsers' permits for events.
 const FULL_ROUND_RECORDS: usize = 256;
@@ -25,7 +30,9 @@ type ReservedBytes = BTreeMap<(CallerClass, ShardId), usize>;
 
 /// The queue that all collections of a node share.
 #[derive(Default)]
-pub(crate) struct DeferredWriteQueue {
+pub struct DeferredWriteQueue {
+    /// Replaces [`MAX_BYTES_PER_CLASS`].
+    max_bytes_per_class: OnceLock<usize>,
     next_round: Mutex<WriteRound>,
     round_filled: Notify,
     reserved: watch::Sender<ReservedBytes>,
@@ -91,6 +98,16 @@ impl WriteRound {
 }
 
 impl DeferredWriteQueue {
+    /// Limits the memory of the whole queue. Call it once, before the first write.
+    pub fn set_max_bytes(&self, max_bytes: usize) {
+        self.max_bytes_per_class.get_or_init(|| max_bytes / (2 * MEMORY_FACTOR));
+    }
+
+    /// Estimates the memory of the writes that are queued or in flight.
+    pub fn used_bytes(&self) -> usize {
+        MEMORY_FACTOR * self.reserved.borrow().values().sum::<usize>()
+    }
+
     /// Queues events, and returns the receiver of their result. Returns `None` if they are large or the queue is full.
     pub(crate) fn push_append(
         &self,
@@ -145,8 +162,9 @@ impl DeferredWriteQueue {
 
     fn reserve(&self, class: CallerClass, shard: ShardId, bytes: usize) -> Option<QueueReservation> {
         let key = (class, shard);
+        let class_bytes = *self.max_bytes_per_class.get_or_init(|| MAX_BYTES_PER_CLASS);
         let is_reserved = self.reserved.send_if_modified(|reserved| {
-            let fits = bytes <= free_bytes(reserved, class, shard);
+            let fits = bytes <= free_bytes(reserved, class_bytes, class, shard);
             if fits {
                 *reserved.entry(key).or_default() += bytes;
             }
@@ -182,16 +200,16 @@ impl DeferredWriteQueue {
 }
 
 /// Returns how many more bytes a class of callers may queue for a shard.
-fn free_bytes(reserved: &ReservedBytes, class: CallerClass, shard: ShardId) -> usize {
-    let mut free_in_class = MAX_BYTES_PER_CLASS;
-    let mut free_in_collection = MAX_BYTES_PER_CLASS / 2;
+fn free_bytes(reserved: &ReservedBytes, class_bytes: usize, class: CallerClass, shard: ShardId) -> usize {
+    let mut free_in_class = class_bytes;
+    let mut free_in_collection = class_bytes / 2;
     for ((_, other), bytes) in reserved.iter().filter(|((other, _), _)| *other == class) {
         free_in_class -= bytes;
         if other.collection == shard.collection {
             free_in_collection -= bytes;
         }
     }
-    let free_in_shard = MAX_BYTES_PER_CLASS / 4 - reserved.get(&(class, shard)).copied().unwrap_or(0);
+    let free_in_shard = class_bytes / 4 - reserved.get(&(class, shard)).copied().unwrap_or(0);
     free_in_class.min(free_in_collection).min(free_in_shard)
 }
 

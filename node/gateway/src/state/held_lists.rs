@@ -9,11 +9,16 @@ use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::{CollectionId, UserId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub(super) const MAX_HELD_LISTS: usize = 5_000;
 /// The maximum total of their items: about 20 MB with the longest ids.
 const MAX_HELD_ITEMS: usize = 60_000;
+/// The memory of a list's item with the longest id.
+const BYTES_PER_ITEM: usize = 320;
+/// The memory for one class of callers, unless the node's memory budget lowers it.
+pub const MAX_BYTES: usize = MAX_HELD_ITEMS * BYTES_PER_ITEM;
 /// The time between calls of [`HeldLists::expire`].
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Together with [`EXPIRY_INTERVAL`], this keeps no list for more than half an hour.
@@ -28,8 +33,16 @@ fn size_in_items(recommendation: &StoredRecommendation) -> usize {
 }
 
 /// A gateway's newest lists that were not stored. Times are monotonic.
-#[derive(Default)]
-pub struct HeldLists(Mutex<BTreeMap<CollectionId, HeldListsState>>);
+pub struct HeldLists {
+    states: Mutex<BTreeMap<CollectionId, HeldListsState>>,
+    max_items: AtomicUsize,
+}
+
+impl Default for HeldLists {
+    fn default() -> HeldLists {
+        HeldLists { states: Mutex::default(), max_items: AtomicUsize::new(MAX_HELD_ITEMS) }
+    }
+}
 
 /// The lists of one collection.
 #[derive(Default)]
@@ -63,6 +76,16 @@ impl HeldListsState {
 }
 
 impl HeldLists {
+    /// Limits the memory of the lists of all collections.
+    pub fn set_max_bytes(&self, max_bytes: usize) {
+        self.max_items.store(max_bytes / BYTES_PER_ITEM, Ordering::Relaxed);
+    }
+
+    /// Returns the memory of the lists, as if they had the longest ids.
+    pub fn used_bytes(&self) -> usize {
+        self.states.lock().values().map(|state| state.item_count * BYTES_PER_ITEM).sum()
+    }
+
     /// Adds a list, and evicts the oldest ones of the collection that holds most if there are too many.
     pub fn insert(
         &self,
@@ -75,12 +98,12 @@ impl HeldLists {
         let item_count = size_in_items(&recommendation);
         let list = Box::new(HeldList { user_id, recommendation });
 
-        let mut states = self.0.lock();
+        let mut states = self.states.lock();
         let state = states.entry(collection).or_default();
         state.lists.insert(key, list);
         state.queue.push_back(QueueEntry { key, held_at: now, item_count });
         state.item_count += item_count;
-        while let Some(state) = state_to_evict_from(&mut states) {
+        while let Some(state) = state_to_evict_from(&mut states, self.max_items.load(Ordering::Relaxed)) {
             state.remove_oldest();
         }
     }
@@ -88,7 +111,7 @@ impl HeldLists {
     /// Removes and returns a list, provided that it was served to this user.
     pub(crate) fn take(&self, collection: CollectionId, reference: &ListReference) -> Option<StoredRecommendation> {
         let key = reference.list_fingerprint;
-        let mut states = self.0.lock();
+        let mut states = self.states.lock();
         let state = states.get_mut(&collection)?;
         let list = state.lists.get(&key)?;
         if list.user_id != reference.user_id {
@@ -99,7 +122,7 @@ impl HeldLists {
 
     /// Drops the lists that have been held for too long.
     pub(crate) fn expire(&self, now: Duration) {
-        self.0.lock().retain(|_, state| {
+        self.states.lock().retain(|_, state| {
             while state.queue.front().is_some_and(|oldest| oldest.held_at + MAX_AGE <= now) {
                 state.remove_oldest();
             }
@@ -111,15 +134,18 @@ impl HeldLists {
 
     /// Drops the lists of the collections that no longer exist.
     pub(crate) fn retain_collections(&self, exists: impl Fn(CollectionId) -> bool) {
-        self.0.lock().retain(|collection, _| exists(*collection));
+        self.states.lock().retain(|collection, _| exists(*collection));
     }
 }
 
 /// Returns the collection with the largest part of a limit that is exceeded, if any is.
-fn state_to_evict_from(states: &mut BTreeMap<CollectionId, HeldListsState>) -> Option<&mut HeldListsState> {
+fn state_to_evict_from(
+    states: &mut BTreeMap<CollectionId, HeldListsState>,
+    max_items: usize,
+) -> Option<&mut HeldListsState> {
     if states.values().map(|state| state.queue.len()).sum::<usize>() > MAX_HELD_LISTS {
         states.values_mut().max_by_key(|state| state.queue.len())
-    } else if states.values().map(|state| state.item_count).sum::<usize>() > MAX_HELD_ITEMS {
+    } else if states.values().map(|state| state.item_count).sum::<usize>() > max_items {
         states.values_mut().max_by_key(|state| state.item_count)
     } else {
         None

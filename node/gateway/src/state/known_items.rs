@@ -14,6 +14,9 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+/// The memory of an entry just after its table has grown.
+pub const MAX_BYTES_PER_KNOWN_ITEM: usize = 18;
+
 /// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
 /// entries, a new item collides once in 10^13. It then gets its stub later, when its events are first counted.
 type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
@@ -57,6 +60,12 @@ impl KnownItems {
     /// Returns another collection's part of the same cache.
     pub(crate) fn for_collection(&self, collection: CollectionId) -> KnownItems {
         KnownItems { max_ids: self.max_ids, state: self.state.clone(), collection, latest_import: AtomicU32::new(0) }
+    }
+
+    /// Estimates the memory of the entries of all collections.
+    pub fn used_bytes(&self) -> usize {
+        let state = self.lock();
+        (state.young.len() + state.old.len()) * MAX_BYTES_PER_KNOWN_ITEM
     }
 
     fn hash_item_id(&self, id: &ItemId) -> u64 {

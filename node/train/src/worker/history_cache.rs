@@ -1,5 +1,6 @@
 //! Caches this worker's user histories between jobs, so that only changed users are read again.
-use crate::{ItemInterner, TrainError, UserHistory, UserInput, user_side::ItemKey};
+use crate::user_side::{ItemKey, history_bytes};
+use crate::{ItemInterner, TrainError, UserHistory, UserInput};
 use docent_types::CollectionId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -20,6 +21,7 @@ pub(super) struct TrainingHistoryCache(Mutex<CachedHistories>);
 pub(super) struct CachedHistories {
     /// The time of the read, on the monotonic clock.
     read_at: Duration,
+    used_bytes: u64,
     collection: CollectionId,
     /// See [`UserInput::schema_revision`].
     schema_revision: u64,
@@ -45,13 +47,19 @@ impl TrainingHistoryCache {
         items: Arc<Vec<ItemKey>>,
         users: BTreeMap<u16, (u64, Vec<UserHistory>)>,
     ) {
+        let used_bytes = users.values().flat_map(|(_, histories)| histories).map(history_bytes).sum();
         *self.0.lock() = CachedHistories {
             read_at: now,
+            used_bytes,
             collection: input.collection(),
             schema_revision: input.schema_revision(),
             items,
             users,
         };
+    }
+
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.0.lock().used_bytes
     }
 
     pub(super) fn clear(&self) {

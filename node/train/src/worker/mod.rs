@@ -206,6 +206,11 @@ impl TrainingWorker {
         self.registry.lock().abort(job, reason);
     }
 
+    /// Returns the size of the histories that are cached for the next job.
+    pub fn history_cache_bytes(&self) -> u64 {
+        self.context.history_cache.used_bytes()
+    }
+
     /// Deletes the sessions and checkpoints of finished jobs, and expires cached histories and kept examples. Call it
     /// periodically.
     pub fn evict_finished_jobs(&self, is_running: impl Fn(u64) -> bool) {

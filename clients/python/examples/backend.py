@@ -7,7 +7,10 @@ docent = Client()
 
 def show_product(user_id: str, item_id: str) -> Recommendations:
     docent.track(user_id, item_id, "view")
-    return docent.recommend(user_id, n=5, exclude_ids=[item_id])
+    # The view is stored in the background, so the request carries it too.
+    shown = docent.recommend(user_id, n=5, pending_events=[{"item_id": item_id, "type": "view"}], exclude_ids=[item_id])
+    docent.track_impressions(user_id, shown.recommendation_id, shown.ids)
+    return shown
 
 
 def record_click(user_id: str, shown: Recommendations, index: int) -> None:

@@ -42,6 +42,15 @@ def test_the_code_of_the_readme_and_the_guide_runs(cluster, tmp_path, monkeypatc
         run_code_blocks(document, "python-client")
 
 
+def test_the_two_calls_of_the_guide_store_a_page_view_once(docent, user):
+    guide = (CLIENT_DIR.parents[1] / "docs" / "exposure.md").read_text().replace('"ada"', f'"{user}"')
+    list_request, report = re.findall(r"<!-- test: page-view -->\n```json\n(.*?)```", guide, re.DOTALL)
+    list_id = docent.request("POST", "/v1/recommend", json=json.loads(list_request)).json()["recommendation_id"]
+    for _ in range(2):
+        docent.request("POST", "/v1/events", json=json.loads(report.replace('"ID"', f'"{list_id}"')))
+    assert sorted(event["type"] for event in docent.list_events(user)) == ["impression"] * 3 + ["view"]
+
+
 def assert_notebook_shows(outputs):
     assert "12 accepted" in outputs and "0 accepted, 240 duplicate" in outputs
     recommendations = next(output for output in outputs if ">reason<" in output)

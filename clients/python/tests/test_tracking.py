@@ -40,6 +40,29 @@ def test_events_of_many_threads_are_sent_in_full_batches(start_proxy, docent, us
     assert sorted(event["value"] for event in docent.list_events(user)) == list(range(1_200))
 
 
+@pytest.mark.parametrize("is_old_node", [False, True])
+def test_impressions_are_packed_and_stored_once_through_any_node(start_proxy, docent, user, is_old_node):
+    list_id = docent.recommend(user).recommendation_id
+    proxy = start_proxy(refuse(400, "invalid", field="impressions") if is_old_node else lose_response)
+    with Client(proxy.address, batching=WITHOUT_TIMER) as client:
+        client.track_impressions(user, list_id, ["a", "b"], positions=[2, 5])
+        client.track(user, "c")
+    first, second = [request.body for request in proxy.requests]
+    assert [entry["item_ids"] for entry in first["impressions"]] == [["a", "b"]]
+    assert ("impressions" not in second) if is_old_node else (second == first)
+    stored = sorted((event["item_id"], event["type"], event.get("position")) for event in docent.list_events(user))
+    assert stored == [("a", "impression", 2), ("b", "impression", 5), ("c", "view", None)]
+
+
+def test_a_failure_beside_packed_impressions_names_its_own_event(docent, user):
+    docent.track_impressions(user, docent.recommend(user).recommendation_id, ["a", "b"])
+    event_id = docent.track(user, "x" * 300)
+    with pytest.raises(DeliveryError) as raised:
+        docent.flush()
+    assert [failure.event["event_id"] for failure in raised.value.failures] == [event_id]
+    assert item_ids(docent, user) == ["a", "b"]
+
+
 def test_an_event_is_sent_without_a_flush(start_proxy, user):
     has_arrived = threading.Event()
     proxy = start_proxy(lambda exchange: has_arrived.set())

@@ -161,6 +161,22 @@ describe("in Chromium", () => {
     await expectImpressions(["plain", "tall", "invisible", "below"]);
   });
 
+  it("a page defers its packed impressions, and a click does not wait for them", async () => {
+    // A deferred request never gets a response.
+    await page.route("**/v1/events", (route) => route.request().postDataJSON().defer || route.continue());
+    const deferred = page.waitForRequest((request) => request.postDataJSON()?.defer);
+    await openLayout("clicker", {}, { minVisibleMs: 100 });
+    const { impressions } = (await deferred).postDataJSON();
+    assert.deepEqual(impressions[0].item_ids.sort(), ["plain", "tall"]);
+
+    const next = page.waitForRequest("**/v1/events");
+    await page.locator("#tall").dispatchEvent("click");
+    assert.equal((await next).postDataJSON().defer, undefined);
+    const expected = ["click tall r1 12", "impression plain r1 11", "impression tall r1 12"];
+    await eventually(async () => assert.deepEqual(await storedEvents("publishable:clicker"), expected));
+    await page.unroute("**/v1/events");
+  });
+
   it("a click that leaves the page is stored once, although one node is dead and the other slow", async () => {
     let release;
     const pageIsGone = new Promise((resolve) => (release = resolve));

@@ -19,6 +19,49 @@ function connect(nodes, options) {
   return { client: new DocentClient({ nodes, onError: (error) => errors.push(error), ...options }), errors };
 }
 
+describe("tracked impressions", { concurrency: true }, () => {
+  const origin = { user_id: "ada", session_id: "s1", recommendation_id: "r1" };
+  const impression = (item_id, position, fields) => ({ ...origin, type: "impression", item_id, position, ...fields });
+
+  /** Tracks events, expects that all are delivered, and returns the bodies of the requests. */
+  async function deliver(context, events, script) {
+    const server = await startServer(context, script);
+    const { client, errors } = connect(server.url, { flushIntervalMs: 1 });
+    events.forEach((event) => client.events.track(event));
+    await eventually(() => assert.equal(client.events.counts.queued, 0));
+    assert.deepEqual([client.events.counts.delivered, errors], [events.length, []]);
+    return server.requests.map((request) => request.body);
+  }
+
+  it("are packed by list unless that loses a field, and a backend defers nothing", async (context) => {
+    const plain = [view("v"), impression("d", 4, { event_id: "e" }), impression("e", 5, { context: { a: 1 } })];
+    const events = [impression("a", 1), ...plain, impression("b", 2, { user_id: "ben" }), impression("c", 3)];
+    const [body] = await deliver(context, events, acceptAll);
+    assert.deepEqual([itemsOf(body.events), body.defer], [["v", "d", "e"], undefined]);
+    const [first, second] = body.impressions;
+    assert.deepEqual(first, { ...origin, item_ids: ["a", "c"], positions: [1, 3], timestamp: first.timestamp });
+    assert.deepEqual([second.user_id, second.item_ids], ["ben", ["b"]]);
+  });
+
+  it("are repeated packed after an unknown outcome, and as events after a rejection", async (context) => {
+    const responses = [
+      [{ outcome: "accepted" }, failedResult("unknown", "unknown")],
+      [failedResult("rejected", "invalid")],
+    ];
+    const script = (request) => (responses[0] ? { results: responses.shift(), warnings: [] } : acceptAll(request));
+    const [first, second, third] = await deliver(context, [impression("a", 1), view("v"), impression("b", 2)], script);
+    assert.deepEqual(second, { events: [], impressions: first.impressions });
+    assert.deepEqual(itemsOf(third.events), ["a", "b"]);
+  });
+
+  it("reach a node of 0.2.0 as events", async (context) => {
+    const script = (request, response) =>
+      request.body.impressions ? failWith(response, 400, "invalid", { field: "impressions" }) : acceptAll(request);
+    const [, second] = await deliver(context, [impression("a", 1), view("v")], script);
+    assert.deepEqual(itemsOf(second.events), ["a", "v"]);
+  });
+});
+
 describe("sending events", { concurrency: true }, () => {
   it("retries have the same ids and times, and only the events without a final outcome", async (context) => {
     const responses = [

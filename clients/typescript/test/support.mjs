@@ -50,7 +50,8 @@ export function failWith(response, status, kind, details = {}) {
 
 /** Returns a node's response to a request all of whose events it has stored. */
 export function acceptAll(request) {
-  return { results: request.body.events.map(() => ({ outcome: "accepted" })), warnings: [] };
+  const { events, impressions = [] } = request.body;
+  return { results: [...events, ...impressions].map(() => ({ outcome: "accepted" })), warnings: [] };
 }
 
 /** Runs Node.js in the application, and returns its exit code and its output. */

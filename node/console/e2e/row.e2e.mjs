@@ -123,6 +123,8 @@ describe("a row in a page of another origin", () => {
     await setConsent(page, "granted");
     // The other items are beyond the edge of the screen.
     await eventually(async () => assert.deepEqual(await storedEvents(page), ["impression 1", "impression 2"]));
+    assert.equal(posts.at(-1).defer, true);
+    assert.deepEqual(posts.at(-1).impressions[0].positions.sort(), [1, 2]);
     await setConsent(page, "denied");
     await expectAnonymousClick();
 

@@ -16,7 +16,7 @@ from ._transport import ApiRequest, ApiResponse, Backoff, Deadline, Transport
 # Half of what a node accepts, so that a few requests do not fill its memory budget.
 _MAX_BODY_BYTES = 4 << 20
 # The path of a field in a batch, such as `items[3].title`.
-_RECORD_PATH_PATTERN = re.compile(r"(?:events|items|users)\[(?P<index>\d+)\]\.?(?P<field>.*)", re.DOTALL)
+_RECORD_PATH_PATTERN = re.compile(r"(?:events|impressions|items|users)\[(?P<index>\d+)\]\.?(?P<field>.*)", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class _EventResult(msgspec.Struct, gc=False):
     error: Any = None
 
 
-class _BatchResponse(msgspec.Struct):
+class BatchResponse(msgspec.Struct):
     """The fields of the responses of all batch routes. Structs are decoded several times faster than dictionaries."""
 
     # One for each event. Items and users have none, and neither do the events of a publishable key or a user token.
@@ -92,20 +92,24 @@ class Batch:
         backoff = Backoff(transport.io, deadline)
         while part := self._pending_parts[-1]:
             try:
-                response = await transport.send(self._build_request(part), deadline)
+                response = await self._send(part, transport, deadline)
             except ApiError as error:
                 if not _is_caused_by_records(error):
                     raise
                 self._isolate_invalid_record(error)
                 return
 
-            errors = self._record_outcomes(part, _decode_response(response, len(part)))
+            errors = self._record_outcomes(part, response)
             self._pending_parts[-1] = list(errors)
             retry_after_s = max((error.retry_after or 0.0 for error in errors.values()), default=0.0)
             if errors and not await backoff.wait(retry_after_s):
                 reason = next(iter(errors.values()))
                 message = f"{len(errors):,} of the events were not confirmed before the timeout: {reason.message}"
                 raise UnavailableError(message, kind="unknown")
+
+    async def _send(self, part: list[int], transport: Transport, deadline: Deadline) -> BatchResponse:
+        """Sends a part in one request. The results, if there are any, are in the order of the part."""
+        return decode_response(await transport.send(self._build_request(part), deadline), len(part))
 
     def _build_request(self, part: list[int]) -> ApiRequest:
         """Encodes a part. Records that cannot be sent together cause the error that a node would give."""
@@ -134,7 +138,7 @@ class Batch:
         middle = len(part) // 2
         self._pending_parts += [part[middle:], part[:middle]]
 
-    def _record_outcomes(self, part: list[int], response: _BatchResponse) -> dict[int, ApiError]:
+    def _record_outcomes(self, part: list[int], response: BatchResponse) -> dict[int, ApiError]:
         """Adds the final outcomes to the report. Returns the errors, by offset, of the events to send again."""
         if not response.results:
             self._record_written(part, set(response.missing))
@@ -184,9 +188,9 @@ def _is_caused_by_records(error: ApiError) -> bool:
     return error.status in (400, 413) and error.field not in ("tls", "replace")
 
 
-def _decode_response(response: ApiResponse, record_count: int) -> _BatchResponse:
+def decode_response(response: ApiResponse, record_count: int) -> BatchResponse:
     try:
-        decoded = msgspec.json.decode(response.content, type=_BatchResponse)
+        decoded = msgspec.json.decode(response.content, type=BatchResponse)
     except msgspec.DecodeError as error:
         raise ApiError("the response is not from Docent; check the address and any proxy") from error
     if len(decoded.results) not in (0, record_count):

@@ -132,6 +132,7 @@ class Client:
     audience = _blocking(Operations.audience)
 
     track = _blocking(Operations.track)
+    track_impressions = _blocking(Operations.track_impressions)
     flush = _blocking(Operations.flush)
     send_events = _blocking(Operations.send_events)
     list_events = _blocking_iterator(Operations.list_events)

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from ._batches import Batch, events_route
 from ._errors import ApiError, DeliveryError, FailedEvent, UnavailableError
 from ._events import MAX_BATCH_SIZE
+from ._impressions import TrackedBatch
 from ._io import run_blocking
 from ._transport import Deadline, Transport
 
@@ -200,7 +200,7 @@ class EventQueue:
 
     def _deliver(self, events: list[bytes]) -> list[FailedEvent]:
         """Sends one batch, and returns its events that failed."""
-        batch = Batch(events_route(), [msgspec.Raw(event) for event in events], first_row=0, errors={})
+        batch = TrackedBatch(events)
         errors: dict[int, ApiError] = {}
         try:
             run_blocking(batch.deliver(self._transport, lambda: _DeliveryDeadline(self._options, self._is_stopping)))

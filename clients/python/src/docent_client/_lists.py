@@ -22,6 +22,7 @@ class ListOptions(TypedDict, total=False):
     candidate_scores: Iterable[float] | None
     personalization: float | None
     user_vector: Iterable[float] | None
+    pending_events: Sequence[types.BasketEvent] | None
     boost: Sequence[types.Boost] | None
     boost_formula: str | None
     pins: Sequence[types.Pin] | None

@@ -7,6 +7,7 @@ import ssl
 import string
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Unpack
@@ -24,6 +25,7 @@ from ._examples import RankerExamples
 from ._experiments import Experiment, ExperimentOptions
 from ._frames import DataFrame, FrameReader, Rows, open_rows
 from ._imports import Uploader, UploadSource
+from ._impressions import PackableImpression
 from ._io import BlockingIo, Io, PerProcess
 from ._list_requests import ListRequester, to_query
 from ._lists import ListOptions, OnboardingOptions, Recommendations
@@ -100,6 +102,8 @@ class Operations(ABC):
 
         An unknown user gets popular items. With the option `candidates`, only those items are ranked. Give a search
         engine's hits as a mapping from ids to scores, or as a frame with `item_id` and `score`.
+
+        A user's `pending_events`, such as this page's view, count in this list at once. To store them, `track` them.
 
         `item_id` is the item on whose page the list is shown, for a `scenario` that chooses the kind of list.
         """
@@ -240,12 +244,48 @@ class Operations(ABC):
             "context": context,
         }
         fixed_id, event = encode_tracked_event(fields)
+        await self._enqueue(event)
+        return fixed_id
+
+    async def track_impressions(
+        self,
+        user_id: Id,
+        recommendation_id: str,
+        item_ids: Iterable[Id],
+        *,
+        positions: Iterable[int] | None = None,
+        session_id: Id | None = None,
+    ) -> None:
+        """Queues the items of one list that a user has seen. They cost the cluster less than with `track`.
+
+        `positions` has one for each item, counted from 1 and across pages. Default: 1, 2, 3 and so on. In the queue and
+        in its failures, each item is one event.
+
+        Raises:
+            QueueFullError: The queue stayed full for the option `wait_timeout`. The call is safe to repeat.
+        """
+        self._check_open()
+        shared_fields = {
+            "type": "impression",
+            "user_id": user_id,
+            "recommendation_id": recommendation_id,
+            "session_id": session_id,
+            "timestamp": datetime.now(UTC),
+        }
+        placed_items = enumerate(item_ids, start=1) if positions is None else zip(positions, item_ids, strict=True)
+        impressions = []
+        for position, item_id in placed_items:
+            _, event = encode_tracked_event(shared_fields | {"item_id": item_id, "position": int(position)})
+            impressions.append(PackableImpression(event))
+        for impression in impressions:
+            await self._enqueue(impression)
+
+    async def _enqueue(self, event: bytes) -> None:
         deadline = Deadline(self._batching.wait_timeout)
         while not self._queue.get().offer(event):
             if deadline.remaining_s() <= 0:
                 raise QueueFullError("the event was not queued, because the queue is full; the cluster is slow or down")
             await self._io.sleep(_FULL_QUEUE_POLL_INTERVAL_S)
-        return fixed_id
 
     async def flush(self) -> None:
         """Waits until the events that were tracked so far are stored. Every later list then reflects them.

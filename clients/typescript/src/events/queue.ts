@@ -4,10 +4,11 @@
 import { indexIn, splitIntoBatches } from "../batches.js";
 import { ApiError, DocentError, isTransient, TimeoutError, type DeliveryError } from "../errors.js";
 import type * as api from "../generated/openapi.js";
-import { isPageHidden } from "../page.js";
+import { isPage, isPageHidden } from "../page.js";
 import type { Platform } from "../platform.js";
 import { CallBudget, checkPositive, waitAtMost, type CallDefaults, type CallOptions } from "../transport/budget.js";
 import { countEvents, LossReporter } from "./losses.js";
+import { canPack } from "./packing.js";
 import type { EventInput, EventSender, Outcomes, PreparedEvent } from "./sender.js";
 
 /** The bounds of the pause after a batch has used up the limits of a whole call. */
@@ -80,6 +81,8 @@ export class EventQueue {
   /** Whether `#sendDueBatches` is running. */
   #isSending = false;
   #currentBatch: AbortController | undefined;
+  /** The current batch if it is deferred. Aborting it leaves its events in the queue, for the next batch. */
+  #deferredBatch: AbortController | undefined;
   #cancelTimer: (() => void) | undefined;
   #stopWatchingShutdown: (() => void) | undefined;
 
@@ -103,7 +106,7 @@ export class EventQueue {
 
   /** Queues an event, or reports it as dropped and returns false if the queue is full. */
   add(input: EventInput): boolean {
-    const prepared = this.#sender.prepare(input);
+    const prepared = this.#prepare(input);
     this.#requireOpen();
     if (!this.#hasRoom()) {
       this.#losses.reportOverflow(prepared.event);
@@ -115,7 +118,7 @@ export class EventQueue {
 
   /** Queues an event as soon as there is room. */
   async addOrWait(input: EventInput, options: CallOptions): Promise<void> {
-    const prepared = this.#sender.prepare(input);
+    const prepared = this.#prepare(input);
     const budget = new CallBudget(options, this.#callDefaults);
     budget.signal?.throwIfAborted();
     // Another caller may take the room before this one continues.
@@ -145,6 +148,10 @@ export class EventQueue {
     this.#losses.throwIfUnhandled();
   }
 
+  #prepare(input: EventInput): PreparedEvent {
+    return { ...this.#sender.prepare(input), shouldPack: canPack(input) };
+  }
+
   #requireOpen(): void {
     if (this.#isClosed) {
       throw new DocentError("the client is closed, and queues no more events");
@@ -166,6 +173,9 @@ export class EventQueue {
       onProcessIdle: () => void this.#drain(new CallBudget({}, this.#callDefaults), "the process ended"),
       onProcessExit: () => this.#dropAll("the process exited before they were sent; await client.close() first"),
     });
+    if (!isPassive(prepared)) {
+      this.#deferredBatch?.abort();
+    }
     if (isPageHidden()) {
       // The page may be in the middle of being left, in which case only microtasks still run.
       queueMicrotask(() => this.#sendWithKeepalive());
@@ -223,9 +233,13 @@ export class EventQueue {
     const { signal } = this.#currentBatch;
     const [batch = []] = this.#splitIntoBatches(this.#entries, Infinity);
     batch.forEach((entry) => (entry.firstSentMs ??= performance.now()));
+    // A backend's batches are shared by many users already, and waiting for each would limit its throughput.
+    const isAnythingWaiting = this.#progressListeners.size > 0 || this.#entries.size > batch.length;
+    const shouldDefer = isPage() && !isAnythingWaiting && batch.every(isPassive);
+    this.#deferredBatch = shouldDefer ? this.#currentBatch : undefined;
     let unanswered = batch;
     try {
-      const warnings = await this.#sender.send(batch, { signal }, (outcomes) => {
+      const warnings = await this.#sender.send(batch, { signal, shouldDefer }, (outcomes) => {
         unanswered = unanswered.filter((entry) => !outcomes.has(entry));
         this.#recordOutcomes(outcomes);
       });
@@ -297,7 +311,11 @@ export class EventQueue {
   #sendWithKeepalive(): void {
     // If not all events fit, the newest matter most: the last one is often the click that leaves the page.
     const newestFirst = [...this.#entries].filter((entry) => !entry.isInKeepalive).reverse();
-    const batches = [...this.#splitIntoBatches(newestFirst, MAX_KEEPALIVE_BYTES / 2)];
+    // A node of 0.2.0 refuses a request with packed impressions. Only those that were sent so stay packed, and apart.
+    newestFirst.forEach((entry) => (entry.shouldPack &&= entry.firstSentMs !== undefined));
+    const plain = newestFirst.filter((entry) => !entry.shouldPack);
+    const packed = newestFirst.filter((entry) => entry.shouldPack);
+    const batches = [plain, packed].flatMap((entries) => [...this.#splitIntoBatches(entries, MAX_KEEPALIVE_BYTES / 2)]);
     const doTwoCopiesFit = this.#keepaliveBytes + 2 * totalBytes(newestFirst) <= MAX_KEEPALIVE_BYTES;
     const copyCount = doTwoCopiesFit && this.#nodeCount > 1 ? 2 : 1;
     for (const batch of batches) {
@@ -345,6 +363,7 @@ export class EventQueue {
     let listener!: () => void;
     const done = new Promise<true>((resolve) => (listener = () => isDone() && resolve(true)));
     this.#progressListeners.add(listener);
+    this.#deferredBatch?.abort();
     void this.#sendDueBatches();
     try {
       return (await waitAtMost(done, budget.remainingMs, budget.signal)) ?? false;
@@ -381,6 +400,11 @@ export class EventQueue {
       listener();
     }
   }
+}
+
+/** Returns whether an event only says what a page showed, so that its write may wait. */
+function isPassive({ event }: PreparedEvent): boolean {
+  return ["impression", "view"].includes(event.type ?? "view");
 }
 
 function totalBytes(entries: PreparedEvent[]): number {

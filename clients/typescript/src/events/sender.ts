@@ -7,6 +7,7 @@ import type { Platform } from "../platform.js";
 import type { RouteCaller } from "../routes.js";
 import type { CallOptions } from "../transport/budget.js";
 import type { Credentials } from "../transport/credentials.js";
+import { packRequest } from "./packing.js";
 
 /** The most events that a node accepts in one request with a publishable key or a user token. */
 const MAX_BROWSER_BATCH_EVENTS = 100;
@@ -25,6 +26,11 @@ export interface PreparedEvent {
   event: api.Event;
   /** The length of its JSON. */
   byteCount: number;
+  /**
+   * Whether it is sent in `impressions`, without its id. An impression that is stored in both forms may count twice, so
+   * once it has been sent, this changes only if a node refuses it.
+   */
+  shouldPack?: boolean;
 }
 
 /** The final outcomes of some events. The cluster tells a browser none, so its results are undefined. */
@@ -73,32 +79,48 @@ export class EventSender {
    */
   async send<T extends PreparedEvent>(
     batch: T[],
-    options: SendOptions & { shouldOutlivePage?: boolean },
+    options: SendOptions & { shouldOutlivePage?: boolean; shouldDefer?: boolean },
     onOutcomes: (outcomes: Outcomes<T>) => void,
   ): Promise<api.EventWarning[]> {
     const budget = this.#routes.startCall(options);
     const policy = { isIdempotent: true, shouldOutlivePage: options.shouldOutlivePage ?? false };
     const warnings: api.EventWarning[] = [];
     let pending = batch;
+    let shouldDefer = options.shouldDefer ?? false;
     for (;;) {
-      const body = { events: pending.map((entry) => entry.event), ...(options.replace && { replace: true }) };
-      const response = await this.#routes.json("post", "/v1/events", { body }, budget, policy);
+      const { body: records, groups } = packRequest(pending);
+      const body = { ...records, ...(options.replace && { replace: true }), ...(shouldDefer && { defer: true }) };
+      let response: api.IngestEventsResponse;
+      try {
+        response = await this.#routes.json("post", "/v1/events", { body }, budget, policy);
+      } catch (error) {
+        const isRefused = error instanceof ApiError && [400, 403].includes(error.status);
+        if (!isRefused || !(body.impressions || body.defer)) {
+          throw error;
+        }
+        // A node of 0.2.0 knows neither field. If an event is at fault instead, the next error has its index.
+        pending.forEach((entry) => (entry.shouldPack = false));
+        shouldDefer = false;
+        continue;
+      }
       const resultCount = response?.results?.length;
-      if (resultCount !== pending.length && !(resultCount === 0 && this.#credentials.isForBrowser)) {
+      if (resultCount !== groups.length && !(resultCount === 0 && this.#credentials.isForBrowser)) {
         throw new DocentError("the response lacks the outcomes of the events; check the address and any proxy");
       }
       warnings.push(...response.warnings);
 
       const outcomes: Outcomes<T> = new Map();
-      const failed: T[] = [];
       const errors: api.ErrorDetail[] = [];
-      for (const [index, entry] of pending.entries()) {
+      for (const [index, group] of groups.entries()) {
         const result = response.results[index];
         if (result?.error && isTransientKind(result.error.kind)) {
-          failed.push(entry);
+          errors.push(result.error);
+        } else if (result?.error && group.some((entry) => entry.shouldPack)) {
+          // One invalid item must not take the other impressions of its list with it.
+          group.forEach((entry) => (entry.shouldPack = false));
           errors.push(result.error);
         } else {
-          outcomes.set(entry, result);
+          group.forEach((entry) => outcomes.set(entry, result));
         }
       }
       onOutcomes(outcomes);
@@ -113,7 +135,7 @@ export class EventSender {
         error.isOutcomeUnknown = true;
         throw error;
       }
-      pending = failed;
+      pending = pending.filter((entry) => !outcomes.has(entry));
     }
   }
 }

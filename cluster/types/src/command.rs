@@ -3,7 +3,7 @@
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
 use crate::backup::{ErasureListEntry, RestoreId};
-use crate::codec::{FieldSince34, after_namespace};
+use crate::codec::{FieldSince34, FieldSince35, after_namespace};
 use crate::collection::StorageShare;
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
@@ -206,6 +206,9 @@ pub enum UserCommand {
         #[serde(with = "after_namespace")]
         events: Vec<(UserId, Vec<EventId>)>,
         progress: ExpiryProgress,
+        /// These users are removed afterwards, unless anything else is stored about them by then.
+        #[serde(with = "FieldSince35::<4>")]
+        empty_users: Vec<UserId>,
     },
     /// Records that a whole order is refunded although none of its purchases has arrived. `session_id` is the order.
     RefundOrder { user_id: UserId, session_id: String, timestamp_ms: i64 },

@@ -139,7 +139,8 @@ impl EventExpiry {
             Some(next) => progress.next_slot = next.slot,
             None => progress.finish(),
         }
-        let command = UserCommand::ExpireEvents { events: found.events, progress: progress.clone() };
+        let command =
+            UserCommand::ExpireEvents { events: found.events, progress: progress.clone(), empty_users: Vec::new() };
         let collection = self.collections.get(replica.shard_id.collection)?;
         let (_, users) = self.replicas.user_replica(replica.shard_id)?;
         let rules = ResultRules::current(&collection, &users);

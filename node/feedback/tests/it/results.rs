@@ -127,6 +127,7 @@ fn neither_expiry_nor_erasure_changes_the_results_even_if_it_is_repeated() {
     let expiries = history().into_iter().take(5).map(|event| UserCommand::ExpireEvents {
         events: vec![(event.user_id, vec![event.event_id])],
         progress: progress.clone(),
+        empty_users: Vec::new(),
     });
     let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 100 };
     for (step, deletion) in (1u64..).zip(expiries.chain([erasure])) {

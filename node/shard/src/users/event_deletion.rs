@@ -125,13 +125,18 @@ impl UserShard {
 
     /// Returns true if more is stored about a user than that they exist.
     fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
-        if self.user_record(view, user_id)? != Some(UserRecord::default())
-            || view.contains(&self.key(RecordKind::Blocks, user_id))?
+        Ok(self.user_record(view, user_id)? != Some(UserRecord::default())
+            || self.has_blocks_lists_or_vectors(view, user_id)?
+            || self.has_stored_events(view, user_id)?)
+    }
+
+    pub(super) fn has_blocks_lists_or_vectors(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        Ok(view.contains(&self.key(RecordKind::Blocks, user_id))?
             || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?
-            || !self.vectors(view, user_id)?.is_empty()
-        {
-            return Ok(true);
-        }
+            || !self.vectors(view, user_id)?.is_empty())
+    }
+
+    pub(super) fn has_stored_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         let mut has_events = false;
         view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
             has_events = true;

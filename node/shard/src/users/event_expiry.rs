@@ -5,7 +5,7 @@
 
 use crate::ApplyEffects;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{self, EventRecord, check_stored_id, decode, encode};
+use crate::layout::record::{self, EventRecord, UserRecord, check_stored_id, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
@@ -108,6 +108,7 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         events: Vec<(UserId, Vec<EventId>)>,
+        empty_users: Vec<UserId>,
         progress: &ExpiryProgress,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut deleted_count = 0;
@@ -126,9 +127,26 @@ impl UserShard {
             }
             users_changed.push(user_id);
         }
+        for user_id in empty_users {
+            if self.has_nothing_but_events(tx, &user_id)? && !self.has_stored_events(tx, &user_id)? {
+                tx.delete(self.key(RecordKind::User, &user_id));
+                users_changed.push(user_id);
+            }
+        }
         users_changed.sort();
+        users_changed.dedup();
         tx.put(key::expiry_progress(), encode(progress));
         Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::default() }))
+    }
+
+    /// Returns true if the user is known, and has no attribute, choice, link, mark or record other than events.
+    fn has_nothing_but_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        let Some(user) = self.user_record(view, user_id)? else { return Ok(false) };
+        // The usage only describes the events.
+        let plain_user = UserRecord { browser_usage: user.browser_usage, ..UserRecord::default() };
+        Ok(user == plain_user
+            && !self.has_blocks_lists_or_vectors(view, user_id)?
+            && self.enrollments(view, user_id)?.is_empty())
     }
 }
 
@@ -142,6 +160,7 @@ mod tests {
     use docent_types::command::{EventSelector, UserCommand};
     use docent_types::event::Event;
     use docent_types::retention::EventRetention;
+    use docent_types::user::Consent;
     use docent_types::{ItemId, SLOTS};
 
     const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
@@ -155,8 +174,8 @@ mod tests {
         UserId::new("ann").unwrap()
     }
 
-    fn append(tx: &mut Transaction<'_>, id: &str, event_type: &str, timestamp_ms: i64) {
-        let event = Event {
+    fn event(id: &str, event_type: &str, timestamp_ms: i64) -> Event {
+        Event {
             event_id: EventId::new(id).unwrap(),
             user_id: ann(),
             item_id: ItemId::new("lamp").unwrap(),
@@ -168,9 +187,15 @@ mod tests {
             position: None,
             context: Default::default(),
             import: None,
-        };
-        let command = UserCommand::Append { events: vec![event], received_ms: 0 };
-        shard().apply(tx, 1, command).unwrap();
+        }
+    }
+
+    fn append_command(event: Event) -> UserCommand {
+        UserCommand::Append { events: vec![event], received_ms: 0 }
+    }
+
+    fn append(tx: &mut Transaction<'_>, id: &str, event_type: &str, timestamp_ms: i64) {
+        shard().apply(tx, 1, append_command(event(id, event_type, timestamp_ms))).unwrap();
     }
 
     /// Returns a new pass that keeps views for one day.
@@ -184,7 +209,7 @@ mod tests {
     }
 
     fn expire(events: Vec<(UserId, Vec<EventId>)>) -> UserCommand {
-        UserCommand::ExpireEvents { events, progress: progress() }
+        UserCommand::ExpireEvents { events, progress: progress(), empty_users: Vec::new() }
     }
 
     #[test]
@@ -228,5 +253,26 @@ mod tests {
         assert!(!purge::may_remove_data(&UserCommandView::from(expire(Vec::new()))));
         let events = vec![(ann(), vec![EventId::new("1").unwrap()])];
         assert!(purge::may_remove_data(&UserCommandView::from(expire(events))));
+    }
+
+    #[test]
+    fn an_empty_user_is_removed_unless_something_has_arrived_since_the_scan() {
+        let consent = Consent { train: false, ..Consent::default() };
+        let arrivals = [
+            (UserCommand::Digest, false),
+            (append_command(event("2", "view", NOW_MS)), true),
+            (UserCommand::SetConsent { user_id: ann(), consent }, true),
+            (UserCommand::SetBlocks { user_id: ann(), blocks: vec![ItemId::new("lamp").unwrap()] }, true),
+        ];
+        for (arrival, is_kept) in arrivals {
+            let view = InMemoryView::default();
+            let mut tx = Transaction::new(&view);
+            append(&mut tx, "1", "view", 5);
+            let events = find(&tx, ExpiryCursor::at_slot(0)).events;
+            shard().apply(&mut tx, 2, arrival.clone()).unwrap();
+            let expiry = UserCommand::ExpireEvents { events, progress: progress(), empty_users: vec![ann()] };
+            shard().apply(&mut tx, 3, expiry).unwrap();
+            assert_eq!(shard().user_record(&tx, &ann()).unwrap().is_some(), is_kept, "{arrival:?}");
+        }
     }
 }

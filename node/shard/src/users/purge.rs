@@ -67,8 +67,8 @@ pub(crate) fn store_receipt(tx: &mut Transaction<'_>, id: ReceiptId, erased_ms: 
 /// a new kind of command is purged by default.
 pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
     let UserCommandView::Owned(command) = command else { return false };
-    if let UserCommand::ExpireEvents { events, .. } = command {
-        return !events.is_empty();
+    if let UserCommand::ExpireEvents { events, empty_users, .. } = command {
+        return !events.is_empty() || !empty_users.is_empty();
     }
     !matches!(
         command,

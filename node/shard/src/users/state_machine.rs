@@ -212,7 +212,9 @@ impl UserShard {
             UserCommand::KeepResults { slot, contributions, command } => {
                 self.apply_and_keep_results(tx, log_index, slot, contributions, *command)
             }
-            UserCommand::ExpireEvents { events, progress } => self.expire_events(tx, events, &progress),
+            UserCommand::ExpireEvents { events, progress, empty_users } => {
+                self.expire_events(tx, events, empty_users, &progress)
+            }
             UserCommand::RefundOrder { user_id, session_id, timestamp_ms } => {
                 self.refund_order(tx, user_id, &session_id, timestamp_ms)
             }

@@ -2765,6 +2765,11 @@ pub struct Schema {
     /// Default: true.
     #[prost(bool, optional, tag = "50")]
     pub daily_training: ::core::option::Option<bool>,
+    /// Whether impressions are deleted after 35 days, anonymous visitors who bought nothing 180 days after their last
+    /// event, and users who have nothing left. It is on in new collections. A change that leaves it out keeps it as it
+    /// is, and a response leaves it out if it is off.
+    #[prost(bool, optional, tag = "51")]
+    pub automatic_expiry: ::core::option::Option<bool>,
 }
 /// How the collector turns one kind of tracked event into events.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

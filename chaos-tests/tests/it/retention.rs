@@ -63,6 +63,39 @@ fn expired_events_need_confirmation_are_not_stored_and_leave_the_disks_with_a_pu
 }
 
 #[test]
+fn a_new_collection_forgets_old_impressions_and_visitors_but_no_account_or_buyer() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let types = must(client.get("/v1/schema"))["types"].clone();
+    must(client.put("/v1/schema", &json!({ "types": types, "daily_training": false })));
+    assert_eq!(must(client.get("/v1/schema"))["automatic_expiry"], true);
+
+    let events = [
+        old_event("publishable:gone", "view", "lamp"),
+        old_event("publishable:buyer", "view", "lamp"),
+        old_event("publishable:buyer", "purchase", "lamp"),
+        old_event("publishable:phone", "view", "sofa"),
+        old_event("ann", "impression", "lamp"),
+        old_event("ben", "view", "lamp"),
+        old_event("session:gone", "view", "lamp"),
+    ];
+    assert_eq!(client.ingest(&events).unwrap(), ["accepted"; 7]);
+    must(client.post("/v1/users/ann/merge", &json!({ "from": "publishable:phone" })));
+    cluster.run_cli(&["purge", "--wait", "--wait-timeout", "120"]).unwrap();
+    assert_eq!(client.get("/v1/users/publishable:gone").unwrap().0, 404);
+    assert_eq!(client.get("/v1/users/session:gone").unwrap().0, 404);
+    for (user, event_count) in [("publishable:buyer", 2), ("ann", 1), ("ben", 1)] {
+        assert_eq!(must(client.get(&format!("/v1/users/{user}")))["events"], event_count, "{user}");
+    }
+
+    must(client.put("/v1/schema", &json!({ "types": types, "automatic_expiry": false })));
+    client.ingest(&events[..1]).unwrap();
+    cluster.run_cli(&["purge", "--wait", "--wait-timeout", "120"]).unwrap();
+    assert_eq!(must(client.get("/v1/users/publishable:gone"))["events"], 1);
+    assert!(must(client.get("/v1/data-quality"))["advice"].to_string().contains("no_expiry"));
+}
+
+#[test]
 fn an_export_holds_everything_about_a_person_under_any_id_and_notices_a_merge() {
     let cluster = start_single_node();
     let client = cluster.client(0);

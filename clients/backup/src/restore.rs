@@ -206,7 +206,7 @@ async fn restore_shards(
 
     // Restore the metadata first. Once all shards are restored, a repeated run returns early and would never send it.
     let settings_path = dir.join(manifest::SETTINGS_FILE).to_path_buf();
-    schema::apply(cluster, schema::parse(&settings_path, &settings.schema)?, false).await?;
+    schema::apply(cluster, schema::parse_saved(&settings_path, &settings.schema)?, false).await?;
     scenarios::restore(cluster, &settings_path, &settings.scenarios).await?;
     for import in &settings.imports {
         cluster.call_idempotent(GrpcClient::record_import, v1::Import::from(import.clone())).await?;

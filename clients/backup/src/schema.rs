@@ -5,7 +5,6 @@ use docent_api::text::pluralize;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::Error;
-use docent_types::retention::EventRetention;
 use docent_types::schema::AttributeSchema;
 use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::feature::FeatureSpec;
@@ -25,6 +24,13 @@ pub async fn fetch_attribute_types(cluster: &ClusterClient) -> Result<AttributeS
     Ok(fetch(cluster).await?.into_schema()?.attributes)
 }
 
+/// Parses the schema of a backup or an export. If its collection had no automatic expiry, the target must not either.
+pub fn parse_saved(file: &Path, text: &str) -> Result<SchemaSpec> {
+    let mut spec = parse(file, text)?;
+    spec.automatic_expiry.get_or_insert(false);
+    Ok(spec)
+}
+
 /// Replaces a cluster's schema and returns the changes. With `dry_run`, it only reports what would change.
 pub async fn apply(cluster: &ClusterClient, spec: SchemaSpec, dry_run: bool) -> Result<v1::SchemaChange, Error> {
     let request = v1::ApplySchemaRequest { schema: Some(spec.into()), dry_run };
@@ -37,8 +43,7 @@ pub async fn apply(cluster: &ClusterClient, spec: SchemaSpec, dry_run: bool) -> 
 /// A usage error with the number of events if a shorter retention period would, or might, make some expire.
 pub async fn apply_without_loss(cluster: &ClusterClient, file: &Path, spec: SchemaSpec) -> Result<v1::SchemaChange> {
     let current = fetch(cluster).await?.into_schema()?;
-    let new_retention = EventRetention::from_schema(&spec.clone().into_schema()?);
-    if !new_retention.is_shorter_than(&EventRetention::from_schema(&current)) {
+    if !spec.clone().into_replacement_of(&current)?.expires_more_than(&current) {
         return Ok(apply(cluster, spec, false).await?);
     }
 
@@ -156,7 +161,12 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     if let Some([name, part]) = &spec.series {
         let _ = writeln!(text, "series = [{}, {}]\n", toml_string(name), toml_string(part));
     }
-    for (name, flag) in [("users_are_items", spec.users_are_items), ("daily_training", spec.daily_training)] {
+    let flags = [
+        ("users_are_items", spec.users_are_items),
+        ("daily_training", spec.daily_training),
+        ("automatic_expiry", spec.automatic_expiry),
+    ];
+    for (name, flag) in flags {
         if let Some(flag) = flag {
             let _ = writeln!(text, "{name} = {flag}\n");
         }

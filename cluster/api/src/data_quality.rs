@@ -11,7 +11,8 @@ pub struct DataQualityReport {
     pub sample: DataSampleSize,
     /// The problems that were found.
     pub warnings: Vec<DataQualityWarning>,
-    /// What would improve recommendations although the data has no fault: `no_exposure` or `ancillary_items`.
+    /// What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items` or
+    /// `no_expiry`.
     pub advice: Vec<DataQualityWarning>,
     /// Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report.
     pub exposure_days: Vec<ExposureDay>,

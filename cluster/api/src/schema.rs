@@ -70,6 +70,11 @@ pub struct Schema {
     /// Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daily_training: Option<bool>,
+    /// Whether impressions are deleted after 35 days, anonymous visitors who bought nothing 180 days after their last
+    /// event, and users who have nothing left. It is on in new collections. A change that leaves it out keeps it as it
+    /// is, and a response leaves it out if it is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub automatic_expiry: Option<bool>,
     /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
     /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -112,6 +117,7 @@ impl From<SchemaSpec> for Schema {
             users_are_items,
             series,
             daily_training,
+            automatic_expiry,
             collector,
         } = spec;
         let features = features
@@ -134,6 +140,7 @@ impl From<SchemaSpec> for Schema {
             users_are_items,
             series,
             daily_training,
+            automatic_expiry,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
@@ -157,6 +164,7 @@ impl From<Schema> for SchemaSpec {
             users_are_items,
             series,
             daily_training,
+            automatic_expiry,
             collector,
             ..
         } = schema;
@@ -179,6 +187,7 @@ impl From<Schema> for SchemaSpec {
             users_are_items,
             series,
             daily_training,
+            automatic_expiry,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }

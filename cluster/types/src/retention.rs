@@ -1,14 +1,25 @@
 //! Retention periods of events, and the progress of the passes in which a shard's leader deletes the expired ones.
 
 use crate::DAY_MS;
+use crate::click_model::EXPOSURE_DAYS;
+use crate::codec::FieldSince35;
 use crate::error::{Error, Result};
-use crate::schema::Schema;
+use crate::experiment::DEFAULT_REFUND_TYPES;
+use crate::goal::ATTRIBUTION_WINDOW_MS;
+use crate::schema::defaults::{IMPRESSION_TYPES, PURCHASE_TYPES};
+use crate::schema::{EventType, FeedbackKind, HidePolicy, Schema};
 use crate::shard::SLOTS;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest retention period in days: a hundred years.
 pub const MAX_KEEP_DAYS: u32 = 36_500;
+
+/// The first format with the automatic expiry and the other changes of decision 0167.
+pub const AUTOMATIC_EXPIRY_FORMAT: u8 = 35;
+
+/// The lifetime of the cookie in which the script tag keeps a visitor's id.
+const VISITOR_KEEP_MS: i64 = 180 * DAY_MS;
 
 /// The time from the start of one pass over a shard to the start of the next: six hours.
 const PASS_INTERVAL_MS: i64 = DAY_MS / 4;
@@ -51,6 +62,71 @@ impl EventRetention {
     }
 }
 
+/// What a collection deletes without any retention period: old impressions, anonymous visitors who will not return, and
+/// users who have nothing left (decision 0167). It never applies to imported events.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AutomaticExpiry {
+    impression_types: BTreeSet<String>,
+    impression_keep_ms: i64,
+    /// The types of orders, of the goal, and with a period of their own. One such event keeps its visitor.
+    protected_types: BTreeSet<String>,
+    visitor_keep_ms: i64,
+}
+
+impl AutomaticExpiry {
+    /// Returns `None` if the schema has it turned off.
+    pub fn from_schema(schema: &Schema) -> Option<AutomaticExpiry> {
+        if !schema.has_automatic_expiry {
+            return None;
+        }
+        // Only the built-in names count. Otherwise whoever may change a type's meaning could delete its events.
+        let plain_impression = EventType::new(FeedbackKind::Impression, HidePolicy::Never);
+        let impression_types =
+            IMPRESSION_TYPES.into_iter().filter(|name| schema.types.get(*name) == Some(&plain_impression));
+        let read_days = EXPOSURE_DAYS.max(schema.recommendation_keep_days());
+
+        let mut protected_types = BTreeSet::from_iter(schema.purchase_types());
+        protected_types.extend(PURCHASE_TYPES.map(str::to_owned));
+        protected_types.extend(DEFAULT_REFUND_TYPES.map(str::to_owned));
+        protected_types.extend(schema.goal.iter().map(|goal| goal.trim_end_matches(".value").to_owned()));
+        protected_types.extend(EventRetention::from_schema(schema).days_by_type.into_keys());
+        Some(AutomaticExpiry {
+            impression_types: impression_types.map(str::to_owned).collect(),
+            impression_keep_ms: i64::from(read_days) * DAY_MS + ATTRIBUTION_WINDOW_MS,
+            protected_types,
+            visitor_keep_ms: VISITOR_KEEP_MS,
+        })
+    }
+
+    /// Returns true for an impression that neither click rates, fatigue nor stored lists read at `now_ms`.
+    pub fn is_old_impression(&self, event_type: &str, timestamp_ms: i64, now_ms: i64) -> bool {
+        timestamp_ms < now_ms.saturating_sub(self.impression_keep_ms) && self.impression_types.contains(event_type)
+    }
+
+    /// Returns true if an anonymous visitor with such an event keeps their history at `now_ms`.
+    pub fn keeps_visitor(&self, event_type: &str, timestamp_ms: i64, now_ms: i64) -> bool {
+        timestamp_ms >= now_ms.saturating_sub(self.visitor_keep_ms) || self.protected_types.contains(event_type)
+    }
+}
+
+impl Schema {
+    /// Returns the schema with which a collection begins in a cluster of this format.
+    pub fn for_new_collection(format: u8) -> Schema {
+        Schema { has_automatic_expiry: format >= AUTOMATIC_EXPIRY_FORMAT, ..Schema::default() }
+    }
+
+    /// Returns true if this is still the schema with which its collection began.
+    pub fn is_initial(&self) -> bool {
+        *self == Schema { has_automatic_expiry: self.has_automatic_expiry, ..Schema::default() }
+    }
+
+    /// Returns true if this schema shortens a retention period of `old`, or turns the automatic expiry on.
+    pub fn expires_more_than(&self, old: &Schema) -> bool {
+        (self.has_automatic_expiry && !old.has_automatic_expiry)
+            || EventRetention::from_schema(self).is_shorter_than(&EventRetention::from_schema(old))
+    }
+}
+
 /// Compares two periods, of which `None` is unlimited.
 fn is_shorter(new_days: Option<u32>, old_days: Option<u32>) -> bool {
     new_days.unwrap_or(u32::MAX) < old_days.unwrap_or(u32::MAX)
@@ -74,18 +150,18 @@ pub struct ExpiryPass {
     pub schema_revision: u64,
     /// The number of the latest purge at the start.
     pub purge: u64,
+    #[serde(with = "FieldSince35::<5>")]
+    pub automatic: Option<AutomaticExpiry>,
 }
 
 impl ExpiryPass {
-    /// Returns true if this pass deletes an event with this type and time.
-    pub fn deletes(&self, event_type: &str, timestamp_ms: i64) -> bool {
-        self.retention.is_expired(event_type, timestamp_ms, self.started_ms)
-    }
-
     /// Returns true if this pass may go on although a new one would be `current`. A pass that started in the future had
     /// a wrong clock.
     pub fn may_continue(&self, current: &ExpiryPass) -> bool {
-        self.retention == current.retention && self.purge >= current.purge && self.started_ms <= current.started_ms
+        self.retention == current.retention
+            && self.automatic == current.automatic
+            && self.purge >= current.purge
+            && self.started_ms <= current.started_ms
     }
 }
 
@@ -138,7 +214,7 @@ mod tests {
     }
 
     fn pass(started_ms: i64) -> ExpiryPass {
-        ExpiryPass { retention: retention(Some(30), None), started_ms, schema_revision: 2, purge: 4 }
+        ExpiryPass { retention: retention(Some(30), None), started_ms, schema_revision: 2, purge: 4, automatic: None }
     }
 
     #[test]
@@ -182,6 +258,19 @@ mod tests {
         for current in [pass(PASS_INTERVAL_MS), ExpiryPass { purge: 5, ..pass(1) }, new_schema] {
             let due = ExpiryProgress::due(Some(stored.clone()), current).unwrap();
             assert_eq!((due.next_slot, due.finished_purge), (0, 4));
+        }
+    }
+
+    #[test]
+    fn impressions_expire_automatically_only_while_they_mean_nothing_else() {
+        assert_eq!(AutomaticExpiry::from_schema(&Schema::default()), None);
+        let mut schema = Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT);
+        schema.types.insert("view".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Never));
+        schema.types.insert("exposure".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Always));
+        let expiry = AutomaticExpiry::from_schema(&schema).unwrap();
+        assert!(!expiry.is_old_impression("impression", 0, 35 * DAY_MS));
+        for (name, is_old) in [("impression", true), ("view", false), ("exposure", false)] {
+            assert_eq!(expiry.is_old_impression(name, 0, 35 * DAY_MS + 1), is_old, "{name}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub mod recommendation_store;
 pub mod spec;
 
 use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use crate::error::{Error, Result};
 use crate::limits::MAX_ID_BYTES;
 use crate::order_line::CANCELLATION_TYPE;
@@ -87,6 +87,9 @@ pub struct Schema {
     /// Whether a collection without a schedule trains only on request.
     #[serde(default, with = "FieldSince34::<14>")]
     pub is_daily_training_off: bool,
+    /// Whether [`crate::retention::AutomaticExpiry`] applies. New collections begin with it.
+    #[serde(default, with = "FieldSince35::<15>")]
+    pub has_automatic_expiry: bool,
 }
 
 /// The item attributes that make items the parts of a series, which users consume in order.
@@ -178,6 +181,7 @@ impl Default for Schema {
             users_are_items: false,
             series: None,
             is_daily_training_off: false,
+            has_automatic_expiry: false,
         }
     }
 }
@@ -340,7 +344,7 @@ impl Schema {
     }
 
     /// Returns the names and values of the settings whose changes need no explanation.
-    fn plain_settings(&self) -> [(&'static str, String); 5] {
+    fn plain_settings(&self) -> [(&'static str, String); 6] {
         let series = self.series.as_ref().map(|series| format!("{} and {}", series.name, series.part));
         [
             ("default_keep_days", describe_period(self.default_keep_days)),
@@ -348,6 +352,7 @@ impl Schema {
             ("users_are_items", self.users_are_items.to_string()),
             ("series", series.unwrap_or_else(|| "none".to_owned())),
             ("daily_training", (!self.is_daily_training_off).to_string()),
+            ("automatic_expiry", self.has_automatic_expiry.to_string()),
         ]
     }
 

@@ -165,7 +165,13 @@ fn counted_bytes(collection: &CollectionState) -> u64 {
 
 /// Returns a schema's size without the retention periods and the anonymity threshold, which can always be changed.
 fn declaration_bytes(schema: &Schema) -> usize {
-    let mut schema = Schema { revision: 0, anonymity_threshold: 0, default_keep_days: None, ..schema.clone() };
+    let mut schema = Schema {
+        revision: 0,
+        anonymity_threshold: 0,
+        default_keep_days: None,
+        has_automatic_expiry: false,
+        ..schema.clone()
+    };
     for event_type in schema.types.values_mut() {
         event_type.keep_days = None;
     }

@@ -2,7 +2,9 @@
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
 use docent_types::NodeId;
+use docent_types::schema::Schema;
 use docent_types::upgrade::BuildInfo;
+use std::sync::Arc;
 
 impl CoordinatorState {
     pub(super) fn record_build(&mut self, member: NodeId, build: BuildInfo) -> CommandEffect {
@@ -20,7 +22,11 @@ impl CoordinatorState {
         if self.metadata.is_format_initialized() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
-        self.metadata_mut().upgrade.finalized_format = Some(format);
+        let metadata = self.metadata_mut();
+        metadata.upgrade.finalized_format = Some(format);
+        if metadata.collections.default_collection().schema.is_initial() {
+            metadata.collections.default_collection_mut().schema = Arc::new(Schema::for_new_collection(format));
+        }
         CommandEffect::Changed(CommandOutput::Done)
     }
 
@@ -128,5 +134,15 @@ mod tests {
         state.metadata_mut().nodes.get_mut(&NodeId(102)).unwrap().state = NodeState::Removed;
         state.apply(5, CoordinatorCommand::FinalizeUpgrade).unwrap();
         assert_eq!(state.metadata.format(), NEW_FORMAT);
+    }
+
+    #[test]
+    fn only_a_cluster_that_begins_after_release_0_2_0_has_automatic_expiry() {
+        for (format, is_expected) in [(34, false), (FORMAT_VERSION, true)] {
+            let mut state = CoordinatorState::default();
+            state.apply(1, CoordinatorCommand::InitializeFormat(format)).unwrap();
+            state.apply(2, CoordinatorCommand::InitializeFormat(FORMAT_VERSION)).unwrap();
+            assert_eq!(state.metadata.collections.default_collection().schema.has_automatic_expiry, is_expected);
+        }
     }
 }

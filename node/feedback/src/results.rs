@@ -29,7 +29,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 /// The most that one purchase adds to the revenue. It keeps sums far from the end of their range.
 const MAX_PURCHASE_VALUE: f64 = 1e12;
-/// The most counts that one deletion keeps. With the longest ids they have under 2.5 MB, and fit into its log entry.
+/// The most counts that one erasure keeps. With the longest ids they have under 2.5 MB, and fit into its log entry.
 const MAX_KEPT_COUNTS: usize = 8_000;
 
 /// Derives results from events.
@@ -165,6 +165,8 @@ impl ResultCounter<'_> {
         match command.innermost() {
             UserCommand::DeleteUser { user_id, .. } => {
                 contributions.extend(self.contribution_to_keep(view, user_id, &|_| true)?);
+                // No history may be too long to be erased. An expiry takes smaller steps instead.
+                limit_counts(&mut contributions, MAX_KEPT_COUNTS);
             }
             UserCommand::ExpireEvents { events, .. } => {
                 for (user_id, event_ids) in events {
@@ -177,8 +179,6 @@ impl ResultCounter<'_> {
         if contributions.is_empty() {
             return Ok(command);
         }
-        // No history may be too long to be erased.
-        limit_counts(&mut contributions, MAX_KEPT_COUNTS);
         Ok(UserCommand::KeepResults { slot: Slot(slots.first), contributions, command: Box::new(command) })
     }
 

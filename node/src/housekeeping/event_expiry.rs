@@ -1,8 +1,8 @@
 //! The task that deletes expired events from the user shards that this node leads.
 //!
 //! A pass over a shard consists of bounded steps, each of which is one log entry. The shards take turns, and the task
-//! pauses after each step for as long as the step took. While no schema has a retention period, it only waits for a
-//! schema to change.
+//! pauses after each step for as long as the step took. The automatic expiry needs only one pass for each purge, so
+//! between purges the task only waits, unless a schema has a retention period.
 
 use crate::internal_error;
 use crate::live_counts::results::ResultRules;
@@ -12,12 +12,13 @@ use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
 use docent_gateway::data::retention::RetentionCheck;
+use docent_gateway::data::users::UserAccess;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
-use docent_shard::users::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};
+use docent_shard::users::event_expiry::{ExpiredEvents, ExpiryCursor, ExpiryScan, MAX_DELETIONS, read_expiry_progress};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
-use docent_types::{CollectionId, Keyspace, ReplicaId, Result, codec};
+use docent_types::retention::{AutomaticExpiry, EventRetention, ExpiryPass, ExpiryProgress};
+use docent_types::{CollectionId, Keyspace, ReplicaId, Result, UserId, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 /// Timeout for one read or one proposal.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// A step whose log entry would be larger, with the results that it keeps, is planned again with fewer deletions.
+const MAX_STEP_BYTES: usize = 1 << 20;
 
 /// The task that deletes expired events.
 pub(crate) struct EventExpiry {
@@ -49,19 +52,26 @@ enum ShardExpiryState {
     Paused(Deadline),
 }
 
+/// One log entry of a pass, and the shard's state after it.
+struct ExpiryStep {
+    command: UserCommand,
+    has_deletions: bool,
+    next_state: ShardExpiryState,
+}
+
 impl EventExpiry {
     /// Runs for the life of the node.
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut states: BTreeMap<ReplicaId, ShardExpiryState> = BTreeMap::new();
         loop {
-            if self.cluster_metadata.wait_for(|metadata| has_any_retention(metadata)).await.is_err() {
+            if self.cluster_metadata.wait_for(|metadata| needs_any_pass(metadata)).await.is_err() {
                 return Ok(());
             }
             let mut previous_states = std::mem::take(&mut states);
             for replica in self.replicas.owning_slots() {
                 if replica.shard_id.keyspace != Keyspace::Users
                     || !replica.group.is_leader()
-                    || !has_retention(&self.cluster_metadata.borrow(), replica.shard_id.collection)
+                    || !needs_passes(&self.cluster_metadata.borrow(), replica.shard_id.collection)
                 {
                     continue;
                 }
@@ -116,43 +126,68 @@ impl EventExpiry {
     async fn run_step(
         &self,
         replica: &LocalReplica,
-        mut progress: ExpiryProgress,
+        progress: ExpiryProgress,
         cursor: ExpiryCursor,
     ) -> Result<ShardExpiryState> {
         let current = self.current_pass(replica, progress.pass.started_ms)?;
         if !progress.pass.may_continue(&current) {
             return Ok(ShardExpiryState::Idle);
         }
-        let slots = replica.slots;
-        let pass = progress.pass.clone();
-        let found = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
-            find_expired_events(view, slots, &pass, cursor)
-        })
-        .await?;
-        if !found.events.is_empty() {
+        let mut max_deletions = MAX_DELETIONS;
+        let step = loop {
+            let step = self.plan_step(replica, progress.clone(), cursor.clone(), max_deletions).await?;
+            if max_deletions == 1 || codec::encode(&step.command).len() <= MAX_STEP_BYTES {
+                break step;
+            }
+            max_deletions = max_deletions.div_ceil(4);
+        };
+        if step.has_deletions {
             let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
             // A node that is cut off from the coordinators must not go on with a period that has been corrected.
             RetentionCheck::new(&gateway).ensure_newest_schema(current.schema_revision).await?;
         }
 
-        match &found.next {
-            Some(next) => progress.next_slot = next.slot,
-            None => progress.finish(),
-        }
-        let command =
-            UserCommand::ExpireEvents { events: found.events, progress: progress.clone(), empty_users: Vec::new() };
-        let collection = self.collections.get(replica.shard_id.collection)?;
-        let (_, users) = self.replicas.user_replica(replica.shard_id)?;
-        let rules = ResultRules::current(&collection, &users);
-        let command = rules.keep_results(replica, command, self.threads, Deadline::after(STEP_TIMEOUT)).await?;
-        let (_, outcome) = replica.propose(codec::encode(&command), Deadline::after(STEP_TIMEOUT)).await?;
+        let (_, outcome) = replica.propose(codec::encode(&step.command), Deadline::after(STEP_TIMEOUT)).await?;
         match codec::decode("a write's outcome", &outcome)? {
             UserOutcome::Deleted(count) => metrics::counter!("docent_events_expired_total").increment(count),
             UserOutcome::Restoring => return Err(restoring_error(replica.shard_id)),
             UserOutcome::NotServing => return Err(replica.split.not_serving_error()),
             _ => return Err(internal_error("a shard did not report how many expired events it deleted")),
         }
-        Ok(found.next.map_or(ShardExpiryState::Idle, |next| ShardExpiryState::Running(progress, next)))
+        Ok(step.next_state)
+    }
+
+    async fn plan_step(
+        &self,
+        replica: &LocalReplica,
+        mut progress: ExpiryProgress,
+        cursor: ExpiryCursor,
+        max_deletions: usize,
+    ) -> Result<ExpiryStep> {
+        let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
+        let (_, users) = self.replicas.user_replica(replica.shard_id)?;
+        let shard = users.machine;
+        let slots = replica.slots;
+        let pass = progress.pass.clone();
+        let scan = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
+            // An id that cannot be decrypted is kept. An error would hold up the purge of erased data.
+            let is_anonymous = |id: &UserId| UserAccess::new(&gateway).is_anonymous_visitor(id).unwrap_or(false);
+            let scan = ExpiryScan { shard: &shard, view, pass: &pass, is_anonymous: &is_anonymous, max_deletions };
+            scan.find(slots, cursor)
+        });
+        let ExpiredEvents { events, empty_users, next } = scan.await?;
+        match &next {
+            Some(next) => progress.next_slot = next.slot,
+            None => progress.finish(),
+        }
+
+        let has_deletions = !events.is_empty() || !empty_users.is_empty();
+        let command = UserCommand::ExpireEvents { events, progress: progress.clone(), empty_users };
+        let collection = self.collections.get(replica.shard_id.collection)?;
+        let rules = ResultRules::current(&collection, &users);
+        let command = rules.keep_results(replica, command, self.threads, Deadline::after(STEP_TIMEOUT)).await?;
+        let next_state = next.map_or(ShardExpiryState::Idle, |next| ShardExpiryState::Running(progress, next));
+        Ok(ExpiryStep { command, has_deletions, next_state })
     }
 
     /// Returns the pass that this node's cluster metadata asks for.
@@ -164,22 +199,26 @@ impl EventExpiry {
             started_ms,
             schema_revision: schema.revision,
             purge: metadata.purges.latest,
+            automatic: AutomaticExpiry::from_schema(schema),
         })
     }
 }
 
-fn has_any_retention(metadata: &ClusterMetadata) -> bool {
-    metadata.collections.iter().any(|collection| has_retention(metadata, collection.id))
+fn needs_any_pass(metadata: &ClusterMetadata) -> bool {
+    metadata.collections.iter().any(|collection| needs_passes(metadata, collection.id))
 }
 
-fn has_retention(metadata: &ClusterMetadata, id: CollectionId) -> bool {
-    metadata.collections.get(id).is_some_and(|collection| EventRetention::from_schema(&collection.schema).is_enabled())
+fn needs_passes(metadata: &ClusterMetadata, id: CollectionId) -> bool {
+    let Some(collection) = metadata.collections.get(id) else { return false };
+    let is_purging = metadata.purges.completed < metadata.purges.latest;
+    (is_purging && collection.schema.has_automatic_expiry && collection.dropped.is_none())
+        || EventRetention::from_schema(&collection.schema).is_enabled()
 }
 
 /// Returns true if the replica has applied the deletion of all events that had expired when purge `number` began.
 pub(crate) fn has_expired_for_purge(replica: &LocalReplica, metadata: &ClusterMetadata, number: u64) -> Result<bool> {
     // A restored shard is scanned once it is complete, and the next purge removes what that has deleted.
-    if !has_retention(metadata, replica.shard_id.collection) || ensure_not_restoring(replica).is_err() {
+    if !needs_passes(metadata, replica.shard_id.collection) || ensure_not_restoring(replica).is_err() {
         return Ok(true);
     }
     Ok(read_expiry_progress(&*replica.view()?)?.is_some_and(|progress| progress.finished_purge >= number))

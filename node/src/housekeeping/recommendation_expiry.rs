@@ -32,7 +32,7 @@ pub(crate) struct RecommendationExpiry {
 }
 
 impl RecommendationExpiry {
-    /// Removes expired recommendations at intervals, and as soon as the retention period changes.
+    /// Removes expired recommendations at intervals, and as soon as the retention period changes or a purge starts.
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut known = retention_settings(&self.cluster_metadata.borrow());
         let mut sections_removed_ms: BTreeMap<CollectionId, i64> = BTreeMap::new();
@@ -108,12 +108,14 @@ struct RetentionSettings {
     keep_days: u32,
     /// True if the schema has a `[recommendations]` section.
     is_declared: bool,
+    latest_purge: u64,
 }
 
 fn retention_settings(cluster_metadata: &ClusterMetadata) -> BTreeMap<CollectionId, RetentionSettings> {
     let settings = cluster_metadata.collections.iter().map(|collection| {
         let keep_days = collection.schema.recommendation_keep_days();
-        (collection.id, RetentionSettings { keep_days, is_declared: collection.schema.recommendations.is_some() })
+        let is_declared = collection.schema.recommendations.is_some();
+        (collection.id, RetentionSettings { keep_days, is_declared, latest_purge: cluster_metadata.purges.latest })
     });
     settings.collect()
 }

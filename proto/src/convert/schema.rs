@@ -29,6 +29,7 @@ impl From<SchemaSpec> for v1::Schema {
             users_are_items: spec.users_are_items,
             series: spec.series.map(Vec::from).unwrap_or_default(),
             daily_training: spec.daily_training,
+            automatic_expiry: spec.automatic_expiry,
             collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
@@ -113,6 +114,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             users_are_items: schema.users_are_items,
             series,
             daily_training: schema.daily_training,
+            automatic_expiry: schema.automatic_expiry,
             collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }

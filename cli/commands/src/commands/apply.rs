@@ -210,7 +210,8 @@ impl ApplyCommand<'_> {
         let mut plan = CollectionPlan::new(name.clone(), self.args.prune);
         let client = self.cluster.with_collection(name.clone());
         plan.may_set_limits = visible.has_cluster_key;
-        if desired.schema.is_some() && current.schema == Some(SchemaSpec::from(&Schema::default())) {
+        let current_schema = current.schema.clone().map(SchemaSpec::into_schema).transpose()?;
+        if desired.schema.is_some() && current_schema.is_some_and(|schema| schema.is_initial()) {
             let request = v1::ListUsersRequest { limit: 1, ..Default::default() };
             plan.is_unused =
                 call(&client, GrpcClient::list_users, request).await.is_ok_and(|page| page.users.is_empty());

@@ -48,7 +48,7 @@ const LIKE_TYPES: [&str; 21] = [
     "wishlist",
 ];
 /// Purchases. They hide their item only for a while, because consumables are bought again.
-pub(super) const PURCHASE_TYPES: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
+pub(crate) const PURCHASE_TYPES: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
 /// Days for which a purchased item stays hidden.
 const PURCHASE_HIDE_DAYS: u32 = 90;
 /// Dislikes, and actions that revoke a like.
@@ -74,7 +74,7 @@ const NEGATIVE_TYPES: [&str; 19] = [
     "unsubscribe",
 ];
 /// Events that record only that an item was shown.
-const IMPRESSION_TYPES: [&str; 2] = ["exposure", "impression"];
+pub(crate) const IMPRESSION_TYPES: [&str; 2] = ["exposure", "impression"];
 /// Events whose value is a rating.
 const RATING_TYPES: [&str; 2] = [RATING, "review"];
 /// The like threshold if no scale is declared. It suits ratings of up to five stars.

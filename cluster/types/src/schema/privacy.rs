@@ -23,6 +23,7 @@ impl Schema {
             users_are_items: _,
             series: _,
             is_daily_training_off: _,
+            has_automatic_expiry: _,
         } = new;
 
         if *anonymity_threshold != self.anonymity_threshold {

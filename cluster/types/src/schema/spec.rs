@@ -51,6 +51,11 @@ pub struct SchemaSpec {
     /// Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daily_training: Option<bool>,
+    /// Whether impressions are deleted after 35 days, anonymous visitors who bought nothing 180 days after their last
+    /// event, and users who have nothing left. It is on in new collections. A change that leaves it out keeps it as it
+    /// is, and a response leaves it out if it is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub automatic_expiry: Option<bool>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -207,6 +212,7 @@ impl From<&Schema> for SchemaSpec {
             users_are_items: schema.users_are_items.then_some(true),
             series: schema.series.clone().map(|series| [series.name, series.part]),
             daily_training: schema.is_daily_training_off.then_some(false),
+            automatic_expiry: schema.has_automatic_expiry.then_some(true),
             collector: schema.collector.clone(),
         }
     }
@@ -264,6 +270,13 @@ impl From<EventTypeSpec> for EventType {
 }
 
 impl SchemaSpec {
+    /// Like [`SchemaSpec::into_schema`], for a schema that replaces `old`. A file that does not mention the automatic
+    /// expiry must neither start deletions in an upgraded collection nor end them in a new one.
+    pub fn into_replacement_of(mut self, old: &Schema) -> Result<Schema> {
+        self.automatic_expiry.get_or_insert(old.has_automatic_expiry);
+        self.into_schema()
+    }
+
     /// Fills in the defaults and validates the result. The schema gets the spec's revision, or 0 if it has none.
     ///
     /// # Errors
@@ -294,6 +307,7 @@ impl SchemaSpec {
             users_are_items: self.users_are_items == Some(true),
             series: self.series.map(|[name, part]| SeriesAttributes { name, part }),
             is_daily_training_off: self.daily_training == Some(false),
+            has_automatic_expiry: self.automatic_expiry == Some(true),
             collector: self.collector,
         };
         schema.validate()?;

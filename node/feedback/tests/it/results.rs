@@ -122,7 +122,7 @@ fn neither_expiry_nor_erasure_changes_the_results_even_if_it_is_repeated() {
     let mut state = state_with(history());
     let expected = read(&state);
     let retention = EventRetention::from_schema(&Schema { default_keep_days: Some(1), ..Schema::default() });
-    let pass = ExpiryPass { retention, started_ms: 1_000_000_000, schema_revision: 1, purge: 0 };
+    let pass = ExpiryPass { retention, started_ms: 1_000_000_000, schema_revision: 1, purge: 0, automatic: None };
     let progress = ExpiryProgress::due(None, pass).unwrap();
     let expiries = history().into_iter().take(5).map(|event| UserCommand::ExpireEvents {
         events: vec![(event.user_id, vec![event.event_id])],

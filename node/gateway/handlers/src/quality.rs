@@ -90,6 +90,7 @@ impl<'a> QualityHandlers<'a> {
             warnings.extend(exposure::warnings(&exposure_report));
             let mut advice = Vec::from_iter(exposure::advice(&exposure_report));
             advice.extend(self.ancillary_items());
+            advice.extend(no_expiry(&schema));
             Ok(DataQualityReport {
                 measured_at_ms: sample.now_ms,
                 sample: size,
@@ -108,6 +109,16 @@ impl<'a> QualityHandlers<'a> {
         let fix = "if one of them should be recommended, set it to false under [ancillary_items] in the schema";
         Some(warning("ancillary_items", message, fix))
     }
+}
+
+/// Advises a collection that grows without a limit, as an upgraded one does.
+fn no_expiry(schema: &Schema) -> Option<DataQualityWarning> {
+    if schema.has_automatic_expiry || schema.default_keep_days.is_some() {
+        return None;
+    }
+    let message = "anonymous visitors, and impressions without keep_days, are kept forever and will fill the disks";
+    let fix = "set automatic_expiry = true in the schema, and preview it with `docent schema apply FILE --dry-run`";
+    Some(warning("no_expiry", message.to_owned(), fix))
 }
 
 /// The data that the checks look at. Each check is a method that returns its warning.

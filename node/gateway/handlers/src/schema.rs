@@ -5,11 +5,12 @@ use docent_api::operations::Operation;
 use docent_api::schema::{SchemaChange, SchemaEffect};
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, ShardExporter, unexpected_page_error};
+use docent_gateway::data::users::UserAccess;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_runtime::Deadline;
 use docent_types::api_key::Role;
 use docent_types::event::Event;
-use docent_types::retention::EventRetention;
+use docent_types::retention::{AutomaticExpiry, EventRetention};
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::schema::{HidePolicy, Schema};
 use docent_types::{Keyspace, Result, UserId};
@@ -71,7 +72,7 @@ impl<'a> SchemaHandlers<'a> {
 
     async fn dry_run_schema(self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
         let old_schema = self.gateway.current_schema();
-        let new_schema = spec.into_schema()?;
+        let new_schema = spec.into_replacement_of(&old_schema)?;
         let changes = old_schema.describe_changes(&new_schema);
         let effect = if changes.is_empty() {
             SchemaChangeEffect { is_complete: true, ..SchemaChangeEffect::default() }
@@ -93,6 +94,7 @@ impl<'a> SchemaHandlers<'a> {
         let mut effect = SchemaChangeEffect::default();
         let old_retention = EventRetention::from_schema(old);
         let new_retention = EventRetention::from_schema(new);
+        let added_expiry = AutomaticExpiry::from_schema(new).filter(|_| !old.has_automatic_expiry);
         let now_ms = self.gateway.clock().now_ms();
         // An export groups events by user, so counting the changes of user counts distinct users.
         let mut previous_user: Option<UserId> = None;
@@ -107,9 +109,9 @@ impl<'a> SchemaHandlers<'a> {
                 }
             };
             for event in events {
-                if new_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
-                    && !old_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
-                {
+                let is_expired = new_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
+                    || added_expiry.as_ref().is_some_and(|expiry| self.may_expire(expiry, &event, now_ms));
+                if is_expired && !old_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) {
                     effect.expiring_events += 1;
                 }
                 if interpret_event(old, &event) != interpret_event(new, &event) {
@@ -119,6 +121,16 @@ impl<'a> SchemaHandlers<'a> {
                 }
             }
         }
+    }
+
+    /// Judges one event alone, so it also counts the old events of visitors who have bought something or come back.
+    fn may_expire(self, expiry: &AutomaticExpiry, event: &Event, now_ms: i64) -> bool {
+        if event.import.is_some() {
+            return false;
+        }
+        expiry.is_old_impression(&event.event_type, event.timestamp_ms, now_ms)
+            || (!expiry.keeps_visitor(&event.event_type, event.timestamp_ms, now_ms)
+                && UserAccess::new(self.gateway).is_anonymous_visitor(&event.user_id).unwrap_or(false))
     }
 }
 

@@ -50,7 +50,6 @@ impl<'a> SchemaWriter<'a> {
 
     pub(crate) async fn set_schema(self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
         let expected_revision = spec.revision;
-        let new_schema = spec.into_schema()?;
         let deadline = self.gateway.write_deadline();
         let mut attempt = 1;
         loop {
@@ -58,12 +57,15 @@ impl<'a> SchemaWriter<'a> {
                 self.wait_for_schema_revision(revision).await;
             }
             let old_schema = self.gateway.current_schema();
+            let new_schema = spec.clone().into_replacement_of(&old_schema)?;
             // The permission below depends on the schema that is replaced, so that must be the one that this node has.
             if expected_revision.is_some_and(|revision| revision > old_schema.revision) {
                 let message = format!("the schema has revision {} on this node; read it again", old_schema.revision);
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
-            if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema) {
+            if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema)
+                || new_schema.has_automatic_expiry != old_schema.has_automatic_expiry
+            {
                 self.gateway.principal().authorize(Operation::ChangeRetention)?;
             }
             if let Some(field) = old_schema.changed_privacy_setting(&new_schema)

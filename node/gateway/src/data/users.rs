@@ -9,6 +9,7 @@ use docent_security::pseudonym::IdKind;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
+use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::user::User;
 use docent_types::user_export::StoredUserPage;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, UserId};
@@ -32,6 +33,13 @@ impl<'a> UserAccess<'a> {
     /// Returns true if a merge would move a known user's data to an id that a publishable key can read.
     pub fn would_publish_known_user(self, visitor: &UserId, account: &UserId) -> Result<bool> {
         Ok(self.is_publishable_visitor(account)? && !self.is_publishable_visitor(visitor)?)
+    }
+
+    /// Returns true if a stored pseudonym is that of a page's visitor, or of one who is known only by a session.
+    pub fn is_anonymous_visitor(self, stored: &UserId) -> Result<bool> {
+        let mut ids = self.gateway.id_translator();
+        let id = ids.reveal(IdKind::User, stored.as_str())?;
+        Ok(id.starts_with(VISITOR_ID_PREFIX) || id.starts_with(SESSION_USER_PREFIX))
     }
 
     fn is_publishable_visitor(self, stored: &UserId) -> Result<bool> {

@@ -127,22 +127,13 @@ impl UserShard {
     fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         Ok(self.user_record(view, user_id)? != Some(UserRecord::default())
             || self.has_blocks_lists_or_vectors(view, user_id)?
-            || self.has_stored_events(view, user_id)?)
+            || self.has_events(view, user_id)?)
     }
 
     pub(super) fn has_blocks_lists_or_vectors(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         Ok(view.contains(&self.key(RecordKind::Blocks, user_id))?
             || view.contains(&self.key(RecordKind::RecommendationWindow, user_id))?
             || !self.vectors(view, user_id)?.is_empty())
-    }
-
-    pub(super) fn has_stored_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
-        let mut has_events = false;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
-            has_events = true;
-            Ok(ControlFlow::Break(()))
-        })?;
-        Ok(has_events)
     }
 
     /// Returns the selected events, given the prefix of their user's events.

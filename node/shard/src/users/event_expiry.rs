@@ -1,7 +1,7 @@
-//! Finds and deletes the events that have outlived their retention period.
+//! Finds and deletes the events that have expired, and the users who have nothing left.
 //!
-//! There is no index by time, which every append would have to maintain. The leader scans the events in bounded steps,
-//! and proposes the ids of the expired ones, so followers do not scan.
+//! There is no index by time, which every append would have to maintain. The leader scans a few users in each step,
+//! and proposes the ids of what has expired, so followers do not scan.
 
 use crate::ApplyEffects;
 use crate::layout::key::{self, RecordKind};
@@ -13,18 +13,17 @@ use docent_types::retention::{ExpiryPass, ExpiryProgress};
 use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
-/// The most events that one step reads.
-const MAX_SCANNED_EVENTS: usize = 50_000;
-/// The most events that one step deletes. The longest ids take about 1.5 MB of its log entry, which also has the
-/// events' contributions to the results.
-const MAX_DELETED_EVENTS: usize = 1_000;
+/// A step begins no further user after reading this many records.
+const MAX_SCANNED_RECORDS: usize = 20_000;
+/// The most events and users that one step deletes.
+pub const MAX_DELETIONS: usize = 1_000;
 
 /// The position at which a scan for expired events continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiryCursor {
     /// The first slot that has not been scanned completely.
     pub slot: u16,
-    /// The first key that has not been read, if the slot has been begun.
+    /// The key of the first user who is not finished, if the slot has been begun.
     next_key: Option<Vec<u8>>,
 }
 
@@ -36,10 +35,12 @@ impl ExpiryCursor {
 }
 
 /// The result of one step of a scan.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ExpiredEvents {
     /// The ids of the expired events, by user.
     pub events: Vec<(UserId, Vec<EventId>)>,
+    /// The users who have nothing left without these events.
+    pub empty_users: Vec<UserId>,
     /// `None` if the scan has reached the end of the shard.
     pub next: Option<ExpiryCursor>,
 }
@@ -52,53 +53,131 @@ pub fn read_expiry_progress(view: &dyn StateView) -> Result<Option<ExpiryProgres
     view.get(&key::expiry_progress())?.map(|bytes| decode("progress of event expiry", &bytes)).transpose()
 }
 
-/// Scans a bounded number of the events in `slots`, starting at `from`, and returns those that `pass` deletes.
-///
-/// # Errors
-/// Fails if the store cannot be read or a record is corrupt.
-pub fn find_expired_events(
-    view: &dyn StateView,
-    slots: SlotRange,
-    pass: &ExpiryPass,
-    mut from: ExpiryCursor,
-) -> Result<ExpiredEvents> {
-    let mut found = ExpiredEvents { events: Vec::new(), next: None };
-    let mut scanned_count = 0;
-    let mut expired_count = 0;
-    for slot in from.slot.max(slots.first)..slots.end {
-        let prefix = key::prefix(Slot(slot), RecordKind::Event);
-        let start = from.next_key.take().unwrap_or_else(|| prefix.clone());
-        view.scan(&start, key::successor(&prefix).as_deref(), &mut |event_key, value| {
-            if scanned_count == MAX_SCANNED_EVENTS || expired_count == MAX_DELETED_EVENTS {
-                found.next = Some(ExpiryCursor { slot, next_key: Some(event_key.to_vec()) });
-                return Ok(ControlFlow::Break(()));
+/// One step of a leader's search for what a pass deletes.
+pub struct ExpiryScan<'a> {
+    pub shard: &'a UserShard,
+    pub view: &'a dyn StateView,
+    pub pass: &'a ExpiryPass,
+    /// Tells whether a stored id is in the namespace of anonymous visitors.
+    pub is_anonymous: &'a dyn Fn(&UserId) -> bool,
+    /// 1 to [`MAX_DELETIONS`].
+    pub max_deletions: usize,
+}
+
+/// What a scan has found among one user's events.
+#[derive(Default)]
+struct ScannedHistory {
+    expired: Vec<EventId>,
+    /// Whether the scan stopped at its limit, so that the next step must read this user again.
+    has_more_expired: bool,
+    event_count: usize,
+    keeps_visitor: bool,
+}
+
+impl ExpiryScan<'_> {
+    /// Scans a bounded number of the users in `slots`, starting at `from`. What it finds must be deleted before the
+    /// scan continues, or it may be found again.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn find(&self, slots: SlotRange, mut from: ExpiryCursor) -> Result<ExpiredEvents> {
+        let mut found = ExpiredEvents::default();
+        let mut scanned_count = 0;
+        let mut deletion_count = 0;
+        for slot in from.slot.max(slots.first)..slots.end {
+            let prefix = key::prefix(Slot(slot), RecordKind::User);
+            let start = from.next_key.take().unwrap_or_else(|| prefix.clone());
+            self.view.scan(&start, key::successor(&prefix).as_deref(), &mut |user_key, _| {
+                if scanned_count < MAX_SCANNED_RECORDS && deletion_count < self.max_deletions {
+                    let (user_id, _) = key::split_id(&user_key[prefix.len()..])?;
+                    let user_id = check_stored_id(UserId::new(user_id))?;
+                    let history = self.scan_user(&user_id, self.max_deletions - deletion_count)?;
+                    scanned_count += 1 + history.event_count;
+                    deletion_count += history.expired.len();
+                    if self.becomes_empty(&user_id, &history)? {
+                        deletion_count += 1;
+                        found.empty_users.push(user_id.clone());
+                    }
+                    if !history.expired.is_empty() {
+                        found.events.push((user_id, history.expired));
+                    }
+                    if !history.has_more_expired {
+                        return Ok(ControlFlow::Continue(()));
+                    }
+                }
+                found.next = Some(ExpiryCursor { slot, next_key: Some(user_key.to_vec()) });
+                Ok(ControlFlow::Break(()))
+            })?;
+            if found.next.is_some() {
+                break;
             }
-            scanned_count += 1;
+        }
+        Ok(found)
+    }
+
+    /// Finds up to `limit` events of a user that have expired, by themselves or with their visitor.
+    fn scan_user(&self, user_id: &UserId, limit: usize) -> Result<ScannedHistory> {
+        let history = self.scan_events(user_id, limit, &|event| is_expired(self.pass, event))?;
+        if history.has_more_expired || history.keeps_visitor || !self.is_unattached_visitor(user_id)? {
+            return Ok(history);
+        }
+        self.scan_events(user_id, limit, &|_| true)
+    }
+
+    fn scan_events(
+        &self,
+        user_id: &UserId,
+        limit: usize,
+        should_delete: &dyn Fn(&EventRecord<'_>) -> bool,
+    ) -> Result<ScannedHistory> {
+        let mut history = ScannedHistory::default();
+        let prefix = self.shard.key(RecordKind::Event, user_id);
+        self.view.scan_prefix(&prefix, &mut |event_key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
-            if pass.deletes(event.event_type, event.timestamp_ms) {
-                expired_count += 1;
-                found.push(&event_key[prefix.len()..])?;
+            history.event_count += 1;
+            history.keeps_visitor |= keeps_visitor(self.pass, &event);
+            if should_delete(&event) {
+                if history.expired.len() == limit {
+                    history.has_more_expired = true;
+                    return Ok(ControlFlow::Break(()));
+                }
+                let event_id = record::decode_event_id(&event_key[prefix.len()..])?;
+                history.expired.push(check_stored_id(EventId::new(event_id))?);
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        if found.next.is_some() {
-            break;
-        }
+        Ok(history)
     }
-    Ok(found)
+
+    /// Returns true for an anonymous visitor who is part of no merge and of no experiment that is still counted.
+    fn is_unattached_visitor(&self, user_id: &UserId) -> Result<bool> {
+        if !(self.is_anonymous)(user_id) {
+            return Ok(false);
+        }
+        let user = self.shard.user_record(self.view, user_id)?.unwrap_or_default();
+        let is_merged = user.merge_target.is_some() || !user.visitors.is_empty();
+        Ok(!is_merged && self.shard.enrollments(self.view, user_id)?.is_empty())
+    }
+
+    fn becomes_empty(&self, user_id: &UserId, history: &ScannedHistory) -> Result<bool> {
+        Ok(self.pass.automatic.is_some()
+            && history.expired.len() == history.event_count
+            && self.shard.has_nothing_but_events(self.view, user_id)?)
+    }
 }
 
-impl ExpiredEvents {
-    /// Adds the event whose key ends with `key_suffix`, which holds its user id and its event id.
-    fn push(&mut self, key_suffix: &[u8]) -> Result<()> {
-        let (user_id, event_id) = key::split_id(key_suffix)?;
-        let event_id = check_stored_id(EventId::new(record::decode_event_id(event_id)?))?;
-        match self.events.last_mut() {
-            Some((last_user, event_ids)) if last_user.as_str() == user_id => event_ids.push(event_id),
-            _ => self.events.push((check_stored_id(UserId::new(user_id))?, vec![event_id])),
-        }
-        Ok(())
-    }
+/// Returns true if `pass` deletes the event, whoever its user is.
+fn is_expired(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
+    let automatic = pass.automatic.as_ref().filter(|_| event.import.is_none());
+    pass.retention.is_expired(event.event_type, event.timestamp_ms, pass.started_ms)
+        || automatic
+            .is_some_and(|expiry| expiry.is_old_impression(event.event_type, event.timestamp_ms, pass.started_ms))
+}
+
+/// Returns true if `pass` spares the history of an anonymous visitor who has this event.
+fn keeps_visitor(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
+    let automatic = pass.automatic.as_ref().filter(|_| event.import.is_none());
+    automatic.is_none_or(|expiry| expiry.keeps_visitor(event.event_type, event.timestamp_ms, pass.started_ms))
 }
 
 impl UserShard {
@@ -118,9 +197,10 @@ impl UserShard {
             for event_id in &event_ids {
                 let event_key = key::event(&prefix, event_id);
                 let Some(bytes) = tx.get(&event_key)? else { continue };
-                // Since the scan, a newer event may have been stored under the same id.
+                // Since the scan, a newer event may have been stored under the same id. Only the leader could tell
+                // whether the user is anonymous, because that needs the data key.
                 let event: EventRecord<'_> = decode("event", &bytes)?;
-                if progress.pass.deletes(event.event_type, event.timestamp_ms) {
+                if is_expired(&progress.pass, &event) || !keeps_visitor(&progress.pass, &event) {
                     tx.delete(event_key);
                     deleted_count += 1;
                 }
@@ -128,7 +208,7 @@ impl UserShard {
             users_changed.push(user_id);
         }
         for user_id in empty_users {
-            if self.has_nothing_but_events(tx, &user_id)? && !self.has_stored_events(tx, &user_id)? {
+            if self.has_nothing_but_events(tx, &user_id)? && !self.has_events(tx, &user_id)? {
                 tx.delete(self.key(RecordKind::User, &user_id));
                 users_changed.push(user_id);
             }
@@ -159,12 +239,14 @@ mod tests {
     use docent_placement::SlotHasher;
     use docent_types::command::{EventSelector, UserCommand};
     use docent_types::event::Event;
-    use docent_types::retention::EventRetention;
+    use docent_types::experiment::{Enrollment, ExperimentId};
+    use docent_types::retention::{AutomaticExpiry, EventRetention};
+    use docent_types::schema::Schema;
     use docent_types::user::Consent;
-    use docent_types::{ItemId, SLOTS};
+    use docent_types::{DAY_MS, ItemId, SLOTS};
 
     const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
-    const NOW_MS: i64 = 1_000_000_000;
+    const NOW_MS: i64 = 200 * DAY_MS;
 
     fn shard() -> UserShard {
         UserShard::new(SlotHasher::new(&[1; 16]))
@@ -201,11 +283,19 @@ mod tests {
     /// Returns a new pass that keeps views for one day.
     fn progress() -> ExpiryProgress {
         let retention = EventRetention { days_by_type: [("view".to_owned(), 1)].into(), default_days: None };
-        ExpiryProgress::due(None, ExpiryPass { retention, started_ms: NOW_MS, schema_revision: 1, purge: 0 }).unwrap()
+        let pass = ExpiryPass { retention, started_ms: NOW_MS, schema_revision: 1, purge: 0, automatic: None };
+        ExpiryProgress::due(None, pass).unwrap()
     }
 
     fn find(tx: &Transaction<'_>, from: ExpiryCursor) -> ExpiredEvents {
-        find_expired_events(tx, ALL_SLOTS, &progress().pass, from).unwrap()
+        let scan = ExpiryScan {
+            shard: &shard(),
+            view: tx,
+            pass: &progress().pass,
+            is_anonymous: &|_| true,
+            max_deletions: MAX_DELETIONS,
+        };
+        scan.find(ALL_SLOTS, from).unwrap()
     }
 
     fn expire(events: Vec<(UserId, Vec<EventId>)>) -> UserCommand {
@@ -216,7 +306,7 @@ mod tests {
     fn bounded_steps_delete_exactly_the_expired_events() {
         let view = InMemoryView::default();
         let mut tx = Transaction::new(&view);
-        for number in 0..=MAX_DELETED_EVENTS {
+        for number in 0..=MAX_DELETIONS {
             append(&mut tx, &format!("old-{number}"), "view", 5);
         }
         append(&mut tx, "recent", "view", NOW_MS - 5);
@@ -231,7 +321,7 @@ mod tests {
             assert_eq!(effects.users_changed, [ann()]);
             outcomes.push(outcome);
         }
-        assert_eq!(outcomes, [UserOutcome::Deleted(MAX_DELETED_EVENTS as u64), UserOutcome::Deleted(1)]);
+        assert_eq!(outcomes, [UserOutcome::Deleted(MAX_DELETIONS as u64), UserOutcome::Deleted(1)]);
         assert_eq!(shard().user(&tx, &ann()).unwrap().unwrap().events, 2);
         assert_eq!(read_expiry_progress(&tx).unwrap(), Some(progress()));
     }
@@ -273,6 +363,55 @@ mod tests {
             let expiry = UserCommand::ExpireEvents { events, progress: progress(), empty_users: vec![ann()] };
             shard().apply(&mut tx, 3, expiry).unwrap();
             assert_eq!(shard().user_record(&tx, &ann()).unwrap().is_some(), is_kept, "{arrival:?}");
+        }
+    }
+
+    /// Gives a user an old view, an old impression and `other`. Returns their events after an automatic expiry in the
+    /// smallest steps, or `None` if the user is gone.
+    fn events_after_automatic_expiry(is_anonymous: bool, other: UserCommand) -> Option<u64> {
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        append(&mut tx, "1", "view", 5);
+        append(&mut tx, "2", "impression", 5);
+        shard().apply(&mut tx, 2, other).unwrap();
+
+        let mut progress = progress();
+        progress.pass.retention = EventRetention::default();
+        progress.pass.automatic =
+            AutomaticExpiry::from_schema(&Schema { has_automatic_expiry: true, ..Schema::default() });
+        let mut cursor = Some(ExpiryCursor::at_slot(0));
+        while let Some(from) = cursor {
+            let scan = ExpiryScan {
+                shard: &shard(),
+                view: &tx,
+                pass: &progress.pass,
+                is_anonymous: &|_| is_anonymous,
+                max_deletions: 1,
+            };
+            let ExpiredEvents { events, empty_users, next } = scan.find(ALL_SLOTS, from).unwrap();
+            cursor = next;
+            let expiry = UserCommand::ExpireEvents { events, empty_users, progress: progress.clone() };
+            shard().apply(&mut tx, 3, expiry).unwrap();
+        }
+        shard().user(&tx, &ann()).unwrap().map(|user| user.events)
+    }
+
+    #[test]
+    fn only_an_inactive_anonymous_visitor_without_orders_imports_or_experiments_expires() {
+        assert_eq!(events_after_automatic_expiry(false, UserCommand::Digest), Some(1));
+
+        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5 };
+        let consent = Consent { train: false, ..Consent::default() };
+        let cases = [
+            (append_command(event("3", "view", NOW_MS - 181 * DAY_MS)), None),
+            (append_command(event("3", "view", NOW_MS - 179 * DAY_MS)), Some(2)),
+            (append_command(event("3", "purchase", 5)), Some(2)),
+            (append_command(Event { import: Some(1), ..event("3", "impression", 5) }), Some(2)),
+            (UserCommand::Enroll { user_id: ann(), enrollment }, Some(1)),
+            (UserCommand::SetConsent { user_id: ann(), consent }, Some(0)),
+        ];
+        for (other, expected) in cases {
+            assert_eq!(events_after_automatic_expiry(true, other.clone()), expected, "{other:?}");
         }
     }
 }

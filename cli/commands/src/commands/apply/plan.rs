@@ -5,9 +5,9 @@
 use super::file::{CollectionConfig, LimitsConfig, compile_scenario, parse_schedule, scenario_message};
 use docent_api::rules::Scenario;
 use docent_proto::v1;
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::{CollectionLimits, CollectionName};
 use docent_types::pseudonym::parse_exported;
-use docent_types::retention::EventRetention;
 use docent_types::rules::MAX_SCENARIOS;
 use docent_types::schedule::MAX_SCHEDULES;
 use docent_types::schema::spec::{EventTypeSpec, SchemaSpec};
@@ -104,7 +104,10 @@ impl CollectionPlan {
     /// # Errors
     /// Names the field of the file that the cluster would reject.
     pub(super) fn compare(&mut self, current: &CollectionConfig, desired: &CollectionConfig) -> Result<()> {
-        let old_schema = current.schema.clone().map(SchemaSpec::into_schema).transpose()?.unwrap_or_default();
+        let old_schema = match current.schema.clone() {
+            Some(spec) => spec.into_schema()?,
+            None => Schema::for_new_collection(FORMAT_VERSION),
+        };
         let schema = self.compare_schemas(&old_schema, desired.schema.clone());
         let schema = schema.map_err(|error| error.with_field_prefix("schema"))?;
         self.compare_scenarios(current, desired, &old_schema.attributes.items, &schema.attributes.items)?;
@@ -117,7 +120,7 @@ impl CollectionPlan {
     /// Returns the schema that the collection will have.
     fn compare_schemas(&mut self, old: &Schema, desired: Option<SchemaSpec>) -> Result<Schema> {
         let Some(mut spec) = desired else {
-            if *old != Schema::default() {
+            if !old.is_initial() {
                 self.unmanaged.push("the schema".to_owned());
             }
             return Ok(old.clone());
@@ -125,14 +128,12 @@ impl CollectionPlan {
         self.keep_omitted_values(SchemaSpec::from(old), &mut spec);
         // If someone changes the schema after this comparison, the step fails instead of overwriting that.
         spec.revision = Some(old.revision);
-        let new = spec.clone().into_schema()?;
+        let new = spec.clone().into_replacement_of(old)?;
         if new == *old {
             return Ok(new);
         }
 
-        let old_retention = EventRetention::from_schema(old);
-        let new_retention = EventRetention::from_schema(&new);
-        let shortens_retention = new_retention.is_shorter_than(&old_retention);
+        let shortens_retention = new.expires_more_than(old);
         let is_unused = self.is_unused;
         let step =
             self.add_step(ApplyAction::SetSchema { spec: Box::new(spec), shortens_retention }, "change the schema");
@@ -140,7 +141,7 @@ impl CollectionPlan {
         if is_unused {
             return Ok(new);
         }
-        if shortens_retention || old_retention.is_shorter_than(&new_retention) {
+        if shortens_retention || old.expires_more_than(&new) {
             step.privacy_changes.push("the retention of events".to_owned());
         }
         step.privacy_changes.extend(old.changed_privacy_setting(&new));

@@ -156,7 +156,7 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Location, report: &mut 
         report.add_plan_notes(vec![format!("{file} is missing: the cluster's current schema applies to the events")]);
         return Ok(());
     };
-    let spec = schema::parse(&file.to_path_buf(), &text)?;
+    let spec = schema::parse_saved(&file.to_path_buf(), &text)?;
     if !target.is_dry_run {
         let change = schema::apply_without_loss(target.cluster, &file.to_path_buf(), spec).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");

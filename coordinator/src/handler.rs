@@ -214,7 +214,8 @@ impl CoordinatorHandler {
             CoordinatorRequest::ListProblems => self.health_report().map(CoordinatorResponse::Problems),
             CoordinatorRequest::FinalizeUpgrade => self.finalize_upgrade(deadline).await,
             CoordinatorRequest::StartPurge => {
-                self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
+                let command = CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms(), is_partial: false };
+                self.propose_update(command, deadline).await
             }
             CoordinatorRequest::ReportBackups(report) => {
                 let report = accept_backup_report(report, self.clock.now_ms())?;

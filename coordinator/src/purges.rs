@@ -4,6 +4,8 @@ use crate::metadata::CoordinatorCommand;
 use crate::planner_policy::PlannerPolicy;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::ClusterMetadata;
+use docent_types::purge::MAX_PARTIAL_PURGES;
+use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
 
 /// A purge that some node has not finished after this many hours is overdue.
 const OVERDUE_AFTER_HOURS: i64 = 6;
@@ -24,7 +26,8 @@ pub(crate) fn due_command(
     };
     // A start that lies far in the future came from a wrong clock, and must not suspend the schedule.
     let is_due = u128::from(now_ms.abs_diff(started_ms)) >= interval.as_millis();
-    is_due.then_some(CoordinatorCommand::StartPurge { now_ms })
+    let is_partial = metadata.format() >= AUTOMATIC_EXPIRY_FORMAT && metadata.purges.partial_count < MAX_PARTIAL_PURGES;
+    is_due.then_some(CoordinatorCommand::StartPurge { now_ms, is_partial })
 }
 
 /// Reports each node whose purge keeps failing or is overdue at `now_ms`.
@@ -134,7 +137,7 @@ mod tests {
     #[test]
     fn a_replica_that_is_added_during_a_purge_must_purge_too() {
         let mut state = placed_cluster();
-        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0, is_partial: false });
         let hosts = state.metadata().purges.pending_nodes();
         let spare = *state.metadata().nodes.keys().find(|node| !hosts.contains(node)).unwrap();
         let shard = state
@@ -160,7 +163,7 @@ mod tests {
     #[test]
     fn a_node_that_leaves_without_purging_is_remembered_and_no_longer_holds_up_the_purge() {
         let mut state = placed_cluster();
-        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0, is_partial: false });
         let hosts = state.metadata().purges.pending_nodes();
         finish(&mut state, hosts[0]);
         finish(&mut state, hosts[1]);
@@ -175,7 +178,7 @@ mod tests {
     #[test]
     fn a_failing_or_overdue_purge_is_a_problem() {
         let mut state = placed_cluster();
-        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0, is_partial: false });
         assert_eq!(problems(state.metadata(), HOUR_MS), []);
 
         let node = state.metadata().purges.pending_nodes()[0];
@@ -184,7 +187,24 @@ mod tests {
         let failing = problems(state.metadata(), HOUR_MS);
         assert!(failing.len() == 1 && failing[0].message.ends_with("the disk is full"), "{failing:?}");
 
-        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: DAY_MS });
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: DAY_MS, is_partial: false });
         assert_eq!(problems(state.metadata(), DAY_MS).len(), 3, "a new purge must not hide an overdue one");
+    }
+
+    #[test]
+    fn expired_data_is_removed_by_every_seventh_purge_and_on_demand() {
+        let mut state = placed_cluster();
+        apply(&mut state, CoordinatorCommand::InitializeFormat(AUTOMATIC_EXPIRY_FORMAT));
+        apply(&mut state, CoordinatorCommand::StartPurgeSchedule { now_ms: 0 });
+        for day in 1..=15 {
+            let command = due_command(&policy(), state.metadata(), day * DAY_MS).unwrap();
+            apply(&mut state, command);
+            let purges = &state.metadata().purges;
+            assert_eq!(purges.must_remove_expired(purges.latest, purges.latest - 1), day % 7 == 0, "day {day}");
+            assert_eq!(purges.must_remove_expired(1, purges.latest - 1), day == 7, "day {day}");
+        }
+        assert!(state.metadata().purges.must_remove_expired(8, 13), "a node must make up for a missed full purge");
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 15 * DAY_MS, is_partial: false });
+        assert!(state.metadata().purges.must_remove_expired(15, 15));
     }
 }

@@ -194,7 +194,12 @@ pub enum UserCommand {
     /// A command of a shard split.
     Split(SplitCommand),
     /// Records that the purge with this number has begun, so that later receipts name the next one.
-    MarkPurge { number: u64 },
+    MarkPurge {
+        number: u64,
+        /// Makes the shard tell expired data from other removed data from now on.
+        #[serde(with = "FieldSince35::<2>")]
+        tracks_expiry: bool,
+    },
     /// Stores the receipt of an erasure that was complete at `erased_ms`. It does not name the person.
     StoreReceipt {
         #[serde(with = "after_namespace")]

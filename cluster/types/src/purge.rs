@@ -1,9 +1,9 @@
 //! Purges, which remove deleted personal data from the nodes' files, and the receipts of erasures (decision 0066).
 //!
 //! Purges are numbered from 1. A replica that is *purged through* a number holds nothing in any file that was deleted
-//! before the purge with that number started.
+//! before the purge with that number started. Data that has merely expired may stay until a *full* purge.
 
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use crate::collection::DeletedCollection;
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::{NodeId, ReplicaId};
@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+
+/// The most purges in a row that are not full. With daily purges, expired data leaves the files within a week.
+pub const MAX_PARTIAL_PURGES: u64 = 6;
 
 /// The random id of an erasure's receipt. Its text form has 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +79,9 @@ pub struct PurgeState {
     /// The most recently deleted collections, oldest first.
     #[serde(with = "FieldSince34::<9>")]
     pub deleted_collections: Vec<DeletedCollection>,
+    /// The number of purges since the last full one.
+    #[serde(with = "FieldSince35::<10>")]
+    pub partial_count: u64,
 }
 
 /// How far one replica of a user shard is purged.
@@ -156,6 +162,14 @@ impl ClusterMetadata {
 }
 
 impl PurgeState {
+    /// Returns true if a replica that is purged through `purged_through` must now remove expired data, which the purge
+    /// `needed` is the first to cover.
+    pub fn must_remove_expired(&self, needed: u64, purged_through: u64) -> bool {
+        let has_pending_full_purge = purged_through + self.partial_count < self.latest;
+        // The replica's own last purges may all have been partial.
+        has_pending_full_purge && needed + MAX_PARTIAL_PURGES > purged_through
+    }
+
     /// Returns the nodes that have not finished the latest purge, in ascending order.
     pub fn pending_nodes(&self) -> Vec<NodeId> {
         let pending = self.replicas.values().filter(|replica| replica.purged_through < self.latest);

@@ -118,7 +118,8 @@ impl CoordinatorState {
                 _ => FinalErasureList::Unknown,
             },
         };
-        self.start_purge(now_ms)?;
+        let is_partial = false;
+        self.start_purge(now_ms, is_partial)?;
         self.bookkeeping.remove_collection(id);
         let metadata = self.metadata_mut();
         metadata.collections.remove(id);

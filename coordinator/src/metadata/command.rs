@@ -8,6 +8,7 @@ use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
+use docent_types::codec::FieldSince35;
 use docent_types::collection::{CollectionChange, ReachedStorageLimit};
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
@@ -210,7 +211,12 @@ pub enum CoordinatorCommand {
     /// Records the time from which the first scheduled purge is counted, by the proposer's clock.
     StartPurgeSchedule { now_ms: i64 },
     /// Starts the next purge at this time, by the proposer's clock.
-    StartPurge { now_ms: i64 },
+    StartPurge {
+        now_ms: i64,
+        /// Whether nodes may leave data in their files that has merely expired.
+        #[serde(with = "FieldSince35::<2>")]
+        is_partial: bool,
+    },
     /// Records a node's progress in a purge, or that it has finished one.
     RecordPurgeReport { node: NodeId, report: PurgeReport },
     /// Records the start of a restore, or a report on a backup or on the writing of the erasure list.

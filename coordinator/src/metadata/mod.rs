@@ -147,7 +147,7 @@ impl CoordinatorState {
             CoordinatorCommand::SetServingPlan { collection, plan } => self.set_serving_plan(index, collection, plan),
             CoordinatorCommand::RemoveNode(node) => self.remove_node(node),
             CoordinatorCommand::StartPurgeSchedule { now_ms } => Ok(self.start_purge_schedule(now_ms)),
-            CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),
+            CoordinatorCommand::StartPurge { now_ms, is_partial } => self.start_purge(now_ms, is_partial),
             CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
             CoordinatorCommand::BeginTimeline { id, now_ms } => Ok(self.begin_timeline(id, now_ms)),
             CoordinatorCommand::RecordApiKeyUses(uses) => Ok(self.record_api_key_uses(&uses)),

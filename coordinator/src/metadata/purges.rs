@@ -15,12 +15,13 @@ impl CoordinatorState {
     }
 
     /// Starts a new purge even if one is running, because that one does not cover what was deleted since its start.
-    pub(super) fn start_purge(&mut self, now_ms: i64) -> ApplyResult {
+    pub(super) fn start_purge(&mut self, now_ms: i64, is_partial: bool) -> ApplyResult {
         if self.metadata.shards().next().is_none() {
             return Err(conflict("there is nothing to purge, because the cluster has no shards yet"));
         }
         let purges = &mut self.metadata_mut().purges;
         purges.latest += 1;
+        purges.partial_count = if is_partial { purges.partial_count + 1 } else { 0 };
         purges.started_ms = Some(now_ms);
         purges.incomplete_since_ms.get_or_insert(now_ms);
         Ok(CommandEffect::Changed(CommandOutput::Done))

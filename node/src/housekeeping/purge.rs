@@ -2,7 +2,7 @@
 //!
 //! 1. All user shards are marked with the purge's number, and the erasures that are half done are finished.
 //! 2. Each local replica catches up, including the deletion of the events that have expired. If it has deleted anything
-//!    since its last purge, it replaces its Raft snapshot and truncates its log.
+//!    since its last purge, it replaces its Raft snapshot and truncates its log. Expired data waits for a full purge.
 //! 3. The journal is compacted and the store is rewritten.
 //! 4. The old store is deleted once the jobs, backups and exports that read it have ended, or after `purge_wait_s`.
 //! 5. If a collection was deleted, the model parts that no other one has are removed.
@@ -247,10 +247,15 @@ impl Purger {
 
         for (replica, reported_through) in hosted {
             self.catch_up(&replica, plan.number).await?;
-            let needed = read_purge_record(&*replica.view()?)?.needed;
+            let record = read_purge_record(&*replica.view()?)?;
             plan.hosted.push(replica.replica_id);
             // The data directory's own number is the lower one if it was restored from an old copy.
-            if needed > 0 && collection.covering_purge(needed) > purged_through.min(reported_through) {
+            let through = purged_through.min(reported_through);
+            let has_removed_data = record.needed > 0 && collection.covering_purge(record.needed) > through;
+            let has_expired_data = record
+                .needed_for_expiry
+                .is_some_and(|needed| needed > 0 && metadata.purges.must_remove_expired(needed, through));
+            if has_removed_data || has_expired_data {
                 plan.to_truncate.push(replica);
             }
         }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Timeout for comparing the replicas of one shard.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
+/// A comparison is followed by a pause of this many times its duration, so those of one leader take 2 % of the time.
+const PAUSE_FACTOR: u32 = 49;
 /// The number of checks for shards that are due in one interval, unless they would be less than a second apart.
 const POLLS_PER_INTERVAL: u32 = 1_000;
 
@@ -93,8 +95,8 @@ fn stagger_fraction(shard: ShardId) -> f64 {
     (shard.group() as f64 * 0.618_033_988_749_894_9).fract()
 }
 
-/// Compares the replicas of every shard that this node leads once per `interval`. The gateway logs and counts
-/// divergences.
+/// Compares the replicas of every shard that this node leads once per `interval`, or less often if they are too large
+/// for that. The gateway logs and counts divergences.
 pub async fn verify_periodically(
     replicas: Arc<LocalReplicas>,
     gateway: Gateway,
@@ -107,14 +109,24 @@ pub async fn verify_periodically(
     while !supervisor.is_cancelled() {
         let mut leaders = replicas.owning_slots();
         leaders.retain(|replica| replica.group.is_leader());
-        schedule.due_at.retain(|shard, _| leaders.binary_search_by_key(shard, |replica| replica.shard_id).is_ok());
-        for replica in leaders {
-            if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
-                && let Ok(gateway) = gateway.in_collection(replica.shard_id.collection)
+        // A replica that was held during the pauses would keep its files from being deleted.
+        let shards: Vec<ShardId> = leaders.into_iter().map(|replica| replica.shard_id).collect();
+        schedule.due_at.retain(|shard, _| shards.binary_search(shard).is_ok());
+        for shard in shards {
+            let started_at = clock.monotonic();
+            if !schedule.is_due(shard, started_at, interval) {
+                continue;
+            }
+            if let Ok(gateway) = gateway.in_collection(shard.collection)
                 && let Err(error) =
-                    ShardVerifier::new(&gateway).verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
+                    ShardVerifier::new(&gateway).verify_shard(shard, Deadline::after(VERIFY_TIMEOUT)).await
             {
-                tracing::debug!(shard = %replica.shard_id, %error, "could not compare the shard's replicas");
+                tracing::debug!(%shard, %error, "could not compare the shard's replicas");
+            }
+            let pause = clock.monotonic().saturating_sub(started_at) * PAUSE_FACTOR;
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = supervisor.cancelled() => return Ok(()),
             }
         }
         tokio::select! {

@@ -128,8 +128,13 @@ fn apply_user_command(
         _ => 0,
     };
     let may_remove_data = purge::may_remove_data(&command);
+    let is_expiry = purge::only_expires_data(&command);
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
-    purge::record_removal(tx, may_remove_data, &outcome).map_err(machine_error)?;
+    if is_expiry {
+        purge::record_expiry(tx, &outcome).map_err(machine_error)?;
+    } else {
+        purge::record_removal(tx, may_remove_data, &outcome).map_err(machine_error)?;
+    }
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
     if effects.evicted_event_count > 0 {
         metrics::counter!("docent_events_evicted_total").increment(effects.evicted_event_count);

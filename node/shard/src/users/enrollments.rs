@@ -71,6 +71,8 @@ impl UserShard {
             let mut enrollments = self.enrollments(tx, user_id)?;
             enrollments.push(enrollment);
             tx.put(self.key(RecordKind::Enrollments, user_id), encode(&enrollments));
+        } else {
+            self.record_unstored_write(tx, user_id)?;
         }
         Ok(())
     }

@@ -5,9 +5,11 @@ use crate::layout::event_view::{AppendView, UserCommandView};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{DeletedEvent, UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::enrollments::FULL_CONSENT;
 use crate::users::erasure::UserErasures;
 use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
+use docent_types::codec::FieldSince35;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
 use docent_types::packed_impressions::packed_record_id;
@@ -25,6 +27,9 @@ pub struct PurgeRecord {
     /// The number of the first purge that covers every command that may have deleted, replaced or rejected data. It is
     /// 0 if the shard has only ever accepted events.
     pub needed: u64,
+    /// The same for the commands that [`only_expires_data`] selects. While it is `None`, they count in `needed`.
+    #[serde(with = "FieldSince35::<3>")]
+    pub needed_for_expiry: Option<u64>,
 }
 
 /// Reads a shard's purge record.
@@ -46,10 +51,11 @@ pub fn read_receipt(view: &dyn StateView, id: ReceiptId) -> Result<Option<Receip
     view.get(&key::receipt(id))?.map(|bytes| decode("receipt of an erasure", &bytes)).transpose()
 }
 
-pub(crate) fn mark_purge(tx: &mut Transaction<'_>, number: u64) -> Result<()> {
+pub(crate) fn mark_purge(tx: &mut Transaction<'_>, number: u64, tracks_expiry: bool) -> Result<()> {
     let record = read_purge_record(tx)?;
     if number > record.marked {
-        tx.put(key::purge_record(), encode(&PurgeRecord { marked: number, ..record }));
+        let needed_for_expiry = record.needed_for_expiry.or(tracks_expiry.then_some(0));
+        tx.put(key::purge_record(), encode(&PurgeRecord { marked: number, needed_for_expiry, ..record }));
     }
     Ok(())
 }
@@ -107,6 +113,31 @@ pub fn record_removal(tx: &mut Transaction<'_>, may_remove_data: bool, outcome: 
     Ok(())
 }
 
+/// Returns true if the command may remove data, but only for its age. Nobody has asked for that, so not every purge
+/// rewrites the store for it (decision 0167).
+pub fn only_expires_data(command: &UserCommandView<'_>) -> bool {
+    let UserCommandView::Owned(owned) = command else { return false };
+    match owned {
+        UserCommand::KeepResults { command, .. } => matches!(**command, UserCommand::ExpireEvents { .. }),
+        UserCommand::ExpireEvents { .. } => may_remove_data(command),
+        UserCommand::StoreRecommendations { .. }
+        | UserCommand::ExpireRecommendations { .. }
+        | UserCommand::Enroll { .. }
+        | UserCommand::RemoveEnrollments { .. } => true,
+        _ => false,
+    }
+}
+
+/// Like [`record_removal`], for a command that [`only_expires_data`] selects.
+pub fn record_expiry(tx: &mut Transaction<'_>, outcome: &UserOutcome) -> Result<()> {
+    let record = read_purge_record(tx)?;
+    let Some(needed) = record.needed_for_expiry else { return record_removal(tx, true, outcome) };
+    if needed <= record.marked && *outcome != UserOutcome::NotServing {
+        tx.put(key::purge_record(), encode(&PurgeRecord { needed_for_expiry: Some(record.marked + 1), ..record }));
+    }
+    Ok(())
+}
+
 /// Returns the form in which an outcome is remembered for retries, or `None` if it need not be. Remembered outcomes
 /// outlive an erasure, so they must hold no ids.
 pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> {
@@ -134,6 +165,17 @@ struct UserRestrictions {
 }
 
 impl UserShard {
+    /// Records that a list or an enrollment is in the log although it was not stored. If its user was erased or has
+    /// opted out, the next purge must remove it.
+    pub(crate) fn record_unstored_write(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<()> {
+        if read_purge_record(tx)?.needed_for_expiry.is_none() {
+            return Ok(());
+        }
+        let is_restricted = self.record_or_initial(tx, user_id)?.consent != FULL_CONSENT
+            || self.erasures(tx, user_id)?.latest_ms().is_some();
+        record_removal(tx, is_restricted, &UserOutcome::Done)
+    }
+
     /// Returns the events that an append would reject because of an erasure, a deletion or an opt-out, by their index
     /// in the append. The leader drops them, so that they reach no replica's log.
     ///
@@ -194,6 +236,7 @@ mod tests {
     use crate::InMemoryView;
     use docent_placement::SlotHasher;
     use docent_types::event::Event;
+    use docent_types::experiment::{Enrollment, ExperimentId};
     use docent_types::order_line::{ORDERED_MS_KEY, REVISION_KEY};
     use docent_types::user::Consent;
     use docent_types::{EventId, ItemId};
@@ -205,8 +248,13 @@ mod tests {
     fn apply(tx: &mut Transaction<'_>, command: UserCommand) -> UserOutcome {
         let command = UserCommandView::from(command);
         let may_remove = may_remove_data(&command);
+        let is_expiry = only_expires_data(&command);
         let (outcome, _) = shard().apply(tx, 1, command).unwrap();
-        record_removal(tx, may_remove, &outcome).unwrap();
+        if is_expiry {
+            record_expiry(tx, &outcome).unwrap();
+        } else {
+            record_removal(tx, may_remove, &outcome).unwrap();
+        }
         outcome
     }
 
@@ -239,16 +287,16 @@ mod tests {
         let view = InMemoryView::default();
         let mut tx = Transaction::new(&view);
         apply(&mut tx, append(vec![event("ann", "1")]));
-        apply(&mut tx, UserCommand::MarkPurge { number: 3 });
-        apply(&mut tx, UserCommand::MarkPurge { number: 2 });
-        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 3, needed: 0 });
+        apply(&mut tx, UserCommand::MarkPurge { number: 3, tracks_expiry: false });
+        apply(&mut tx, UserCommand::MarkPurge { number: 2, tracks_expiry: false });
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 3, needed: 0, needed_for_expiry: None });
 
         let store = UserCommand::StoreReceipt { id: ReceiptId(9), erased_ms: 10 };
         apply(&mut tx, erase("ann"));
         apply(&mut tx, store.clone());
-        apply(&mut tx, UserCommand::MarkPurge { number: 4 });
+        apply(&mut tx, UserCommand::MarkPurge { number: 4, tracks_expiry: false });
         apply(&mut tx, store);
-        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 4, needed: 4 });
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 4, needed: 4, needed_for_expiry: None });
         assert_eq!(read_receipt(&tx, ReceiptId(9)).unwrap().unwrap().purge, 4);
 
         apply(&mut tx, append(vec![event("ann", "1")]));
@@ -275,5 +323,25 @@ mod tests {
         let context = [(REVISION_KEY.to_owned(), String::new()), (ORDERED_MS_KEY.to_owned(), "5".to_owned())].into();
         let cancelled_later = [Event { timestamp_ms: 20, context, ..event("ann", "2") }];
         assert_eq!(shard().rejected_events(&tx, &AppendView::new(&cancelled_later)).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn expired_data_can_wait_after_the_upgrade_but_a_late_write_of_an_erased_user_cannot() {
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        let user_id = UserId::new("ann").unwrap();
+        let expiry = UserCommand::ExpireRecommendations { user_ids: vec![user_id.clone()], before_ms: 5 };
+        apply(&mut tx, expiry.clone());
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 0, needed: 1, needed_for_expiry: None });
+
+        apply(&mut tx, append(vec![event("ann", "1")]));
+        apply(&mut tx, erase("ann"));
+        apply(&mut tx, UserCommand::MarkPurge { number: 1, tracks_expiry: true });
+        apply(&mut tx, expiry);
+        assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 1, needed: 1, needed_for_expiry: Some(2) });
+
+        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5 };
+        apply(&mut tx, UserCommand::Enroll { user_id, enrollment });
+        assert_eq!(read_purge_record(&tx).unwrap().needed, 2);
     }
 }

@@ -96,7 +96,7 @@ impl UserRecommendationStore<'_> {
         needs_train_consent: bool,
     ) -> Result<()> {
         if !self.can_store(tx, recommendation, needs_train_consent)? {
-            return Ok(());
+            return self.shard.record_unstored_write(tx, self.user_id);
         }
         let mut window =
             self.window(tx)?.unwrap_or(RecommendationWindow { first: 0, end: 0, oldest_ms: i64::MAX, schema_revision });

@@ -219,8 +219,8 @@ impl UserShard {
                 self.refund_order(tx, user_id, &session_id, timestamp_ms)
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
-            UserCommand::MarkPurge { number } => {
-                purge::mark_purge(tx, number)?;
+            UserCommand::MarkPurge { number, tracks_expiry } => {
+                purge::mark_purge(tx, number, tracks_expiry)?;
                 Ok((UserOutcome::Done, ApplyEffects::default()))
             }
             UserCommand::StoreReceipt { id, erased_ms } => {

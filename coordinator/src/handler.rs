@@ -436,6 +436,7 @@ impl CoordinatorHandler {
             }
             liveness.record_replica_reports(heartbeat.node, heartbeat.replicas);
             liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
+            liveness.record_disk_forecast(heartbeat.node, heartbeat.days_until_disk_full);
             liveness.record_undeclared_types(heartbeat.node, undeclared_types);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
             liveness.record_stored_bytes(heartbeat.stored_bytes);

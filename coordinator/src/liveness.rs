@@ -39,6 +39,7 @@ pub struct LivenessTracker {
     certificates: BTreeMap<NodeId, CertificateStatus>,
     event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
+    days_until_disk_full: BTreeMap<NodeId, Option<u64>>,
     undeclared_types: BTreeMap<NodeId, BTreeMap<CollectionId, Vec<String>>>,
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
@@ -177,6 +178,15 @@ impl LivenessTracker {
         self.limits_reached.iter().map(|(node, limits)| (*node, limits.as_slice()))
     }
 
+    /// Records in how many days a node expects its disk to be full, if it does.
+    pub fn record_disk_forecast(&mut self, node: NodeId, days: Option<u64>) {
+        self.days_until_disk_full.insert(node, days);
+    }
+
+    pub(crate) fn days_until_disk_full(&self, node: NodeId) -> Option<u64> {
+        *self.days_until_disk_full.get(&node)?
+    }
+
     /// Returns true if the node's disk was full within the last minute.
     pub(crate) fn has_full_disk(&self, node: NodeId) -> bool {
         self.limits_reached.get(&node).is_some_and(|limits| limits.iter().any(|limit| limit == "disk_reserve_bytes"))
@@ -274,6 +284,7 @@ impl LivenessTracker {
         self.last_seen.retain(|member, _| metadata.member(*member).is_some());
         self.catalog_budgets.retain(|node, _| metadata.is_node_alive(*node));
         self.replica_reports.retain(|node, _| metadata.is_node_alive(*node));
+        self.days_until_disk_full.retain(|node, _| metadata.is_node_alive(*node));
         self.limits_reached.retain(|node, _| metadata.is_node_alive(*node));
         self.undeclared_types.retain(|node, _| metadata.is_node_alive(*node));
         self.split_reports.retain(|node, _| metadata.is_node_alive(*node));

@@ -45,6 +45,7 @@ pub(crate) fn detect(
             .filter(|(_, limits)| !limits.is_empty())
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
+    problems.extend(metadata.nodes.keys().filter_map(|node| filling_disk_problem(liveness, *node)));
     problems.extend(crate::upgrades::problem(metadata));
     problems.sort();
     problems
@@ -391,6 +392,22 @@ fn unknown_replica_problem(
     );
     Some(HealthProblem {
         kind: HealthProblemKind::PurgeStalled,
+        shard: None,
+        member: Some(node),
+        message,
+        collection: None,
+    })
+}
+
+fn filling_disk_problem(liveness: &LivenessTracker, node: NodeId) -> Option<HealthProblem> {
+    /// A purge needs room for a copy of the store, so the operator must act long before the disk is full.
+    const WARNING_DAYS: u64 = 60;
+
+    let days = liveness.days_until_disk_full(node).filter(|days| *days <= WARNING_DAYS)?;
+    let time = if days < 2 { "less than two days".to_owned() } else { format!("about {days} days") };
+    let message = format!("the disk of node {node} will be full in {time} if it keeps filling as in the last days");
+    Some(HealthProblem {
+        kind: HealthProblemKind::DiskFullSoon,
         shard: None,
         member: Some(node),
         message,

@@ -596,6 +596,7 @@ impl NodeDependencies {
 
     fn spawn_disk_monitor(&self, shared: &SharedComponents, storage: &NodeStorage) {
         let monitor = disk_monitor::DiskMonitor {
+            clock: self.platform.clock.clone(),
             dir: self.settings.data_dir.clone(),
             reserve: storage.reserve.clone(),
             store: storage.store.clone(),

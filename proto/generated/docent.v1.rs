@@ -1560,7 +1560,7 @@ pub struct HealthProblem {
     /// `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `certificate_overdue`,
     /// `secret_rotation`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`,
     /// `upgrade_not_finalized`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`,
-    /// `coordinators_unreachable` and `coordinators_foreign`.
+    /// `disk_full_soon`, `coordinators_unreachable` and `coordinators_foreign`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The affected shard. Empty if the problem does not concern a shard.

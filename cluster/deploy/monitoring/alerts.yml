@@ -281,6 +281,16 @@ groups:
           summary: Less than 15 % of the disk of the member at {{ $labels.instance }} is free.
           runbook_url: docs/runbooks.md#docentdiskfillingup
 
+      - alert: DocentDiskFullSoon
+        expr: last_over_time(cluster:docent_health_problems:max{kind="disk_full_soon"}[2m]) > 0
+        for: 1h
+        labels:
+          severity: warning
+          problem: disk_full_soon
+        annotations:
+          summary: At its recent rate, the disk of a node will be full within 60 days.
+          runbook_url: docs/runbooks.md#docentdiskfullsoon
+
       - alert: DocentReplicasDiverged
         expr: increase(docent_digest_comparisons_total{outcome="divergent"}[2h]) > 0
         labels:

@@ -1,5 +1,5 @@
-//! Recent conditions that an operator should know of: limits reached, named by their settings, and undeclared event
-//! types. Members report them, and `docent status` shows them.
+//! Recent conditions that an operator should know of: limits reached, named by their settings, undeclared event
+//! types, and a disk that is filling up. Members report them, and `docent status` shows them.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ pub struct RecentAlerts(Arc<Mutex<AlertTimes>>);
 struct AlertTimes {
     settings: BTreeMap<&'static str, Instant>,
     types: BTreeMap<String, Instant>,
+    days_until_disk_full: Option<u64>,
 }
 
 impl RecentAlerts {
@@ -37,6 +38,16 @@ impl RecentAlerts {
         let times = self.0.lock();
         let recent = times.settings.iter().filter(|(_, reached_at)| reached_at.elapsed() < LIMIT_RETENTION);
         recent.map(|(setting, _)| *setting).collect()
+    }
+
+    /// Records the forecast for the disk, which is `None` if it is not filling up.
+    pub fn set_days_until_disk_full(&self, days: Option<u64>) {
+        self.0.lock().days_until_disk_full = days;
+    }
+
+    /// Returns the latest forecast for the disk.
+    pub fn days_until_disk_full(&self) -> Option<u64> {
+        self.0.lock().days_until_disk_full
     }
 
     /// Records an event whose type the schema does not declare. At most 50 types are remembered at a time.

@@ -66,6 +66,8 @@ pub enum HealthProblemKind {
     GoalDeclined,
     /// The restore of a collection is running, was interrupted or has failed.
     RestoreUnfinished,
+    /// At its recent rate, a node's disk will be full within two months.
+    DiskFullSoon,
 }
 
 impl Ord for HealthProblemKind {
@@ -87,6 +89,7 @@ impl HealthProblemKind {
             HealthProblemKind::CoordinatorsForeign
             | HealthProblemKind::EmptyCatalog
             | HealthProblemKind::RestoreUnfinished => HealthProblemKind::CoordinatorsUnreachable,
+            HealthProblemKind::DiskFullSoon => HealthProblemKind::AtLimit,
             kind => kind,
         };
         (follows as u8, self as u8)
@@ -124,6 +127,7 @@ impl HealthProblemKind {
             HealthProblemKind::FirstPlaceTaken => "first_place_taken",
             HealthProblemKind::GoalDeclined => "goal_declined",
             HealthProblemKind::RestoreUnfinished => "restore_unfinished",
+            HealthProblemKind::DiskFullSoon => "disk_full_soon",
         }
     }
 
@@ -188,6 +192,9 @@ impl HealthProblemKind {
             }
             HealthProblemKind::RestoreUnfinished => {
                 "Unless the restore is still running, repeat its `docent backup restore`, or drop the collection."
+            }
+            HealthProblemKind::DiskFullSoon => {
+                "Enlarge the volume, add nodes, or set `automatic_expiry` or `keep_days` in the schema."
             }
             HealthProblemKind::GoalDeclined => {
                 "Check that the goal's events still arrive. If they do, run `docent models rollback`."

@@ -177,6 +177,17 @@ fn undeclared_types_are_reported_until_they_are_declared() {
 }
 
 #[test]
+fn a_disk_that_will_soon_be_full_is_reported_with_its_days() {
+    let mut fixture = ProblemsFixture::placed();
+    fixture.liveness.record_disk_forecast(NodeId(101), Some(400));
+    fixture.liveness.record_disk_forecast(NodeId(102), Some(24));
+    let problems = fixture.problems(1_000);
+    assert!(matches!(&problems[..], [(HealthProblemKind::DiskFullSoon, why)] if why.contains("about 24 days")));
+    fixture.liveness.record_disk_forecast(NodeId(102), None);
+    assert_eq!(fixture.problems(2_000), []);
+}
+
+#[test]
 fn a_reached_limit_is_reported_by_setting_until_the_node_clears_it() {
     let mut fixture = ProblemsFixture::placed();
     fixture.liveness.record_limits_reached(NodeId(102), vec!["gateway.connections_max".to_owned()]);

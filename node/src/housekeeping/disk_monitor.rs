@@ -1,13 +1,14 @@
 //! Disk monitoring: transfers leadership while space is low, stops the node when its store fails, and advises the
 //! operator when startup cannot continue.
 
+use crate::housekeeping::disk_forecast::DiskForecast;
 use crate::membership::identity::NodeIdentity;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_raft::GroupStatus;
 use docent_runtime::disk::{DiskReserve, DiskSpace, DiskSpaceLevel};
-use docent_runtime::{BlockingExecutor, Platform, RecentAlerts, StorageEngineKind};
+use docent_runtime::{BlockingExecutor, Clock, Platform, RecentAlerts, StorageEngineKind};
 use docent_store::StateStore;
 use docent_types::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -37,12 +38,14 @@ pub(crate) struct DiskMonitor {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) threads: BlockingExecutor,
     pub(crate) recent_alerts: RecentAlerts,
+    pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl DiskMonitor {
     /// Polls the disk until the node stops. Returns an error, which stops the node, if the state store has failed.
     pub(crate) async fn run(self) -> Result<()> {
         let mut previous_level = DiskSpaceLevel::Enough;
+        let mut forecast = DiskForecast::default();
         for poll_number in 1u64.. {
             if poll_number.is_multiple_of(POLLS_PER_PIN_CLEANUP) {
                 for replica in self.replicas.all() {
@@ -60,7 +63,11 @@ impl DiskMonitor {
             }
 
             match self.poll_disk(poll_number.is_multiple_of(POLLS_PER_SIZE_MEASUREMENT)).await {
-                Ok(space) => self.report_free_space(&mut previous_level, space),
+                Ok(space) => {
+                    forecast.record(self.clock.now_ms(), space.free_bytes.saturating_sub(self.reserve.bytes()));
+                    self.recent_alerts.set_days_until_disk_full(forecast.days_until_full());
+                    self.report_free_space(&mut previous_level, space);
+                }
                 Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "cannot read the free disk space"),
             }
             if self.reserve.space_level() <= DiskSpaceLevel::Low {

@@ -11,11 +11,13 @@
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
 //! | `disk_monitor` | handles a full or corrupt disk |
+//! | `disk_forecast` | estimates when the disk will be full |
 //! | `split` | splits the shards that this node leads |
 //! | `data_dir_search` | searches all files of a stopped member for a text |
 
 pub(crate) mod collection_monitor;
 pub mod data_dir_search;
+pub mod disk_forecast;
 pub mod disk_monitor;
 pub(crate) mod erasure_list;
 pub(crate) mod event_expiry;

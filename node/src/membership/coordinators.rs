@@ -17,6 +17,7 @@ use docent_types::admission::CaFingerprint;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
+use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
 use docent_types::upgrade::BuildInfo;
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
@@ -550,6 +551,7 @@ impl HeartbeatSender {
         for (id, types) in self.gateway.undeclared_types() {
             reports.entry(id).or_default().undeclared_types = types;
         }
+        let may_send_forecast = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
         Heartbeat {
             node: self.node,
             build: Some(self.build.clone()),
@@ -558,7 +560,7 @@ impl HeartbeatSender {
             replicas: self.replicas.replica_reports(),
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
-
+            days_until_disk_full: self.recent_alerts.days_until_disk_full().filter(|_| may_send_forecast),
             key_uses: self.gateway.unrecorded_key_uses(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),

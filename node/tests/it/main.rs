@@ -10,6 +10,7 @@ mod checkpoints;
 mod cpu_monitor;
 mod data_dir_search;
 mod digest;
+mod disk_forecast;
 mod disk_monitor;
 mod huge_pages;
 mod item_copies;

@@ -5,7 +5,7 @@ use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCerti
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
-use docent_types::codec::FieldSince34;
+use docent_types::codec::{FieldSince34, FieldSince35};
 use docent_types::collection::{CollectionChange, StoredBytes};
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
@@ -247,6 +247,9 @@ pub struct Heartbeat {
     /// It is `None` from a coordinator.
     #[serde(with = "FieldSince34::<15>")]
     pub serving: Option<ServingReport>,
+    /// It is `None` unless the node's disk is filling up steadily.
+    #[serde(with = "FieldSince35::<16>")]
+    pub days_until_disk_full: Option<u64>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.

@@ -43,6 +43,7 @@ const KINDS: Record<ProblemKind, KindDescription> = {
   secret_rotation: { title: "The rotation of the cluster secret is not finished", severity: "accent" },
   slow_move: { title: "A replica move is slow", severity: "warning" },
   split_stalled: { title: "A shard split is stalled", severity: "warning" },
+  disk_full_soon: { title: "A disk will soon be full", severity: "warning" },
   purge_stalled: { title: "Erased data is not being purged", severity: "warning" },
   erasure_list_outdated: { title: "The backups' erasure list is out of date", severity: "warning" },
   backup_failed: { title: "The last scheduled backup failed", severity: "warning" },

@@ -24,7 +24,7 @@ pub async fn fetch_attribute_types(cluster: &ClusterClient) -> Result<AttributeS
     Ok(fetch(cluster).await?.into_schema()?.attributes)
 }
 
-/// Parses the schema of a backup or an export. If its collection had no automatic expiry, the target must not either.
+/// Parses the schema of a backup. If its collection had no automatic expiry, the target must not either.
 pub fn parse_saved(file: &Path, text: &str) -> Result<SchemaSpec> {
     let mut spec = parse(file, text)?;
     spec.automatic_expiry.get_or_insert(false);

@@ -81,8 +81,9 @@ impl AutomaticExpiry {
         }
         // Only the built-in names count. Otherwise whoever may change a type's meaning could delete its events.
         let plain_impression = EventType::new(FeedbackKind::Impression, HidePolicy::Never);
-        let impression_types =
-            IMPRESSION_TYPES.into_iter().filter(|name| schema.types.get(*name) == Some(&plain_impression));
+        let impression_types = IMPRESSION_TYPES
+            .into_iter()
+            .filter(|name| schema.types.get(*name).is_none_or(|declared| *declared == plain_impression));
         let read_days = EXPOSURE_DAYS.max(schema.recommendation_keep_days());
 
         let mut protected_types = BTreeSet::from_iter(schema.purchase_types());
@@ -107,6 +108,12 @@ impl AutomaticExpiry {
     pub fn keeps_visitor(&self, event_type: &str, timestamp_ms: i64, now_ms: i64) -> bool {
         timestamp_ms >= now_ms.saturating_sub(self.visitor_keep_ms) || self.protected_types.contains(event_type)
     }
+
+    fn deletes_more_than(&self, old: &AutomaticExpiry) -> bool {
+        !self.impression_types.is_subset(&old.impression_types)
+            || self.impression_keep_ms < old.impression_keep_ms
+            || !self.protected_types.is_superset(&old.protected_types)
+    }
 }
 
 impl Schema {
@@ -120,10 +127,18 @@ impl Schema {
         *self == Schema { has_automatic_expiry: self.has_automatic_expiry, ..Schema::default() }
     }
 
-    /// Returns true if this schema shortens a retention period of `old`, or turns the automatic expiry on.
+    /// Returns true if this schema shortens a retention period of `old`, or lets the automatic expiry delete more.
     pub fn expires_more_than(&self, old: &Schema) -> bool {
-        (self.has_automatic_expiry && !old.has_automatic_expiry)
+        let old_expiry = AutomaticExpiry::from_schema(old);
+        AutomaticExpiry::from_schema(self).is_some_and(|new| old_expiry.is_none_or(|old| new.deletes_more_than(&old)))
             || EventRetention::from_schema(self).is_shorter_than(&EventRetention::from_schema(old))
+    }
+
+    /// Returns true if replacing `old` with this schema needs the permission to change the retention.
+    pub fn changes_retention_of(&self, old: &Schema) -> bool {
+        EventRetention::from_schema(self) != EventRetention::from_schema(old)
+            || self.has_automatic_expiry != old.has_automatic_expiry
+            || self.expires_more_than(old)
     }
 }
 
@@ -156,11 +171,11 @@ pub struct ExpiryPass {
 
 impl ExpiryPass {
     /// Returns true if this pass may go on although a new one would be `current`. A pass that started in the future had
-    /// a wrong clock.
+    /// a wrong clock. An automatic pass outlasts newer purges, or frequent ones would keep it from ever finishing.
     pub fn may_continue(&self, current: &ExpiryPass) -> bool {
         self.retention == current.retention
             && self.automatic == current.automatic
-            && self.purge >= current.purge
+            && (self.purge >= current.purge || self.automatic.is_some())
             && self.started_ms <= current.started_ms
     }
 }
@@ -186,7 +201,8 @@ impl ExpiryProgress {
             }
             // Under another revision, retention may have been off for a while, and old events may have arrived.
             let is_recent = current.started_ms - stored.pass.started_ms < PASS_INTERVAL_MS;
-            if is_recent && stored.pass.schema_revision == current.schema_revision {
+            if is_recent && stored.pass.purge >= current.purge && stored.pass.schema_revision == current.schema_revision
+            {
                 return None;
             }
         }
@@ -271,6 +287,33 @@ mod tests {
         assert!(!expiry.is_old_impression("impression", 0, 35 * DAY_MS));
         for (name, is_old) in [("impression", true), ("view", false), ("exposure", false)] {
             assert_eq!(expiry.is_old_impression(name, 0, 35 * DAY_MS + 1), is_old, "{name}");
+        }
+    }
+
+    #[test]
+    fn an_automatic_pass_finishes_before_that_of_a_newer_purge_begins() {
+        let automatic = AutomaticExpiry::from_schema(&Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT));
+        let mut stored = ExpiryProgress { pass: ExpiryPass { automatic, ..pass(0) }, next_slot: 7, finished_purge: 3 };
+        let newer = ExpiryPass { purge: 5, ..stored.pass.clone() };
+        assert_eq!(ExpiryProgress::due(Some(stored.clone()), newer.clone()), Some(stored.clone()));
+        stored.finish();
+        assert_eq!(ExpiryProgress::due(Some(stored), newer).unwrap().next_slot, 0);
+    }
+
+    #[test]
+    fn only_ending_a_protection_from_the_automatic_expiry_changes_the_retention() {
+        let plain = Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT);
+        let without_types = Schema { types: BTreeMap::new(), ..plain.clone() };
+        assert!(!plain.changes_retention_of(&without_types));
+        assert!(!without_types.changes_retention_of(&plain));
+
+        let with_goal = Schema { goal: Some("subscribe".into()), ..plain.clone() };
+        let mut customized = plain.clone();
+        customized.types.insert("impression".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Always));
+        for protective in [with_goal, customized] {
+            assert!(!protective.changes_retention_of(&plain));
+            assert!(plain.changes_retention_of(&protective));
+            assert!(without_types.expires_more_than(&protective));
         }
     }
 }

@@ -18,7 +18,7 @@ use docent_shard::users::event_expiry::{ExpiredEvents, ExpiryCursor, ExpiryScan,
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::retention::{AutomaticExpiry, EventRetention, ExpiryPass, ExpiryProgress};
-use docent_types::{CollectionId, Keyspace, ReplicaId, Result, UserId, codec};
+use docent_types::{CollectionId, DAY_MS, Keyspace, ReplicaId, Result, UserId, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(3);
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A step whose log entry would be larger, with the results that it keeps, is planned again with fewer deletions.
 const MAX_STEP_BYTES: usize = 1 << 20;
+/// An import that is unfinished after this time counts as interrupted.
+const MAX_IMPORT_MS: i64 = 7 * DAY_MS;
 
 /// The task that deletes expired events.
 pub(crate) struct EventExpiry {
@@ -52,6 +54,12 @@ enum ShardExpiryState {
     Paused(Deadline),
 }
 
+impl ShardExpiryState {
+    fn is_running(&self) -> bool {
+        matches!(self, ShardExpiryState::Running(..))
+    }
+}
+
 /// One log entry of a pass, and the shard's state after it.
 struct ExpiryStep {
     command: UserCommand,
@@ -64,18 +72,21 @@ impl EventExpiry {
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut states: BTreeMap<ReplicaId, ShardExpiryState> = BTreeMap::new();
         loop {
-            if self.cluster_metadata.wait_for(|metadata| needs_any_pass(metadata)).await.is_err() {
+            // A pass goes on after its purge has stopped waiting for it.
+            let is_any_running = states.values().any(ShardExpiryState::is_running);
+            if self.cluster_metadata.wait_for(|metadata| is_any_running || needs_any_pass(metadata)).await.is_err() {
                 return Ok(());
             }
             let mut previous_states = std::mem::take(&mut states);
             for replica in self.replicas.owning_slots() {
+                let state = previous_states.remove(&replica.replica_id).unwrap_or(ShardExpiryState::Idle);
                 if replica.shard_id.keyspace != Keyspace::Users
                     || !replica.group.is_leader()
-                    || !needs_passes(&self.cluster_metadata.borrow(), replica.shard_id.collection)
+                    || !(state.is_running()
+                        || needs_passes(&self.cluster_metadata.borrow(), replica.shard_id.collection))
                 {
                     continue;
                 }
-                let state = previous_states.remove(&replica.replica_id).unwrap_or(ShardExpiryState::Idle);
                 let state = self.advance(&replica, state).await.unwrap_or_else(|error| {
                     metrics::counter!("docent_event_expiry_errors_total").increment(1);
                     tracing::debug!(shard = %replica.shard_id, %error, "could not delete expired events; retrying");
@@ -83,7 +94,7 @@ impl EventExpiry {
                 });
                 states.insert(replica.replica_id, state);
             }
-            if !states.values().any(|state| matches!(state, ShardExpiryState::Running(..))) {
+            if !states.values().any(ShardExpiryState::is_running) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         }
@@ -172,7 +183,19 @@ impl EventExpiry {
         let scan = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
             // An id that cannot be decrypted is kept. An error would hold up the purge of erased data.
             let is_anonymous = |id: &UserId| UserAccess::new(&gateway).is_anonymous_visitor(id).unwrap_or(false);
-            let scan = ExpiryScan { shard: &shard, view, pass: &pass, is_anonymous: &is_anonymous, max_deletions };
+            let is_importing = gateway
+                .collection()
+                .imports
+                .values()
+                .any(|import| import.finished_ms.is_none() && import.started_ms > pass.started_ms - MAX_IMPORT_MS);
+            let scan = ExpiryScan {
+                shard: &shard,
+                view,
+                pass: &pass,
+                is_anonymous: &is_anonymous,
+                is_importing,
+                max_deletions,
+            };
             scan.find(slots, cursor)
         });
         let ExpiredEvents { events, empty_users, next } = scan.await?;

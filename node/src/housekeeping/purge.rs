@@ -32,6 +32,7 @@ use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::purge::{PurgeProgress, PurgeReport, ReplicaPurgeState};
+use docent_types::retention::EventRetention;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -49,6 +50,8 @@ const LONG_RETRY_PAUSE: Duration = Duration::from_secs(30);
 const FAILING_AFTER: Duration = Duration::from_secs(10);
 /// The time that a replica gets to catch up in one attempt.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time for which erased data waits for the automatic expiry of all local replicas together.
+const MAX_AUTOMATIC_EXPIRY_WAIT: Duration = Duration::from_secs(600);
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks for readers of the old store, whose end no event signals.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,6 +117,8 @@ struct PurgePlan {
     has_deleted_collection: bool,
     /// The reason why some collection is left out, if one is.
     obstacle: Option<Error>,
+    /// When the first wait for expired events began.
+    waiting_since: Option<Instant>,
 }
 
 impl Purger {
@@ -246,7 +251,7 @@ impl Purger {
         PurgeAccess::new(&self.gateway.in_collection(collection.id)?).prepare_purge(plan.number).await?;
 
         for (replica, reported_through) in hosted {
-            self.catch_up(&replica, plan.number).await?;
+            self.catch_up(&replica, plan).await?;
             let record = read_purge_record(&*replica.view()?)?;
             plan.hosted.push(replica.replica_id);
             // The data directory's own number is the lower one if it was restored from an old copy.
@@ -263,7 +268,9 @@ impl Purger {
     }
 
     /// Waits until a replica has applied the purge's mark, and the deletion of all events that had expired before it.
-    async fn catch_up(&self, replica: &LocalReplica, number: u64) -> Result<()> {
+    /// Only a retention period promises that deletion, so without one the wait is bounded.
+    async fn catch_up(&self, replica: &LocalReplica, plan: &mut PurgePlan) -> Result<()> {
+        let number = plan.number;
         let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
         let started_at = Instant::now();
         loop {
@@ -273,6 +280,15 @@ impl Purger {
             Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
             let metadata = self.cluster_metadata.borrow().clone();
             if has_expired_for_purge(replica, &metadata, number)? {
+                return Ok(());
+            }
+            let schema = &metadata.collections.require(replica.shard_id.collection)?.schema;
+            let waited = plan.waiting_since.get_or_insert(started_at).elapsed();
+            if waited >= MAX_AUTOMATIC_EXPIRY_WAIT && !EventRetention::from_schema(schema).is_enabled() {
+                tracing::warn!(
+                    shard = %replica.shard_id,
+                    "purging before the automatic expiry has finished; check docent_event_expiry_errors_total"
+                );
                 return Ok(());
             }
 

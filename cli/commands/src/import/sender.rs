@@ -66,7 +66,7 @@ impl<'a> ImportTarget<'a> {
     }
 
     /// Returns the import's number, or 0 if it has none.
-    async fn import_number(&self) -> u32 {
+    pub(crate) async fn import_number(&self) -> u32 {
         match self.registry_entry {
             Some(entry) => entry.number().await,
             None => 0,

@@ -94,7 +94,8 @@ impl<'a> SchemaHandlers<'a> {
         let mut effect = SchemaChangeEffect::default();
         let old_retention = EventRetention::from_schema(old);
         let new_retention = EventRetention::from_schema(new);
-        let added_expiry = AutomaticExpiry::from_schema(new).filter(|_| !old.has_automatic_expiry);
+        let old_expiry = AutomaticExpiry::from_schema(old);
+        let new_expiry = AutomaticExpiry::from_schema(new);
         let now_ms = self.gateway.clock().now_ms();
         // An export groups events by user, so counting the changes of user counts distinct users.
         let mut previous_user: Option<UserId> = None;
@@ -109,8 +110,9 @@ impl<'a> SchemaHandlers<'a> {
                 }
             };
             for event in events {
+                let may_expire = |expiry: &AutomaticExpiry| self.may_expire(expiry, &event, now_ms);
                 let is_expired = new_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
-                    || added_expiry.as_ref().is_some_and(|expiry| self.may_expire(expiry, &event, now_ms));
+                    || (new_expiry.as_ref().is_some_and(may_expire) && !old_expiry.as_ref().is_some_and(may_expire));
                 if is_expired && !old_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) {
                     effect.expiring_events += 1;
                 }

@@ -4,7 +4,6 @@ use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
-use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::{Error, ErrorKind, Result};
@@ -63,9 +62,7 @@ impl<'a> SchemaWriter<'a> {
                 let message = format!("the schema has revision {} on this node; read it again", old_schema.revision);
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
-            if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema)
-                || new_schema.has_automatic_expiry != old_schema.has_automatic_expiry
-            {
+            if new_schema.changes_retention_of(&old_schema) {
                 self.gateway.principal().authorize(Operation::ChangeRetention)?;
             }
             if let Some(field) = old_schema.changed_privacy_setting(&new_schema)

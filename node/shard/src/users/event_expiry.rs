@@ -60,6 +60,8 @@ pub struct ExpiryScan<'a> {
     pub pass: &'a ExpiryPass,
     /// Tells whether a stored id is in the namespace of anonymous visitors.
     pub is_anonymous: &'a dyn Fn(&UserId) -> bool,
+    /// Whether an import is running, whose users may still be waiting for their events.
+    pub is_importing: bool,
     /// 1 to [`MAX_DELETIONS`].
     pub max_deletions: usize,
 }
@@ -117,6 +119,9 @@ impl ExpiryScan<'_> {
 
     /// Finds up to `limit` events of a user that have expired, by themselves or with their visitor.
     fn scan_user(&self, user_id: &UserId, limit: usize) -> Result<ScannedHistory> {
+        if self.shard.has_merge_target(self.view, user_id)? {
+            return self.scan_events(user_id, limit, &|event| is_past_retention(self.pass, event));
+        }
         let history = self.scan_events(user_id, limit, &|event| is_expired(self.pass, event))?;
         if history.has_more_expired || history.keeps_visitor || !self.is_unattached_visitor(user_id)? {
             return Ok(history);
@@ -135,7 +140,7 @@ impl ExpiryScan<'_> {
         self.view.scan_prefix(&prefix, &mut |event_key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             history.event_count += 1;
-            history.keeps_visitor |= keeps_visitor(self.pass, &event);
+            history.keeps_visitor = history.keeps_visitor || keeps_visitor(self.pass, &event);
             if should_delete(&event) {
                 if history.expired.len() == limit {
                     history.has_more_expired = true;
@@ -149,40 +154,43 @@ impl ExpiryScan<'_> {
         Ok(history)
     }
 
-    /// Returns true for an anonymous visitor who is part of no merge and of no experiment that is still counted.
     fn is_unattached_visitor(&self, user_id: &UserId) -> Result<bool> {
-        if !(self.is_anonymous)(user_id) {
-            return Ok(false);
-        }
-        let user = self.shard.user_record(self.view, user_id)?.unwrap_or_default();
-        let is_merged = user.merge_target.is_some() || !user.visitors.is_empty();
-        Ok(!is_merged && self.shard.enrollments(self.view, user_id)?.is_empty())
+        Ok((self.is_anonymous)(user_id) && self.shard.is_unattached(self.view, user_id)?)
     }
 
     fn becomes_empty(&self, user_id: &UserId, history: &ScannedHistory) -> Result<bool> {
         Ok(self.pass.automatic.is_some()
+            && (history.event_count > 0 || !self.is_importing)
             && history.expired.len() == history.event_count
             && self.shard.has_nothing_but_events(self.view, user_id)?)
     }
 }
 
-/// Returns true if `pass` deletes the event, whoever its user is.
-fn is_expired(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
-    let automatic = pass.automatic.as_ref().filter(|_| event.import.is_none());
+fn is_past_retention(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
     pass.retention.is_expired(event.event_type, event.timestamp_ms, pass.started_ms)
-        || automatic
-            .is_some_and(|expiry| expiry.is_old_impression(event.event_type, event.timestamp_ms, pass.started_ms))
+}
+
+/// Returns true if `pass` deletes the event, even if its user stays.
+fn is_expired(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
+    let Some(expiry) = &pass.automatic else { return is_past_retention(pass, event) };
+    is_past_retention(pass, event)
+        || (expiry.is_old_impression(event.event_type, event.timestamp_ms, pass.started_ms) && !has_import(event))
 }
 
 /// Returns true if `pass` spares the history of an anonymous visitor who has this event.
 fn keeps_visitor(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
-    let automatic = pass.automatic.as_ref().filter(|_| event.import.is_none());
-    automatic.is_none_or(|expiry| expiry.keeps_visitor(event.event_type, event.timestamp_ms, pass.started_ms))
+    let Some(expiry) = &pass.automatic else { return true };
+    expiry.keeps_visitor(event.event_type, event.timestamp_ms, pass.started_ms) || has_import(event)
+}
+
+/// Returns true if any event of the record was imported. A malformed record counts too, so that it is kept.
+fn has_import(record: &EventRecord<'_>) -> bool {
+    !record.items().is_ok_and(|items| items.iter().all(|item| item.import.is_none()))
 }
 
 impl UserShard {
-    /// Deletes expired events and stores the progress of their pass. Unlike other writes, this also applies to a
-    /// visitor who is being merged.
+    /// Deletes expired events and stores the progress of their pass. Unlike other writes, retention periods also apply
+    /// to a visitor who is being merged.
     pub(crate) fn expire_events(
         &self,
         tx: &mut Transaction<'_>,
@@ -194,13 +202,13 @@ impl UserShard {
         let mut users_changed = Vec::new();
         for (user_id, event_ids) in events {
             let prefix = self.key(RecordKind::Event, &user_id);
+            let may_delete_all = self.is_automatic_expiry_valid(tx, &user_id, &event_ids, &progress.pass)?;
             for event_id in &event_ids {
                 let event_key = key::event(&prefix, event_id);
                 let Some(bytes) = tx.get(&event_key)? else { continue };
-                // Since the scan, a newer event may have been stored under the same id. Only the leader could tell
-                // whether the user is anonymous, because that needs the data key.
+                // Since the scan, a newer event may have been stored under the same id.
                 let event: EventRecord<'_> = decode("event", &bytes)?;
-                if is_expired(&progress.pass, &event) || !keeps_visitor(&progress.pass, &event) {
+                if may_delete_all || is_past_retention(&progress.pass, &event) {
                     tx.delete(event_key);
                     deleted_count += 1;
                 }
@@ -217,6 +225,51 @@ impl UserShard {
         users_changed.dedup();
         tx.put(key::expiry_progress(), encode(progress));
         Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::default() }))
+    }
+
+    /// Returns true if an automatic pass would still delete all of these events, whose results are kept as a whole.
+    /// Only the leader could tell whether the user is anonymous, because that needs the data key.
+    fn is_automatic_expiry_valid(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        event_ids: &[EventId],
+        pass: &ExpiryPass,
+    ) -> Result<bool> {
+        if pass.automatic.is_none() || self.has_merge_target(view, user_id)? {
+            return Ok(false);
+        }
+        let prefix = self.key(RecordKind::Event, user_id);
+        for event_id in event_ids {
+            let Some(bytes) = view.get(&key::event(&prefix, event_id))? else { continue };
+            let event: EventRecord<'_> = decode("event", &bytes)?;
+            if !is_expired(pass, &event) {
+                return Ok(self.is_unattached(view, user_id)? && !self.has_kept_history(view, user_id, pass)?);
+            }
+        }
+        Ok(true)
+    }
+
+    fn has_kept_history(&self, view: &dyn StateView, user_id: &UserId, pass: &ExpiryPass) -> Result<bool> {
+        let mut is_kept = false;
+        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            is_kept |= keeps_visitor(pass, &event);
+            Ok(if is_kept { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(is_kept)
+    }
+
+    /// The automatic expiry spares such a visitor, because no results would be kept for their events.
+    fn has_merge_target(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        Ok(self.user_record(view, user_id)?.is_some_and(|user| user.merge_target.is_some()))
+    }
+
+    /// Returns true for a user who is part of no merge and of no experiment that is still counted.
+    fn is_unattached(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
+        let user = self.user_record(view, user_id)?.unwrap_or_default();
+        let is_merged = user.merge_target.is_some() || !user.visitors.is_empty();
+        Ok(!is_merged && self.enrollments(view, user_id)?.is_empty())
     }
 
     /// Returns true if the user is known, and has no attribute, choice, link, mark or record other than events.
@@ -287,12 +340,21 @@ mod tests {
         ExpiryProgress::due(None, pass).unwrap()
     }
 
+    fn automatic_progress() -> ExpiryProgress {
+        let mut progress = progress();
+        progress.pass.retention = EventRetention::default();
+        progress.pass.automatic =
+            AutomaticExpiry::from_schema(&Schema { has_automatic_expiry: true, ..Schema::default() });
+        progress
+    }
+
     fn find(tx: &Transaction<'_>, from: ExpiryCursor) -> ExpiredEvents {
         let scan = ExpiryScan {
             shard: &shard(),
             view: tx,
             pass: &progress().pass,
             is_anonymous: &|_| true,
+            is_importing: false,
             max_deletions: MAX_DELETIONS,
         };
         scan.find(ALL_SLOTS, from).unwrap()
@@ -375,10 +437,7 @@ mod tests {
         append(&mut tx, "2", "impression", 5);
         shard().apply(&mut tx, 2, other).unwrap();
 
-        let mut progress = progress();
-        progress.pass.retention = EventRetention::default();
-        progress.pass.automatic =
-            AutomaticExpiry::from_schema(&Schema { has_automatic_expiry: true, ..Schema::default() });
+        let progress = automatic_progress();
         let mut cursor = Some(ExpiryCursor::at_slot(0));
         while let Some(from) = cursor {
             let scan = ExpiryScan {
@@ -386,6 +445,7 @@ mod tests {
                 view: &tx,
                 pass: &progress.pass,
                 is_anonymous: &|_| is_anonymous,
+                is_importing: false,
                 max_deletions: 1,
             };
             let ExpiredEvents { events, empty_users, next } = scan.find(ALL_SLOTS, from).unwrap();
@@ -412,6 +472,37 @@ mod tests {
         ];
         for (other, expected) in cases {
             assert_eq!(events_after_automatic_expiry(true, other.clone()), expected, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_visitor_who_buys_or_returns_after_the_scan_keeps_their_history() {
+        for (event_type, timestamp_ms, deleted_count) in [("view", 5, 1), ("purchase", 5, 0), ("view", NOW_MS, 0)] {
+            let view = InMemoryView::default();
+            let mut tx = Transaction::new(&view);
+            append(&mut tx, "1", "view", 5);
+            let events = find(&tx, ExpiryCursor::at_slot(0)).events;
+            append(&mut tx, "2", event_type, timestamp_ms);
+            let expiry = UserCommand::ExpireEvents { events, progress: automatic_progress(), empty_users: vec![ann()] };
+            assert_eq!(shard().apply(&mut tx, 2, expiry).unwrap().0, UserOutcome::Deleted(deleted_count));
+        }
+    }
+
+    #[test]
+    fn a_user_without_events_stays_during_an_import() {
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        tx.put(shard().key(RecordKind::User, &ann()), encode(&UserRecord::default()));
+        for is_importing in [false, true] {
+            let scan = ExpiryScan {
+                shard: &shard(),
+                view: &tx,
+                pass: &automatic_progress().pass,
+                is_anonymous: &|_| false,
+                is_importing,
+                max_deletions: MAX_DELETIONS,
+            };
+            assert_eq!(scan.find(ALL_SLOTS, ExpiryCursor::at_slot(0)).unwrap().empty_users.is_empty(), is_importing);
         }
     }
 }

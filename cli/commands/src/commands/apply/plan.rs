@@ -141,7 +141,7 @@ impl CollectionPlan {
         if is_unused {
             return Ok(new);
         }
-        if shortens_retention || old.expires_more_than(&new) {
+        if new.changes_retention_of(old) {
             step.privacy_changes.push("the retention of events".to_owned());
         }
         step.privacy_changes.extend(old.changed_privacy_setting(&new));

@@ -16,6 +16,7 @@ use docent_ingest::file::InputFile;
 use docent_ingest::time::{TimestampParser, TimestampUnit};
 use docent_object_storage::Location;
 use docent_types::ErrorKind;
+use docent_types::schema::spec::SchemaSpec;
 
 /// Each collection derives a key of its own from the data key.
 const SCOPE_HINT: &str = "If the export is from another collection of this cluster, import it into one from `docent \
@@ -59,6 +60,7 @@ pub(super) async fn import(
         report.add_plan_notes(vec![format!("{erasures_file} is missing: {warning}")]);
     }
 
+    register_import(target).await?;
     let read_options = EntityReadOptions::default();
     let target = &ImportTarget { is_export: true, ..*target };
     report.plan_steps(if stores.is_some() { 4 } else { 3 });
@@ -156,11 +158,45 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Location, report: &mut 
         report.add_plan_notes(vec![format!("{file} is missing: the cluster's current schema applies to the events")]);
         return Ok(());
     };
-    let spec = schema::parse_saved(&file.to_path_buf(), &text)?;
+    let spec = schema::parse(&file.to_path_buf(), &text)?;
     if !target.is_dry_run {
-        let change = schema::apply_without_loss(target.cluster, &file.to_path_buf(), spec).await?;
+        let change = schema::apply_without_loss(target.cluster, &file.to_path_buf(), spec.clone()).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{file}: applied the export's schema, which changed {types}")]);
+        if spec.automatic_expiry.is_none() {
+            turn_off_automatic_expiry(target, spec, report).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Turns the automatic expiry off, if the caller may. The imported events do not depend on that.
+async fn turn_off_automatic_expiry(
+    target: &ImportTarget<'_>,
+    spec: SchemaSpec,
+    report: &mut ImportReport,
+) -> Result<()> {
+    if schema::fetch(target.cluster).await?.automatic_expiry != Some(true) {
+        return Ok(());
+    }
+    let spec = SchemaSpec { automatic_expiry: Some(false), revision: None, ..spec };
+    match schema::apply(target.cluster, spec, false).await {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind == ErrorKind::PermissionDenied => {
+            let note = "automatic_expiry stays on, because turning it off needs `operate`; it spares imported events";
+            report.add_plan_notes(vec![note.to_owned()]);
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Registers the import before its users are sent, so that the automatic expiry spares them and their events.
+async fn register_import(target: &ImportTarget<'_>) -> Result<()> {
+    let has_failed = target.registry_entry.is_some() && target.import_number().await == 0;
+    if has_failed && schema::fetch(target.cluster).await?.automatic_expiry == Some(true) {
+        return Err(CliError::failed("the import has no number, so automatic_expiry could delete its data")
+            .with_hint("run it again; no users, items or events were sent"));
     }
     Ok(())
 }

@@ -188,23 +188,26 @@ fn a_seen_item_counts_once_through_retries_a_merge_and_a_deletion() {
     let wait_for_impressions = |count: u64| {
         poll_until(|| must(shop.admin.get("/v1/results")), |results| results["total"]["impressions"] == count);
     };
-    // The sofa was not in the list, and the catalog has no ghost.
+    // The list was not for the stranger, and the catalog has no ghost.
+    report(&page, "stranger", &["desk"]);
     report(&page, "visitor", &["desk"]);
-    report(&page, "visitor", &["desk", "lamp", "sofa", "ghost"]);
+    report(&page, "visitor", &["desk", "lamp", "ghost"]);
     wait_for_impressions(2);
 
     must(shop.admin.post("/v1/users/bob/merge", &json!({ "from": "publishable:visitor" })));
-    for user_id in ["bob", "publishable:visitor"] {
-        assert_eq!(report(&shop.admin, user_id, &["desk", "lamp"]), "duplicate");
-    }
+    report(&page, "visitor", &["desk", "lamp"]);
     let events = shop.events_of("bob");
     assert_eq!(send_events(&shop.admin, json!(events)).0, 200);
-    assert_eq!(must(shop.admin.get("/v1/users/bob"))["events"], 3);
+    assert_eq!(must(shop.admin.get("/v1/users/bob"))["events"], 2);
 
     let lamp = events.iter().find(|event| event["item_id"] == "lamp").unwrap();
     assert_eq!(lamp["position"], 2);
     must(shop.admin.delete(&format!("/v1/users/bob/events/{}", lamp["event_id"].as_str().unwrap())));
     wait_for_impressions(1);
+
+    // What a page has reported does not displace the backend's report.
+    assert_eq!(report(&shop.admin, "bob", &["desk"]), "accepted");
+    assert_eq!(report(&shop.admin, "publishable:visitor", &["desk"]), "duplicate");
     must(shop.admin.delete("/v1/users/bob"));
     assert_eq!(report(&shop.admin, "bob", &["desk"]), "erased");
 }

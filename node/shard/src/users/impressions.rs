@@ -2,7 +2,9 @@
 
 use crate::layout::record::{BrowserUsage, EventRecord, decode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::purge;
 use bytes::Bytes;
+use docent_types::command::UserOutcome;
 use docent_types::event::EventOutcome;
 use docent_types::packed_impressions::{MAX_PACKED_ITEMS, PackedItem};
 use docent_types::{Error, Result};
@@ -29,7 +31,10 @@ pub(crate) fn add_impressions(
         Ok(items) => items,
         Err(error) => return rejection(error),
     };
+    let reported_count = reported_items.len();
     reported_items.retain(|item| !was_deleted(item));
+    // A deleted item is in the log again, whatever the outcome of the others.
+    purge::record_removal(tx, reported_items.len() < reported_count, &UserOutcome::Done)?;
     if reported_items.is_empty() {
         return Ok(ReportOutcome::Unchanged(EventOutcome::Erased));
     }

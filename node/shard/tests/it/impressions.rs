@@ -3,6 +3,7 @@
 use crate::support::{Applied, apply_users, event, user_id, user_shard};
 use docent_shard::InMemoryView;
 use docent_shard::layout::record::{EventRecord, decode};
+use docent_shard::users::purge::read_purge_record;
 use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::packed_impressions::{PACKED_ITEMS_KEY, PACKED_POSITION, PackedItem, encode_items};
@@ -91,7 +92,9 @@ fn a_deleted_impression_leaves_the_others_and_does_not_return() {
     let reason = Some(DeletionReason::Unwanted { deleted_ms: 9 });
     let deletion = UserCommand::DeleteEvents { user_id: user_id(0), events, reason };
     assert_eq!(apply(&mut state, 2, deletion).outcome, UserOutcome::Deleted(1));
+    assert_eq!(read_purge_record(&state).unwrap().needed, 0);
     apply(&mut state, 3, report(1, 1..4, None));
+    assert_eq!(read_purge_record(&state).unwrap().needed, 1);
     assert_eq!(stored(&state), [(2, 1), (3, 3)]);
 }
 

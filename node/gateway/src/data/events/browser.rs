@@ -33,7 +33,7 @@ const MAX_VALUE: f32 = 1e9;
 const MAX_EVENT_AGE_MS: i64 = 7 * 24 * 3_600 * 1_000;
 /// The start of every event id that a browser chooses. Without it, a user could send the id of their next order first,
 /// and the backend's event would be ignored as a duplicate.
-const EVENT_ID_PREFIX: &str = "browser:";
+pub(super) const EVENT_ID_PREFIX: &str = "browser:";
 
 impl EventIngester<'_> {
     /// Ingests a browser's batch, and returns a response without results or warnings.
@@ -155,7 +155,7 @@ pub(super) fn convert_browser_event(
     if input.session_id.as_deref().and_then(parse_exported).is_some() {
         return Err(Error::invalid("session_id", "a browser may not send a pseudonym; send the plain session id"));
     }
-    // An item of a list counts once, whether a page or the backend reports it.
+    // `rename_unless_packable` keeps the ids of impressions apart from the backend's.
     if let Some(event_id) = &mut input.event_id
         && to_stored_id(event_id).is_none()
     {

@@ -3,7 +3,7 @@
 //! Each item becomes an event with a derived id, and so passes the same checks as any other event. Just before they are
 //! written, the events of one list are packed into one. So are those that come back from an export.
 
-use super::browser::MAX_BROWSER_EVENTS;
+use super::browser::{EVENT_ID_PREFIX, MAX_BROWSER_EVENTS};
 use super::{
     EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome,
     IngestParams, IngestResponse,
@@ -31,6 +31,13 @@ use std::ops::Range;
 const IMPRESSION_TYPE: &str = "impression";
 /// The most items of one list, and of all lists in a browser's request.
 const MAX_LIST_ITEMS: usize = MAX_RESPONSE_ITEMS as usize;
+
+/// The lowest bit of a record's id. Even with a crafted hash, a page thus cannot reach a record of the backend.
+#[derive(Clone, Copy)]
+enum Reporter {
+    Backend = 0,
+    Browser = 1,
+}
 
 impl<'a> EventIngester<'a> {
     /// Like [`EventIngester::ingest_events`], with one more result for each of `lists`.
@@ -66,7 +73,7 @@ impl<'a> EventIngester<'a> {
             let message = format!("{total_count} events and seen items in one batch; at most {MAX_BATCH_SIZE}");
             return Err(Error::invalid("impressions", message));
         }
-        let ranges = Vec::from_iter(lists.into_iter().map(|list| add_events(list, &mut inputs)));
+        let ranges = Vec::from_iter(lists.into_iter().map(|list| add_events(list, Reporter::Backend, &mut inputs)));
         let mut response = self.ingest_admitted(inputs, mode).await?;
 
         let mut list_results = Vec::with_capacity(ranges.len());
@@ -96,7 +103,7 @@ impl<'a> EventIngester<'a> {
         check_browser_limit("impressions", count_items(&lists), MAX_LIST_ITEMS)?;
         let mut ranges = Vec::with_capacity(lists.len());
         for (list_index, list) in lists.into_iter().enumerate() {
-            ranges.push(add_events(list, &mut inputs).map_err(|error| for_list(error, list_index))?);
+            ranges.push(add_events(list, Reporter::Browser, &mut inputs).map_err(|error| for_list(error, list_index))?);
         }
         self.ingest_bounded_from_browser(inputs, mode).await.map_err(|error| {
             let batch_index = split_event_field(&error).map(|(batch_index, _)| batch_index);
@@ -143,23 +150,28 @@ impl EventConverter<'_> {
     /// packed record could not give the event back. An id thus always tells where its event is stored.
     pub(super) fn rename_unless_packable(&mut self, event: &mut Event) -> Result<()> {
         let Some(named_id) = to_public_id(event.event_id.as_str()) else { return Ok(()) };
+        let (reporter, prefix) =
+            if event.has_browser_mark() { (Reporter::Browser, EVENT_ID_PREFIX) } else { (Reporter::Backend, "") };
         let place = event.recommendation_id.as_deref().zip(event.position);
         let is_packable = self.view.cluster_metadata.format() >= PACKED_IMPRESSIONS_FORMAT
-            && place.is_some_and(|(list, position)| derive_id(list, event.item_id.as_str(), position) == named_id)
+            && place.is_some_and(|(list, position)| {
+                derive_id(reporter, list, event.item_id.as_str(), position) == named_id
+            })
             && &*event.event_type == IMPRESSION_TYPE
             && event.value.is_none()
             && event.context.len() == usize::from(event.has_browser_mark());
         if !is_packable {
-            event.event_id = self.ids.pseudonymize_event_id(&format!("{named_id}:event"))?;
+            event.event_id = self.ids.pseudonymize_event_id(&format!("{prefix}{named_id}:event"))?;
         }
         Ok(())
     }
 }
 
 /// Returns the public id of an impression. Each hundred positions of a list have a record of their own.
-fn derive_id(recommendation_id: &str, item_id: &str, position: u32) -> String {
+fn derive_id(reporter: Reporter, recommendation_id: &str, item_id: &str, position: u32) -> String {
     let record_number = u64::from(position.saturating_sub(1)) / MAX_PACKED_ITEMS as u64;
-    public_id(fingerprint(&format!("{record_number}:{recommendation_id}")), fingerprint(item_id))
+    let list_hash = fingerprint(&format!("{record_number}:{recommendation_id}"));
+    public_id((list_hash & !1) | reporter as u64, fingerprint(item_id))
 }
 
 fn count_items(lists: &[ListImpressions]) -> usize {
@@ -194,13 +206,13 @@ fn validate(list: &ListImpressions) -> Result<()> {
 }
 
 /// Adds an event for each item of a list to the batch, and returns their indexes.
-fn add_events(list: ListImpressions, inputs: &mut Vec<EventInput>) -> Result<Range<usize>> {
+fn add_events(list: ListImpressions, reporter: Reporter, inputs: &mut Vec<EventInput>) -> Result<Range<usize>> {
     validate(&list)?;
     let first_index = inputs.len();
     for (index, item_id) in list.item_ids.into_iter().enumerate() {
         let position = list.positions.get(index).copied().unwrap_or(index as u32 + 1);
         inputs.push(EventInput {
-            event_id: Some(derive_id(&list.recommendation_id, &item_id, position)),
+            event_id: Some(derive_id(reporter, &list.recommendation_id, &item_id, position)),
             user_id: list.user_id.clone(),
             item_id,
             event_type: Some(IMPRESSION_TYPE.to_owned()),

@@ -2152,6 +2152,19 @@ export interface components {
     };
     /** @description An id in a batch. If it is empty or too long, its entry gets an error as its result. */
     BatchId: string | number;
+    /** @description `ListImpressions` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchListImpressions: {
+      /** @description Ids of the seen items, at most 1,000. */
+      item_ids: components["schemas"]["BatchId"][];
+      /** @description Position of each item, counted from 1 and across pages. Default: 1, 2, 3 and so on. */
+      positions?: number[];
+      /** @description The `recommendation_id` of the list. */
+      recommendation_id: string;
+      session_id?: null | components["schemas"]["BatchId"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      /** @description Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`. */
+      user_id?: components["schemas"]["BatchId"];
+    };
     /** @description `Pin` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchPin: {
       /** @description Id of the item. */
@@ -2251,6 +2264,11 @@ export interface components {
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
       n?: number | null;
+      /**
+       * @description At most 20 events of the user that may not be stored yet, such as the view of this page. They count in this
+       *     list together with the history. They are not stored, so send them to `/v1/events` too.
+       */
+      pending_events?: components["schemas"]["BatchBasketEvent"][] | null;
       /**
        * Format: double
        * @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. Must be a number from 0 to 1.
@@ -2655,6 +2673,12 @@ export interface components {
        */
       anonymity_threshold?: number | null;
       /**
+       * @description Whether impressions are deleted after 35 days, anonymous visitors who bought nothing 180 days after their last
+       *     event, and users who have nothing left. It is on in new collections. A change that leaves it out keeps it as it
+       *     is, and a response leaves it out if it is off.
+       */
+      automatic_expiry?: boolean | null;
+      /**
        * @description How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
        *     `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
        */
@@ -3030,7 +3054,10 @@ export interface components {
     };
     /** @description What a sample of the stored data shows. */
     DataQualityReport: {
-      /** @description What would improve recommendations although the data has no fault: `no_exposure` or `ancillary_items`. */
+      /**
+       * @description What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items` or
+       *     `no_expiry`.
+       */
       advice: components["schemas"]["DataQualityWarning"][];
       /** @description Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report. */
       exposure_days: components["schemas"]["ExposureDay"][];
@@ -3758,10 +3785,10 @@ export interface components {
     /**
      * @description Kind of a problem.
      *
-     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`.
+     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`, `disk_full_soon`.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished" | "disk_full_soon";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -3970,8 +3997,15 @@ export interface components {
      *     }
      */
     IngestEventsRequest: {
+      /**
+       * @description Whether the write may wait up to a second to share its cost with others. The response still comes only when the
+       *     events are durable. Default: false.
+       */
+      defer?: boolean;
       /** @description Events, at most 10,000. */
-      events: components["schemas"]["BatchEvent"][];
+      events?: components["schemas"]["BatchEvent"][];
+      /** @description The seen items of lists, at most 10,000. Each item also counts towards the limit of `events`. */
+      impressions?: components["schemas"]["BatchListImpressions"][];
       /**
        * @description Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
        *     rating. Default: false, which reports it as a duplicate.
@@ -3994,7 +4028,7 @@ export interface components {
      *     }
      */
     IngestEventsResponse: {
-      /** @description Results in the order of the events. Empty for a publishable key or a user token. */
+      /** @description Results in the order of the events, and then of `impressions`. Empty for a publishable key or a user token. */
       results: components["schemas"]["EventResult"][];
       /** @description Warnings about events that were stored, at most 50. */
       warnings: components["schemas"]["EventWarning"][];
@@ -4243,6 +4277,22 @@ export interface components {
     ListImportsResponse: {
       /** @description Imports by number, at most 100. */
       imports: components["schemas"]["Import"][];
+    };
+    /**
+     * @description The items of one list that a user has seen. Each becomes an event of the type `impression`, and counts once for the
+     *     user and the list, however often it is reported.
+     */
+    ListImpressions: {
+      /** @description Ids of the seen items, at most 1,000. */
+      item_ids: components["schemas"]["Id"][];
+      /** @description Position of each item, counted from 1 and across pages. Default: 1, 2, 3 and so on. */
+      positions?: number[];
+      /** @description The `recommendation_id` of the list. */
+      recommendation_id: string;
+      session_id?: null | components["schemas"]["Id"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      /** @description Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`. */
+      user_id?: components["schemas"]["Id"];
     };
     /** @description A page of items. */
     ListItemsResponse: {
@@ -5079,6 +5129,11 @@ export interface components {
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
       n?: number | null;
+      /**
+       * @description At most 20 events of the user that may not be stored yet, such as the view of this page. They count in this
+       *     list together with the history. They are not stored, so send them to `/v1/events` too.
+       */
+      pending_events?: components["schemas"]["BasketEvent"][] | null;
       /**
        * Format: double
        * @description How far the user's taste may move candidates that have `candidate_scores`: 0 keeps the search engine's order, and 1 gives Docent's. Default: 0.3. Must be a number from 0 to 1.
@@ -6498,6 +6553,7 @@ export type BatchCap = components['schemas']['BatchCap'];
 export type BatchEvent = components['schemas']['BatchEvent'];
 export type BatchFilterRule = components['schemas']['BatchFilterRule'];
 export type BatchId = components['schemas']['BatchId'];
+export type BatchListImpressions = components['schemas']['BatchListImpressions'];
 export type BatchPin = components['schemas']['BatchPin'];
 export type BatchRecommendRequest = components['schemas']['BatchRecommendRequest'];
 export type BatchReserve = components['schemas']['BatchReserve'];
@@ -6611,6 +6667,7 @@ export type Keyspace = components['schemas']['Keyspace'];
 export type ListCollectionsResponse = components['schemas']['ListCollectionsResponse'];
 export type ListExperimentsResponse = components['schemas']['ListExperimentsResponse'];
 export type ListImportsResponse = components['schemas']['ListImportsResponse'];
+export type ListImpressions = components['schemas']['ListImpressions'];
 export type ListItemsResponse = components['schemas']['ListItemsResponse'];
 export type ListJobsResponse = components['schemas']['ListJobsResponse'];
 export type ListJoinTokensResponse = components['schemas']['ListJoinTokensResponse'];

@@ -1,12 +1,11 @@
 //! One generation of the production storage engine, which keeps the tables in the LSM database fjall.
 
-use super::StoreUsage;
 use super::pinned_table::PinnedTable;
-use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, TableKind};
+use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StoreUsage, TableKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
-use fjall::config::{CompressionPolicy, PartitioningPolicy};
+use fjall::config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy};
 use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
@@ -36,6 +35,9 @@ impl FjallTables {
 const LEVEL_0_FILES: u8 = 8;
 /// The size of the files below level 0. Level 1 holds [`LEVEL_0_FILES`] of them, and each further level ten times more.
 const FILE_BYTES: u64 = 32 << 20;
+/// The size of the blocks that are compressed together in the table of users. Their records repeat the ids of sessions
+/// and lists, mostly further apart than fjall's default of 4 KiB, and are read in ranges.
+const USER_BLOCK_BYTES: u32 = 16 << 10;
 /// [`FjallEngine::reclaim_space`] flushes the memtables that exceed their full size divided by this.
 const EARLY_FLUSH_DIVISOR: u64 = 4;
 /// The key of an empty record in the `meta` table, which [`FjallEngine::reclaim_space`] writes.
@@ -79,7 +81,9 @@ impl FjallEngine {
             .max_cached_files(Some(options.files_max))
             .open()?;
         let meta = database.keyspace("meta", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20))?;
-        let users = database.keyspace("users", shard_table_options)?;
+        let users = database.keyspace("users", || {
+            shard_table_options().data_block_size_policy(BlockSizePolicy::all(USER_BLOCK_BYTES))
+        })?;
         let items = database.keyspace("items", shard_table_options)?;
         Ok(FjallEngine {
             database,

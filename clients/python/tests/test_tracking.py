@@ -1,5 +1,6 @@
 """Tests the background batching of `track`."""
 
+import contextlib
 import subprocess
 import sys
 import textwrap
@@ -125,6 +126,11 @@ def test_a_full_queue_and_a_stuck_flush_fail_without_losing_queued_events(start_
     with pytest.raises(UnavailableError, match="still being sent"):
         client.flush()
     recovery.set()
+    # `close` would allow the delivery only the short `wait_timeout`, which a busy machine can miss.
+    for _ in range(600):
+        with contextlib.suppress(UnavailableError):
+            client.flush()
+            break
     client.close()
     assert len(item_ids(docent, user)) == queued_count
 

@@ -239,6 +239,7 @@ fn a_browser_cannot_tell_a_hidden_item_from_an_unknown_one() {
         for request in [
             json!({ "item_ids": [item_id] }),
             json!({ "events": [{ "item_id": item_id, "type": "view" }] }),
+            json!({ "user_id": "new", "pending_events": [{ "item_id": item_id, "type": "view" }] }),
             json!({ "list": "bought_together", "item_ids": [item_id] }),
         ] {
             assert_eq!(is_ranked_by_model(&browser, &request), is_public, "{request}");

@@ -44,7 +44,7 @@ pub struct LivenessTracker {
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
-    event_loads: BTreeMap<CollectionId, EventLoad>,
+    event_loads: BTreeMap<CollectionId, RecentEventCounter>,
     /// The bytes of each shard whose collection has a limit on them.
     stored_bytes: BTreeMap<ShardId, StoredBytes>,
     /// The collections of which any shard has reported events or items to this leader.
@@ -61,7 +61,7 @@ pub struct LivenessTracker {
 
 /// The events that a collection's user shards have accepted. A split does not change their sum.
 #[derive(Clone, Copy, Debug)]
-struct EventLoad {
+struct RecentEventCounter {
     total_count: u64,
     /// The growth of the total, with exponential decay.
     recent_count: f64,
@@ -349,7 +349,7 @@ impl LivenessTracker {
             let mut shards = collection.shards_in_keyspace(Keyspace::Users);
             let total = shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?));
             let Some(total_count) = total else { continue };
-            let first_load = EventLoad { total_count, recent_count: 0.0, observed_at: now };
+            let first_load = RecentEventCounter { total_count, recent_count: 0.0, observed_at: now };
             let load = self.event_loads.entry(collection.id).or_insert(first_load);
             let elapsed = now.saturating_sub(load.observed_at);
             load.recent_count *= (-elapsed.div_duration_f64(RECENT_EVENT_LIFETIME)).exp();

@@ -113,13 +113,13 @@ impl Journal {
         }
     }
 
-    /// Returns the memory of the cached entries.
+    /// Returns the size of the log entries that are cached in memory, in bytes.
     #[must_use]
     pub fn cache_bytes(&self) -> u64 {
         self.inner.memory_index.lock().cache_bytes
     }
 
-    /// Estimates the memory that records where each entry is on disk.
+    /// Estimates the size, in bytes, of the in-memory index from log entries to their positions on disk.
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.inner.memory_index.lock().index_bytes()

@@ -124,7 +124,7 @@ impl UserActivity {
         Ok(())
     }
 
-    /// Drops the events that no reader uses any more, and releases spare capacity.
+    /// Drops the old routine events that lists, filters, live counts and results no longer use, and frees their memory.
     pub fn trim(&mut self) {
         if self.events.len() > UNTRIMMED_ARRIVALS {
             let mut sequences = Vec::from_iter(self.events.iter().map(|event| event.sequence.log_index));
@@ -280,7 +280,7 @@ impl UserActivity {
 /// Decides which events count, when it is shown them from the newest to the oldest.
 struct RoutineEventLimiter {
     /// For each type, the remaining events from backends, from browsers that prove their list, and from other browsers.
-    /// Less trusted events thus displace no others.
+    /// Each source has its own limit, so that a flood from a browser cannot displace a backend's events.
     remaining: Vec<[usize; 3]>,
     newest_ms: Option<i64>,
 }

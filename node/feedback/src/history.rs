@@ -165,7 +165,7 @@ impl UserHistoryView {
             {
                 exposure_events.push((activity.item_id(event), exposure));
             }
-            let fields = HistoryFields::new(event, now_ms);
+            let fields = HistoryEventFields::new(event, now_ms);
             if !event.is_impression || fatigue_threshold.is_some() || fields.hidden_until_ms.is_some() {
                 user.add_from(activity, event, schema, fields);
             }
@@ -183,9 +183,9 @@ impl UserHistoryView {
     pub fn from_signals(signals: &[EventSignal]) -> Result<UserHistoryView> {
         let mut user = UserEvents::new();
         for event in signals {
-            let fields = HistoryFields {
+            let fields = HistoryEventFields {
                 order_role: event.is_purchase.then_some(OrderRole::Purchase),
-                ..HistoryFields::default()
+                ..HistoryEventFields::default()
             };
             user.add_signal(event.item_id.as_str(), event.timestamp_ms, event.weight, fields);
         }
@@ -245,7 +245,7 @@ pub fn find_hiding_event(
     let mut event_types = Vec::new();
     for event in activity.events_for_lists() {
         if products.product_of(activity.item_id(event)) == product {
-            user.add_from(activity, event, schema, HistoryFields::new(event, now_ms));
+            user.add_from(activity, event, schema, HistoryEventFields::new(event, now_ms));
             event_types.push(activity.event_type(event).to_owned());
         }
     }
@@ -272,10 +272,10 @@ pub fn find_hiding_event(
     Ok(hiding.into_iter().max_by_key(|event| (event.until, event.timestamp_ms)))
 }
 
-type HistoryEvent = UserEvent<HistoryFields>;
+type HistoryEvent = UserEvent<HistoryEventFields>;
 
 #[derive(Default)]
-struct HistoryFields {
+struct HistoryEventFields {
     /// See [`EventMoment::session`].
     session: u32,
     order_role: Option<OrderRole>,
@@ -285,10 +285,10 @@ struct HistoryFields {
     hidden_until_ms: Option<i64>,
 }
 
-impl HistoryFields {
-    fn new(event: &ActivityEvent, now_ms: i64) -> HistoryFields {
+impl HistoryEventFields {
+    fn new(event: &ActivityEvent, now_ms: i64) -> HistoryEventFields {
         let age_ms = now_ms.saturating_sub(event.timestamp_ms);
-        HistoryFields {
+        HistoryEventFields {
             session: event.session,
             order_role: event.order_role(),
             is_recent_impression: event.is_impression && age_ms < fatigue::FADE_END_MS,
@@ -323,7 +323,7 @@ fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i
 }
 
 /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
-fn aggregate_by_item(user: UserEvents<HistoryFields>, fatigue_threshold: Option<u32>) -> Result<UserHistoryView> {
+fn aggregate_by_item(user: UserEvents<HistoryEventFields>, fatigue_threshold: Option<u32>) -> Result<UserHistoryView> {
     let mut history = UserHistoryView { has_refunds: user.has_refunds(), ..UserHistoryView::default() };
     let UserEvents { item_ids, mut events, .. } = user;
     events.sort_by(|a, b| {

@@ -17,7 +17,7 @@ const FULL_REFUND_TOLERANCE: f64 = 1e-6;
 /// The number of a product's purchases before a refund, and after it, to which the refund can apply.
 const MAX_SEARCHED_PURCHASES: usize = 1_000;
 
-/// What an event says about its order. Ids are fingerprints.
+/// The fields by which a refund is matched with its purchase. Ids are held as 64-bit hashes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OrderReference {
     pub(crate) order_id: Option<u64>,

@@ -194,7 +194,7 @@ impl HistoryReader {
         if let Some(activity) = users.services.get::<ActiveUsers>().current_activity(user)? {
             return Ok(activity);
         }
-        let load = ActivityLoad {
+        let load = ActivityLoader {
             view: replica.store.view()?,
             shard: replica.shard_id,
             users: users.clone(),
@@ -287,14 +287,14 @@ impl ProductLookup for HistoryReader {
 }
 
 /// The read of a new state's activity, from a view that was taken after the state was registered.
-struct ActivityLoad {
+struct ActivityLoader {
     view: ShardView,
     shard: ShardId,
     users: Arc<UserReplicaState>,
     user: Arc<ActiveUser>,
 }
 
-impl ActivityLoad {
+impl ActivityLoader {
     /// Returns `None` if the user has more than `max_events` events.
     fn run(&self, max_events: usize) -> Result<Option<Arc<UserActivity>>> {
         let active_users = self.users.services.get::<ActiveUsers>();

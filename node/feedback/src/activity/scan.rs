@@ -20,7 +20,7 @@ pub fn scan_activities(
     schema: &Schema,
     visit: &mut dyn FnMut(&UserId, &UserActivity) -> Result<()>,
 ) -> Result<()> {
-    let mut user = CurrentUser::default();
+    let mut user = ScannedUserBuffer::default();
     let mut early_refunds_by_user = BTreeMap::new();
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
@@ -57,13 +57,13 @@ pub fn scan_activities(
 
 /// The user whom the scan is reading. The buffers are reused from user to user.
 #[derive(Default)]
-struct CurrentUser {
+struct ScannedUserBuffer {
     /// The id as encoded in keys. It includes the terminator, so it is not a prefix of any other user's keys.
     key: Vec<u8>,
     activity: UserActivity,
 }
 
-impl CurrentUser {
+impl ScannedUserBuffer {
     /// Visits the user, if there is one, and empties the buffers.
     fn finish(&mut self, visit: &mut dyn FnMut(&UserId, &UserActivity) -> Result<()>) -> Result<()> {
         if self.key.is_empty() {

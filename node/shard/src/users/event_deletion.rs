@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// An event that is about to be deleted.
-struct SelectedEvent {
+struct EventToDelete {
     location: EventLocation,
     sequence: EventSequence,
     /// Its mark, which still has the time of the event.
@@ -104,7 +104,7 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         user_id: &UserId,
-        events: &[SelectedEvent],
+        events: &[EventToDelete],
         deleted_ms: i64,
     ) -> Result<()> {
         let mut marks = Vec::with_capacity(events.len());
@@ -142,7 +142,7 @@ impl UserShard {
         view: &dyn StateView,
         prefix: &[u8],
         selector: EventSelector,
-    ) -> Result<Vec<SelectedEvent>> {
+    ) -> Result<Vec<EventToDelete>> {
         let wanted_ids: BTreeSet<&str> = match &selector {
             EventSelector::Ids(ids) => ids.iter().map(EventId::as_str).collect(),
             EventSelector::Item(_) => BTreeSet::new(),
@@ -163,7 +163,7 @@ impl UserShard {
                         deleted_ms: event.timestamp_ms,
                     };
                     let location = EventLocation::new(key, &record, event);
-                    selected.push(SelectedEvent { location, sequence: event.sequence, mark });
+                    selected.push(EventToDelete { location, sequence: event.sequence, mark });
                 }
                 Ok(())
             })

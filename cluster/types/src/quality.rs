@@ -3,13 +3,14 @@
 //! The metrics of two jobs are usually not comparable: when the catalog grows, every metric falls, however good the
 //! model is. Each job therefore evaluates the live version next to its own model, on the events that arrived after the
 //! live version was trained. The two jobs' own metrics decide only if there are too few such events. See
-//! `docs/decisions/0033-comparison-with-live-version.md`.
+//! `docs/decisions/0033-comparison-with-live-version.md`. [`promotion`] decides whether a measured loss counts.
 
 pub mod baselines;
 pub mod exposure;
 pub mod headline;
 pub mod imported_ranker;
 pub mod imported_vectors;
+pub mod promotion;
 pub mod replay;
 pub mod scoring;
 pub mod sequence;
@@ -266,7 +267,7 @@ impl CollectionState {
         if !model.activate || !has_never_been_live(model) {
             return None;
         }
-        let Some(live) = self.live else { return model.below_baseline_reason() };
+        let Some(live) = self.live else { return self.baseline_reason(model) };
         if live.version > model.version {
             return Some(format!("the newer version {} is already live", live.version));
         }
@@ -281,9 +282,13 @@ impl CollectionState {
         }
         // An expired chain may hold the data of erased users, so even a worse model replaces it.
         if self.ends_expired_chain(model) {
-            return model.below_baseline_reason();
+            return self.baseline_reason(model);
         }
-        model.below_baseline_reason().or_else(|| self.worse_than_live_reason(model))
+        self.baseline_reason(model).or_else(|| self.worse_than_live_reason(model))
+    }
+
+    fn baseline_reason(&self, model: &RegisteredModel) -> Option<String> {
+        model.below_baseline_reason().filter(|_| !promotion::may_lose_to_baseline(model, self.live_model()))
     }
 
     /// Returns the explanation if the version is worse than the live one, and `None` if it is not or they cannot be
@@ -320,12 +325,11 @@ impl CollectionState {
         let baseline = baseline.filter(|baseline| baseline.version != model.version)?;
 
         // A version that lost its paired comparison remains worse, even if another version has gone live since.
-        if let Some(comparison) = model.live_comparison()
-            && (comparison.version == baseline.version || comparison.is_worse())
-        {
-            return Some(comparison.verdict());
-        }
-        Some(compare_by_own_metrics(model, baseline))
+        let measured = match model.live_comparison() {
+            Some(paired) if paired.version == baseline.version || paired.is_worse() => paired.verdict(),
+            _ => compare_by_own_metrics(model, baseline),
+        };
+        Some(promotion::review(model, baseline, measured))
     }
 }
 
@@ -428,7 +432,7 @@ mod tests {
         }
     }
 
-    fn measured(value: f64, positives: f64) -> [(&'static str, f64); 4] {
+    pub(super) fn measured(value: f64, positives: f64) -> [(&'static str, f64); 4] {
         [
             (COMPARISON_METRIC, value),
             ("ndcg@20.low", value - 0.01),
@@ -457,13 +461,13 @@ mod tests {
     }
 
     /// Returns the metrics of a paired comparison in which version 5 reaches 0.2, with a standard error of 0.01.
-    fn beside(value: f64, users: f64) -> Vec<(&'static str, f64)> {
+    pub(super) fn beside(value: f64, users: f64) -> Vec<(&'static str, f64)> {
         LIVE_COMPARISON_METRICS.into_iter().zip([5.0, users, value, 0.2, 0.01]).collect()
     }
 
     /// Returns metadata in which version 5 is live, with an NDCG of 0.2 on 1,000 positives. Only versions above
     /// `settled` are activated automatically.
-    fn catalog(settled: u64) -> CollectionState {
+    pub(super) fn catalog(settled: u64) -> CollectionState {
         CollectionState {
             models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
             live: Some(ModelActivation { version: 5, epoch: 1, previous: None, auto_activate_above: settled }),
@@ -471,7 +475,7 @@ mod tests {
         }
     }
 
-    fn staged(figures: &[(&str, f64)]) -> RegisteredModel {
+    pub(super) fn staged(figures: &[(&str, f64)]) -> RegisteredModel {
         model(6, ModelState::Staged, figures)
     }
 

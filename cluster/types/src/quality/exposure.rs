@@ -110,6 +110,11 @@ impl ExposureComparison {
             && self.auc + self.margin() >= self.baseline_auc
     }
 
+    /// Returns true if enough users had lists, and the new version orders those better than chance.
+    pub(super) fn orders_better_than_chance(&self) -> bool {
+        self.users >= MIN_COMPARED_USERS && self.beats_chance(self.auc)
+    }
+
     fn beats_chance(&self, auc: f64) -> bool {
         auc - SIGNIFICANCE_STANDARD_ERRORS * self.auc_standard_error > RANDOM_AUC
     }

@@ -62,3 +62,10 @@ pub(super) fn held_back_reason(headline: &QualityHeadline, exposure: &ExposureCo
         )
     })
 }
+
+/// Returns true if requests were replayed, and the model did better than both lists of popular items.
+pub(super) fn beats_popular_items(metrics: &BTreeMap<String, f64>) -> bool {
+    let Some(ndcg) = metrics.get(NDCG) else { return false };
+    let [all_time, week, _] = BASELINES;
+    [all_time, week].iter().filter_map(|baseline| metrics.get(baseline.metric)).all(|popular| ndcg > popular)
+}

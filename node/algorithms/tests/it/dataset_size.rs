@@ -4,6 +4,7 @@ use crate::{
     hashes, with_evaluation,
 };
 use docent_train::{JobPlan, JobSettings, WorkerAssignment, plan::ItemSelection};
+use docent_types::quality::promotion::RULES_METRIC;
 
 #[tokio::test]
 async fn dataset_counts_are_deterministic_and_counting_does_not_change_the_model() {
@@ -51,7 +52,7 @@ async fn a_model_is_compared_with_popularity_and_a_blend_with_its_models() {
     let baseline = random.baseline.unwrap();
     let ndcg = random.reports[1].means.ndcg;
     assert!(
-        ndcg < baseline.ndcg + 4.0 * baseline.standard_error && random.metrics.is_empty(),
+        ndcg < baseline.ndcg + 4.0 * baseline.standard_error && random.metrics.keys().all(|name| name == RULES_METRIC),
         "NDCG {ndcg}, baseline {baseline:?}"
     );
     let unevaluated = train(TestDataset::planted(50, 30), plan(random_assignment(2, 0))).await;

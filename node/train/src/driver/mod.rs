@@ -26,6 +26,7 @@ use docent_model::{
     evaluation::{EvaluationReport, MetricSums},
     reduction_tree::{self, ReductionNode},
 };
+use docent_types::quality::promotion::{NEW_LIKES_POPULARITY_METRICS, PROMOTION_RULES_FORMAT, RULES_METRIC};
 use docent_types::quality::{HOLDOUT_START_METRIC, LOGGED_EXAMPLE_METRICS, exposure::ExposureBaseline};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
@@ -414,7 +415,10 @@ impl<'a> JobContext<'a> {
             totals.chunks(MetricSums::LEN).map(MetricSums::from_slice).collect();
         let sums_by_cutoff = sums_by_cutoff.filter(|sums| sums.len() == cutoffs.len()).ok_or_else(wrong_length)?;
         self.evaluation_results.baseline = PopularityBaseline::new(*popularity_sums);
-        self.evaluation_results.comparison = self.compare_with_live(live_sums);
+        self.record_live_comparison(live_sums);
+        if self.plan.cluster_format >= PROMOTION_RULES_FORMAT {
+            self.evaluation_results.metrics.insert(RULES_METRIC.to_owned(), 1.0);
+        }
         for (baseline, sums) in
             [(ExposureBaseline::Popularity, exposure_sums), (ExposureBaseline::LiveVersion, live_exposure_sums)]
         {
@@ -434,12 +438,19 @@ impl<'a> JobContext<'a> {
         Ok(per_cutoff.map(|((cutoff, sums), exposure)| EvaluationReport::new(*cutoff, sums, exposure)).collect())
     }
 
-    /// Aggregates the workers' comparison with the live version. Returns `None` if a worker could not query that
+    /// Aggregates the workers' comparison with the live version. There is none if a worker could not query that
     /// version, or if no held-out positive is newer than it.
-    fn compare_with_live(&self, partial_sums: Vec<ReductionNode<Vec<f64>>>) -> Option<LiveComparison> {
-        let live = self.plan.live_baseline.as_ref()?;
-        let sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, partial_sums).ok()?.try_into().ok()?;
-        Some(LiveComparison::new(live.version, sums)).filter(|comparison| comparison.users > 0.0)
+    fn record_live_comparison(&mut self, partial_sums: Vec<ReductionNode<Vec<f64>>>) {
+        let Some(live) = &self.plan.live_baseline else { return };
+        let sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, partial_sums).unwrap_or_default();
+        let Some((against_live, against_popularity)) = sums.split_first_chunk() else { return };
+        let results = &mut self.evaluation_results;
+        results.comparison =
+            Some(LiveComparison::new(live.version, *against_live)).filter(|comparison| comparison.users > 0.0);
+        if let Some(popularity) = against_popularity.first_chunk().copied().and_then(PopularityBaseline::new) {
+            let names = NEW_LIKES_POPULARITY_METRICS.map(str::to_owned);
+            results.metrics.extend(names.into_iter().zip([popularity.ndcg, popularity.standard_error]));
+        }
     }
 
     /// Returns how many evaluated lists contain each item, summed over all workers. `len` is the number of items times

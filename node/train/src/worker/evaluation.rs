@@ -232,6 +232,13 @@ impl EvaluationInput {
         index.map_or(u32::MAX, |index| (self.positives.len() + index) as u32)
     }
 
+    /// Returns the numbers of all items, by descending number of positives.
+    pub(super) fn items_by_popularity(&self) -> Vec<u32> {
+        let mut items = Vec::from_iter(0..self.positives.len() as u32);
+        items.sort_by_key(|item| Reverse(self.positives[*item as usize]));
+        items
+    }
+
     fn max_cutoff(&self) -> u16 {
         self.cutoffs.iter().copied().max().unwrap_or(1)
     }
@@ -239,8 +246,8 @@ impl EvaluationInput {
     /// Returns the partial sums of the lists' metrics and, per cutoff, how many lists contain each item.
     fn measure(&self, ranked: Vec<RankedUsers>, excluded: &[u32]) -> (EvaluationSums, Vec<u32>) {
         let mut exposure_counts = vec![0; self.cutoffs.len() * self.positives.len()];
-        let mut popular: Vec<u32> = (0..self.positives.len() as u32).filter(|item| !excluded.contains(item)).collect();
-        popular.sort_by_key(|item| Reverse(self.positives[*item as usize]));
+        let mut popular = self.items_by_popularity();
+        popular.retain(|item| !excluded.contains(item));
         let mut leaves = Vec::new();
         for ranked in ranked {
             let value = self.measure_virtual_worker(&ranked, &popular, &mut exposure_counts);

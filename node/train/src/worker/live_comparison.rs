@@ -71,6 +71,14 @@ struct ComparedUser {
 }
 
 impl ComparedUser {
+    fn add_to_sums(&self, sums: &mut [f64; LiveComparison::SUM_COUNT], candidate: &ScoredList, baseline: &ScoredList) {
+        // If even the longest list had too few items that count, both models are scored at that smaller cutoff.
+        let cutoff = candidate.hits.len().min(baseline.hits.len());
+        if cutoff > 0 {
+            LiveComparison::add_user(sums, candidate.ndcg(self, cutoff), baseline.ndcg(self, cutoff));
+        }
+    }
+
     /// Scores a list for which `requested_length` items were requested.
     fn score_list(&self, list: &[ItemHash], requested_length: usize, comparable: &ComparableItems) -> ScoredList {
         let mut hits = Vec::with_capacity(CUTOFF);
@@ -101,10 +109,26 @@ impl ScoredList {
     }
 }
 
-/// One of the two sides of the comparison.
+/// A source of the lists that are compared.
 enum ComparedModel {
-    Candidate { ranker: Arc<dyn EvaluationRanker>, evaluation: Arc<EvaluationInput> },
-    Live { version: u64 },
+    Candidate {
+        ranker: Arc<dyn EvaluationRanker>,
+        evaluation: Arc<EvaluationInput>,
+    },
+    Live {
+        version: u64,
+    },
+    /// The numbers of all items, by descending number of training positives.
+    Popularity {
+        order: Vec<u32>,
+        evaluation: Arc<EvaluationInput>,
+    },
+}
+
+impl ComparedModel {
+    fn popularity(evaluation: Arc<EvaluationInput>) -> Self {
+        ComparedModel::Popularity { order: evaluation.items_by_popularity(), evaluation }
+    }
 }
 
 /// One worker's share of a comparison.
@@ -117,7 +141,7 @@ struct WorkerComparison<'a> {
 }
 
 impl TrainingSession {
-    /// Returns the partial sums of the comparison of the live version with the model of `ranker`.
+    /// Returns the partial sums of the comparison of the model of `ranker` with the live version and with popularity.
     ///
     /// Returns no sums if the live version cannot be queried, because that is no reason to fail the job.
     pub(super) async fn compare_with_live(
@@ -129,7 +153,7 @@ impl TrainingSession {
         let Some(live) = &self.request.live_baseline else { return Ok(Vec::new()) };
         let loaded = self.users_before_item_selection()?;
         if loaded.side.held_out_since_live.entry_count() == 0 {
-            return Ok(reduce_sums(zero_sums(&loaded.side)));
+            return Ok(reduce_comparison_sums(zero_sums(&loaded.side)));
         }
         let comparison = self.prepare_comparison(numbering, &loaded, ranker.goal_weights()).await?;
 
@@ -141,18 +165,18 @@ impl TrainingSession {
                 return Ok(Vec::new());
             }
         };
+        let input = evaluation.clone();
+        let popularity_model = self.compute(move || ComparedModel::popularity(input)).await?;
+        let popularity = comparison.score_lists(&popularity_model).await?;
         let candidate = comparison.score_lists(&ComparedModel::Candidate { ranker, evaluation }).await?;
 
         let mut sums = zero_sums(&loaded.side);
-        for ((user, candidate), baseline) in comparison.users.iter().zip(candidate).zip(baseline) {
-            // If even the longest list had too few items that count, both models are scored at that smaller cutoff.
-            let cutoff = candidate.hits.len().min(baseline.hits.len());
-            if cutoff > 0 {
-                let sums = sums.entry(user.virtual_worker).or_default();
-                LiveComparison::add_user(sums, candidate.ndcg(user, cutoff), baseline.ndcg(user, cutoff));
-            }
+        for (index, user) in comparison.users.iter().enumerate() {
+            let sums = sums.entry(user.virtual_worker).or_default();
+            user.add_to_sums(&mut sums.against_live, &candidate[index], &baseline[index]);
+            user.add_to_sums(&mut sums.against_popularity, &candidate[index], &popularity[index]);
         }
-        Ok(reduce_sums(sums))
+        Ok(reduce_comparison_sums(sums))
     }
 
     /// Fetches the comparable items from their owners, and samples the users to compare.
@@ -229,6 +253,13 @@ impl WorkerComparison<'_> {
                 self.ensure_not_stopped()?;
                 for numbers in ranker.clone().rank(self.session, evaluation.clone(), rows, limit).await? {
                     lists.push(numbers.iter().map(|number| self.comparable.by_number[*number as usize]).collect());
+                }
+            }
+            ComparedModel::Popularity { order, evaluation } => {
+                for row in rows {
+                    let seen = evaluation.trained_items(row);
+                    let numbers = order.iter().filter(|number| seen.binary_search(number).is_err()).take(limit);
+                    lists.push(numbers.map(|number| self.comparable.by_number[*number as usize]).collect());
                 }
             }
             ComparedModel::Live { version } => {
@@ -322,12 +353,24 @@ pub(super) fn anonymous_history(side: &UserSide, row: usize) -> AnonymousHistory
     history
 }
 
-/// The sums of the paired comparison, by virtual worker.
-type SumsByVirtualWorker = BTreeMap<u16, [f64; LiveComparison::SUM_COUNT]>;
+/// The sums of the new model's paired comparisons.
+#[derive(Default)]
+struct ComparisonSums {
+    against_live: [f64; LiveComparison::SUM_COUNT],
+    against_popularity: [f64; LiveComparison::SUM_COUNT],
+}
+
+type SumsByVirtualWorker = BTreeMap<u16, ComparisonSums>;
 
 /// Returns sums for each of the worker's virtual workers. The driver makes no comparison if one of them is missing.
 fn zero_sums(side: &UserSide) -> SumsByVirtualWorker {
     side.virtual_workers.iter().map(|(virtual_worker, _)| (*virtual_worker, Default::default())).collect()
+}
+
+fn reduce_comparison_sums(sums: SumsByVirtualWorker) -> PartialSums {
+    let flattened =
+        sums.into_iter().map(|(index, sums)| (index, [sums.against_live, sums.against_popularity].concat()));
+    reduce_sums(flattened.collect())
 }
 
 pub(super) fn reduce_sums(sums: BTreeMap<u16, impl AsRef<[f64]>>) -> PartialSums {

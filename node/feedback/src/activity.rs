@@ -6,6 +6,7 @@
 //! trimmed activity reads like a complete one.
 
 mod event;
+mod future_events;
 mod scan;
 
 pub(crate) use event::ActivityEvent;

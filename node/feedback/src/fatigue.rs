@@ -4,6 +4,7 @@
 //! impression events if there are recent ones, and otherwise the lists that the user was served. Old visits count less.
 
 use crate::history::Interaction;
+use docent_types::limits::MAX_FUTURE_MS;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::visit::{EventMoment, VISIT_TIMEOUT_MS, visit_numbers};
 use docent_types::{DAY_MS, ItemId};
@@ -88,8 +89,11 @@ pub(crate) fn visits_of_impressions(mut impressions: Vec<EventMoment>) -> Vec<i6
     visits.map(|visit| visit[0].time_ms).collect()
 }
 
-/// Returns how much a visit of this age counts, from 0 to 1.
+/// Returns how much a visit of this age counts, from 0 to 1. One that a wrong clock has dated would never fade.
 fn visit_weight(age_ms: i64) -> f64 {
+    if age_ms < -MAX_FUTURE_MS {
+        return 0.0;
+    }
     let remaining_ms = FADE_END_MS.saturating_sub(age_ms);
     (remaining_ms as f64 / (FADE_END_MS - FADE_START_MS) as f64).clamp(0.0, 1.0)
 }

@@ -12,6 +12,7 @@ pub use user_signals::UserSignals;
 
 use crate::exposure::ExposureCounts;
 use docent_types::burst::HistoryDepth;
+use docent_types::limits::MAX_FUTURE_MS;
 use serde::{Deserialize, Serialize};
 
 /// The length of a *period*, which is the unit of time of the counts: five minutes.
@@ -57,6 +58,12 @@ impl BucketLayout {
     /// Returns the number of the UTC day that contains the layout's hour.
     pub fn day(self) -> i32 {
         self.hour_start.div_euclid(PERIODS_PER_DAY)
+    }
+
+    /// Returns the latest time of an event that counts during this hour, in Unix milliseconds. Trends are measured from
+    /// the newest like, so one that a wrong clock has dated would make all others seem old.
+    pub fn latest_event_ms(self) -> i64 {
+        i64::from(self.hour_start) * PERIOD_MS + MAX_FUTURE_MS
     }
 
     /// Returns the first period of the bucket that contains `period`.

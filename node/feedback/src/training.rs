@@ -73,16 +73,18 @@ impl ItemNaming<'_> {
     }
 }
 
-/// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
+/// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id. Events
+/// after `latest_event_ms` are left out, because a model takes its newest like for the present.
 pub fn scan_training_users(
     shard: &UserShard,
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
+    latest_event_ms: i64,
     mut naming: ItemNaming<'_>,
     visit: &mut dyn FnMut(TrainingUser) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let mut builder = TrainingUserBuilder::new(Slot(slots.first));
+    let mut builder = TrainingUserBuilder::new(Slot(slots.first), latest_event_ms);
     let mut profiles = SlotProfiles::new();
     let mut profiles_slot = Slot(slots.first);
     let mut is_stopped = false;
@@ -130,10 +132,11 @@ pub fn training_user(
     view: &dyn StateView,
     user_id: &UserId,
     schema: &Schema,
+    latest_event_ms: i64,
     mut naming: ItemNaming<'_>,
 ) -> Result<Option<TrainingUser>> {
     let Some(record) = shard.user_record(view, user_id)?.filter(|user| user.consent.train) else { return Ok(None) };
-    let mut builder = TrainingUserBuilder::new(shard.slot(user_id));
+    let mut builder = TrainingUserBuilder::new(shard.slot(user_id), latest_event_ms);
     builder.reset(TrainingProfile::new(shard, &record, schema));
     let event_prefix = shard.key(RecordKind::Event, user_id);
     let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
@@ -169,6 +172,7 @@ impl TrainingProfile {
 /// Collects the likes and dislikes of one user at a time. Its buffers are reused from user to user.
 struct TrainingUserBuilder {
     slot: Slot,
+    latest_event_ms: i64,
     /// The user id as encoded in keys, with its terminator. Empty before the first user.
     user_key: Vec<u8>,
     has_opted_out: bool,
@@ -193,9 +197,10 @@ struct TrainingFields {
 }
 
 impl TrainingUserBuilder {
-    fn new(slot: Slot) -> Self {
+    fn new(slot: Slot, latest_event_ms: i64) -> Self {
         Self {
             slot,
+            latest_event_ms,
             user_key: Vec::new(),
             has_opted_out: false,
             attributes: Vec::new(),
@@ -225,7 +230,9 @@ impl TrainingUserBuilder {
 
     fn add_record(&mut self, value: &[u8], schema: &Schema) -> Result<()> {
         decode::<EventRecord<'_>>("event", value)?.for_each_event(|event| {
-            self.add(event, schema);
+            if event.timestamp_ms <= self.latest_event_ms {
+                self.add(event, schema);
+            }
             Ok(())
         })
     }

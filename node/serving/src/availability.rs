@@ -9,7 +9,11 @@ use docent_types::item::ItemState;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The items of an item table that are unavailable now, or whose availability will change.
+/// After a step back of up to this length, the tracker waits for the clock. Its callers can overtake each other, and
+/// going back reads all windows.
+const MAX_IGNORED_STEP_BACK_MS: i64 = 60_000;
+
+/// The items of an item table that have a period of availability. Past changes are kept, as the clock may go back.
 #[derive(Debug, Default)]
 pub struct AvailabilityTracker {
     now_ms: i64,
@@ -28,6 +32,14 @@ struct AvailabilityWindow {
 impl AvailabilityWindow {
     fn is_available(self, now_ms: i64) -> bool {
         self.from_ms.is_none_or(|from| from <= now_ms) && self.until_ms.is_none_or(|until| now_ms < until)
+    }
+
+    fn report_visibility(self, id: ItemId, now_ms: i64, effects: &mut ApplyEffects) {
+        if !self.is_available(now_ms) {
+            effects.items_taken_down.push(id);
+        } else if !self.is_taken_down {
+            effects.items_restored.push(id);
+        }
     }
 
     fn change_times(self) -> impl Iterator<Item = i64> {
@@ -50,9 +62,8 @@ impl AvailabilityTracker {
             until_ms: item.expires_ms,
             is_taken_down: state.is_taken_down,
         };
-        let mut future_changes = window.change_times().filter(|time_ms| *time_ms > self.now_ms).peekable();
-        if future_changes.peek().is_some() || !window.is_available(self.now_ms) {
-            for time_ms in future_changes {
+        if window.change_times().next().is_some() {
+            for time_ms in window.change_times().filter(|time_ms| *time_ms > self.now_ms) {
                 self.upcoming_changes.insert((time_ms, item.item_id.clone()));
             }
             self.windows.insert(item.item_id.clone(), window);
@@ -112,8 +123,11 @@ impl AvailabilityTracker {
     }
 
     /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired, in the
-    /// same form as a command's changes. If the clock goes back, nothing changes until it has caught up.
+    /// same form as a command's changes. If the clock goes back, the changes since that time are undone.
     pub fn advance_to(&mut self, now_ms: i64) -> ApplyEffects {
+        if now_ms < self.now_ms.saturating_sub(MAX_IGNORED_STEP_BACK_MS) {
+            return self.rewind_to(now_ms);
+        }
         let mut effects = ApplyEffects::default();
         self.now_ms = self.now_ms.max(now_ms);
         while let Some((time_ms, id)) = self.upcoming_changes.pop_first() {
@@ -122,14 +136,20 @@ impl AvailabilityTracker {
                 break;
             }
             let Some(window) = self.windows.get(&id).copied() else { continue };
-            let is_available = window.is_available(self.now_ms);
-            if !is_available {
-                effects.items_taken_down.push(id.clone());
-            } else if !window.is_taken_down {
-                effects.items_restored.push(id.clone());
+            window.report_visibility(id, self.now_ms, &mut effects);
+        }
+        effects
+    }
+
+    fn rewind_to(&mut self, now_ms: i64) -> ApplyEffects {
+        let mut effects = ApplyEffects::default();
+        let previous_ms = std::mem::replace(&mut self.now_ms, now_ms);
+        for (id, window) in &self.windows {
+            for time_ms in window.change_times().filter(|time_ms| *time_ms > now_ms) {
+                self.upcoming_changes.insert((time_ms, id.clone()));
             }
-            if is_available && window.change_times().all(|time_ms| time_ms <= self.now_ms) {
-                self.windows.remove(&id);
+            if window.is_available(now_ms) != window.is_available(previous_ms) {
+                window.report_visibility(id.clone(), now_ms, &mut effects);
             }
         }
         effects
@@ -182,6 +202,21 @@ mod tests {
             "a replaced availability window should have no effect"
         );
         assert!(tracker.windows.is_empty() && tracker.upcoming_changes.is_empty());
+    }
+
+    #[test]
+    fn availability_follows_a_clock_that_goes_back() {
+        let change_ms = 10 * MAX_IGNORED_STEP_BACK_MS;
+        for (item, is_hidden_before) in
+            [(state(Some(change_ms), None, false), true), (state(None, Some(change_ms), false), false)]
+        {
+            let mut tracker = AvailabilityTracker::new(2 * change_ms);
+            tracker.upsert_item(&item);
+            assert_eq!(
+                [0, change_ms, change_ms - 1, 0].map(|now_ms| is_hidden_after_advancing(&mut tracker, now_ms)),
+                [Some(is_hidden_before), Some(!is_hidden_before), None, Some(is_hidden_before)]
+            );
+        }
     }
 
     #[test]

@@ -98,9 +98,10 @@ impl LatestCounts {
     fn can_update(&self, input: CountInput, changed: &ChangedUsers) -> bool {
         let (Some(previous), Some(baseline)) = (self.input, &self.baseline) else { return false };
         previous.schema_revision == input.schema_revision
-&& previous.roles_hash == input.roles_hash
+            && previous.roles_hash == input.roles_hash
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
+            && self.counts.first_skipped_ms.is_none_or(|time_ms| time_ms > input.layout.latest_event_ms())
             // Exposure decays by whole days.
             && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
             && baseline.applied_index >= changed.incomplete_through

@@ -124,7 +124,7 @@ impl TitleIndex {
         let mut guard = self.state.lock();
         let Some(state) = &mut *guard else { return };
         let idle_since_ms = *state.idle_since_ms.get_or_insert(now_ms);
-        if now_ms.saturating_sub(idle_since_ms) > MAX_IDLE_MS {
+        if now_ms.saturating_sub(idle_since_ms).saturating_abs() > MAX_IDLE_MS {
             *guard = None;
         }
     }

@@ -50,7 +50,7 @@ use docent_shard::users::purge::read_receipt;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
+use docent_types::{CollectionId, Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -353,7 +353,8 @@ impl ShardService {
                 for replica in self.replicas.owning_slots_in(collection) {
                     ensure_not_restoring(&replica)?;
                 }
-                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema };
+                let now_ms = self.job_time_ms(collection, job);
+                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema, now_ms };
                 let positions = self.training_snapshots.create(&self.replicas, attempt, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(positions))
             }
@@ -361,7 +362,8 @@ impl ShardService {
                 let Some(collection) = positions.first().map(|position| position.shard.collection) else {
                     return Ok(ShardResponse::SnapshotPositions(Vec::new()));
                 };
-                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema };
+                let now_ms = self.job_time_ms(collection, job);
+                let attempt = AttemptSpec { collection, job_id: job, job_epoch: epoch, schema, now_ms };
                 let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(pinned))
             }
@@ -408,6 +410,14 @@ impl ShardService {
             }
         };
         Ok(ShardResponse::MeasuredReasons(vec![(request.shard, result)]))
+    }
+
+    /// Returns the present for a job. It is never before the job's submission, or a node whose clock is behind would
+    /// leave the newest events out.
+    fn job_time_ms(&self, collection: CollectionId, job_id: u64) -> i64 {
+        let state = self.collections.get(collection).ok().map(|local| local.state());
+        let created_ms = state.as_ref().and_then(|state| state.jobs.get(&job_id)).map_or(0, |job| job.created_ms);
+        self.clock.now_ms().max(created_ms)
     }
 
     fn audience_reader(&self, shard: ShardId) -> Result<AudienceReader<'_>> {

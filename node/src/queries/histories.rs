@@ -37,6 +37,8 @@ use std::time::Duration;
 const MAX_INLINE_EVENTS: usize = 1_000;
 /// The same for events that are in memory already.
 const MAX_INLINE_LOADED_EVENTS: usize = 4_000;
+/// A summary is used only this close to the time at which it was built, because the clock may have been wrong then.
+const MAX_SUMMARY_AGE_MS: u64 = 600_000;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.
 const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 
@@ -180,7 +182,8 @@ impl HistoryReader {
             activity = self.load_activity(replica, users, &user, deadline).await?;
         }
         let is_long = activity.event_count() > MAX_INLINE_LOADED_EVENTS;
-        block_in_place_if(is_long, || compute(&activity, self.event_interpretation(&schema)))
+        let interpretation = self.event_interpretation(&schema);
+        block_in_place_if(is_long, || compute(&activity.with_plausible_times(interpretation.now_ms), interpretation))
     }
 
     /// Returns a user's activity, which is read from the store if their state is new.
@@ -218,20 +221,23 @@ impl HistoryReader {
         attribute_features: Vec<ContextFeature>,
         schema: &Schema,
     ) -> Result<Arc<HistorySummary>> {
+        let interpretation = self.event_interpretation(schema);
+        let now_ms = interpretation.now_ms;
         if let Some(summary) = user.summary(activity)
             && summary.feedback.attribute_features == attribute_features
             && summary.products_digest.is_none_or(|digest| digest == self.products_digest())
-            && self.clock.now_ms() < summary.hidden_until_ms
+            && now_ms < summary.hidden_until_ms
+            && now_ms.abs_diff(summary.built_ms) < MAX_SUMMARY_AGE_MS
         {
             return Ok(summary);
         }
         block_in_place_if(activity.event_count() > MAX_INLINE_LOADED_EVENTS, || {
             // The digest is taken first, so that a summary never claims newer products than it has used.
             let digest = self.products_digest();
-            let history = UserHistoryView::from_activity(activity, self.event_interpretation(schema))?;
+            let history = UserHistoryView::from_activity(&activity.with_plausible_times(now_ms), interpretation)?;
             let products_digest = history.has_refunds.then_some(digest);
             let summary = self.summarize(UserHistoryView { attribute_features, ..history })?;
-            let summary = Arc::new(HistorySummary { products_digest, ..summary });
+            let summary = Arc::new(HistorySummary { built_ms: now_ms, products_digest, ..summary });
             user.set_summary(activity, summary.clone());
             active_users.record_size(user);
             Ok(summary)
@@ -257,6 +263,7 @@ impl HistoryReader {
             earlier_purchases: (!purchases.is_empty()).then(|| Fingerprints::new(purchases)),
             hidden,
             hidden_until_ms,
+            built_ms: 0,
             products_digest: None,
             feedback_hash: hash_feedback(&feedback),
             feedback,

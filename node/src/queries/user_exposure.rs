@@ -7,6 +7,7 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_runtime::Deadline;
 use docent_serving::active_users::{ActiveUser, ActiveUsers, CachedExposure, HistorySummary};
 use docent_serving::click_rates::UserExposure;
+use docent_types::limits::MAX_FUTURE_MS;
 use docent_types::{ItemId, Result, UserId};
 use std::sync::Arc;
 
@@ -43,6 +44,7 @@ impl ExposureRead<'_> {
         if !self.history.exposure.has_impressions() {
             let store = self.users.machine.stored_recommendations(self.user_id);
             lists = store.read_since(&*self.replica.view()?, window_start_ms(day_number(now_ms)))?;
+            lists.retain(|list| list.timestamp_ms <= now_ms + MAX_FUTURE_MS);
         }
         let shown = self.history.exposure.shown_items(&lists, request_ms, &|id| self.last_like_ms(id));
         let mut encoded = None;

@@ -53,6 +53,8 @@ struct SnapshotInput {
     copied_items: CopiedItems,
     hasher: SlotHasher,
     schema: Arc<Schema>,
+    /// See [`TrainingSnapshots::latest_event_ms`].
+    latest_event_ms: i64,
     products: Arc<TrainingProducts>,
     item_cache: Arc<TrainingItemCache>,
 }
@@ -74,6 +76,7 @@ impl NodeInputs {
             copied_items,
             hasher: self.hasher,
             schema,
+            latest_event_ms: self.training_snapshots.latest_event_ms(job, job_epoch).map_err(input_error)?,
             products,
             item_cache,
         }))
@@ -170,10 +173,19 @@ impl UserInput for SnapshotInput {
             product_id: &|item| self.product_id(item),
             item_number: &mut |item| self.item_number(items, item),
         };
-        scan_training_users(&UserShard::new(self.hasher), &*shard.view, slots, &self.schema, naming, &mut |user| {
-            histories.push(to_user_history(user, restore_offset));
-            Ok(ControlFlow::Continue(()))
-        })
+        let user_shard = UserShard::new(self.hasher);
+        scan_training_users(
+            &user_shard,
+            &*shard.view,
+            slots,
+            &self.schema,
+            self.latest_event_ms,
+            naming,
+            &mut |user| {
+                histories.push(to_user_history(user, restore_offset));
+                Ok(ControlFlow::Continue(()))
+            },
+        )
         .map_err(input_error)?;
         Ok(histories)
     }
@@ -186,7 +198,7 @@ impl UserInput for SnapshotInput {
             item_number: &mut |item| self.item_number(items, item),
         };
         let user_shard = UserShard::new(self.hasher);
-        let user = training_user(&user_shard, &*shard.view, &user_id, &self.schema, naming);
+        let user = training_user(&user_shard, &*shard.view, &user_id, &self.schema, self.latest_event_ms, naming);
         let restore_offset = restore_offset(shard)?;
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
@@ -195,8 +207,11 @@ impl UserInput for SnapshotInput {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
         let training_id = |item_id: &str| Arc::<str>::from(self.product_id(item_id).unwrap_or(item_id));
-        training_exposure(&UserShard::new(self.hasher), &*shard.view, &user_id, &self.schema, &training_id)
-            .map_err(input_error)
+        let mut exposure =
+            training_exposure(&UserShard::new(self.hasher), &*shard.view, &user_id, &self.schema, &training_id)
+                .map_err(input_error)?;
+        exposure.lists.retain(|list| list.time_ms <= self.latest_event_ms);
+        Ok(exposure)
     }
 
     fn dislikes(&self, virtual_worker: u16, id: &str) -> Result<Vec<DislikedItem>, TrainError> {
@@ -222,7 +237,7 @@ impl UserInput for SnapshotInput {
         for like in &history.positives {
             dislikes.remove(&training_id(&like.item_id));
         }
-        Ok(dislikes.into_values().collect())
+        Ok(dislikes.into_values().filter(|dislike| dislike.last_ms <= self.latest_event_ms).collect())
     }
 
     fn collection(&self) -> CollectionId {
@@ -230,7 +245,7 @@ impl UserInput for SnapshotInput {
     }
 
     fn schema_revision(&self) -> u64 {
-        self.schema.revision.wrapping_add(self.products.digest())
+        self.schema.revision.wrapping_add(self.products.digest()).wrapping_add_signed(self.latest_event_ms)
     }
 
     fn accepted_events(&self, virtual_worker: u16) -> Result<u64, TrainError> {

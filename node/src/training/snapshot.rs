@@ -13,9 +13,10 @@ use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::limits::MAX_FUTURE_MS;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
-use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
+use docent_types::{CollectionId, DAY_MS, Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +82,8 @@ pub struct AttemptSpec {
     pub job_epoch: u64,
     /// The schema under which the job interprets events.
     pub schema: Arc<Schema>,
+    /// The present, in Unix milliseconds. A job keeps that of its first request.
+    pub now_ms: i64,
 }
 
 /// A job's pinned input.
@@ -89,6 +92,7 @@ struct JobSnapshot {
     /// The newest attempt.
     job_epoch: u64,
     schema: Arc<Schema>,
+    now_ms: i64,
     pinned_shards: PinnedShards,
     /// What the newest attempt's driver has sent about products.
     products: Arc<TrainingProducts>,
@@ -169,7 +173,7 @@ impl TrainingSnapshots {
     /// Applies `update` to a job's pins, unless a newer attempt owns them. Evicts the oldest jobs beyond
     /// [`MAX_PINNED_JOBS`].
     fn update_pins<T>(&self, attempt: AttemptSpec, update: impl FnOnce(&mut PinnedShards) -> T) -> Result<T> {
-        let AttemptSpec { collection, job_id, job_epoch, schema } = attempt;
+        let AttemptSpec { collection, job_id, job_epoch, schema, now_ms } = attempt;
         let mut jobs = self.jobs.lock();
         // Collections take turns, so the job that starts may have the lowest id.
         if jobs.len() >= MAX_PINNED_JOBS && !jobs.contains_key(&job_id) {
@@ -179,6 +183,7 @@ impl TrainingSnapshots {
             collection,
             job_epoch,
             schema: schema.clone(),
+            now_ms,
             pinned_shards: PinnedShards::new(),
             products: Arc::default(),
             copied_items: CopiedItems::new(),
@@ -214,6 +219,13 @@ impl TrainingSnapshots {
     /// Returns `NotFound` if nothing is pinned for this attempt.
     pub fn get(&self, job_id: u64, job_epoch: u64) -> Result<(PinnedShards, Arc<Schema>)> {
         self.with_attempt(job_id, job_epoch, |snapshot| (snapshot.pinned_shards.clone(), snapshot.schema.clone()))
+    }
+
+    /// Returns the time after which a job leaves events out, because only a wrong clock can have stored them. It is the
+    /// end of a UTC day, so that workers and consecutive jobs agree on it. Fails like [`Self::get`].
+    pub(super) fn latest_event_ms(&self, job_id: u64, job_epoch: u64) -> Result<i64> {
+        let now_ms = self.with_attempt(job_id, job_epoch, |snapshot| snapshot.now_ms)?;
+        Ok((now_ms / DAY_MS + 1) * DAY_MS + MAX_FUTURE_MS)
     }
 
     /// Returns the products of an attempt's snapshot. Fails like [`Self::get`].

@@ -173,7 +173,9 @@ impl Bench {
             };
             let schema = Schema::default();
             scan_activities(&UserShard::new(self.hasher), &view, ALL_SLOTS, &schema, &mut |_, activity| {
-                pairs += UserSignals::new(activity, u64::MAX, &schema, &Default::default(), &mut number).items.len();
+                pairs += UserSignals::new(activity, u64::MAX, i64::MAX, &schema, &Default::default(), &mut number)
+                    .items
+                    .len();
                 Ok(())
             })?;
         }
@@ -226,7 +228,7 @@ impl Bench {
                 }))
             };
             let naming = ItemNaming { product_id: &|_| None, item_number: number };
-            scan_training_users(&machine, &view, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
+            scan_training_users(&machine, &view, ALL_SLOTS, &Schema::default(), i64::MAX, naming, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

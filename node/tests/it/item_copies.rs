@@ -55,5 +55,5 @@ async fn an_owner_reads_copied_items_until_the_next_attempt() {
 }
 
 fn attempt(job_epoch: u64) -> AttemptSpec {
-    AttemptSpec { collection: CollectionId::DEFAULT, job_id: 7, job_epoch, schema: Default::default() }
+    AttemptSpec { collection: CollectionId::DEFAULT, job_id: 7, job_epoch, schema: Default::default(), now_ms: 0 }
 }

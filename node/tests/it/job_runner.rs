@@ -15,7 +15,7 @@ use std::time::Duration;
 async fn pins_are_retained_until_the_job_is_known_to_have_finished() {
     let snapshots = TrainingSnapshots::default();
     for (job_id, collection) in [(1, CollectionId::DEFAULT), (2, CollectionId(7))] {
-        let attempt = AttemptSpec { collection, job_id, job_epoch: 1, schema: Default::default() };
+        let attempt = AttemptSpec { collection, job_id, job_epoch: 1, schema: Default::default(), now_ms: 0 };
         snapshots.create(&LocalReplicas::default(), attempt, Deadline::after(Duration::from_secs(1))).await.unwrap();
     }
     assert!(!snapshots.may_be_running(&ClusterMetadata::default(), 2), "the job's collection has been deleted");

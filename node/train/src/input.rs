@@ -122,7 +122,7 @@ pub trait UserInput: Send + Sync {
     fn collection(&self) -> CollectionId;
 
     /// Returns the schema revision that defines what events mean, combined with a hash of the items' products if they
-    /// have any. Histories cached under another value are invalid.
+    /// have any, and with the time after which events are left out. Histories cached under another value are invalid.
     fn schema_revision(&self) -> u64;
 
     /// Returns the number of events that a shard has ever accepted for its first virtual worker, and 0 for its others.

@@ -82,6 +82,17 @@ impl ActivityEvent {
         (self.timestamp_ms, &item_ids.as_bytes()[self.item_id_range.clone()], self.recommendation, self.sequence)
     }
 
+    /// Changes the times that lists read.
+    pub(super) fn move_back_to(&mut self, timestamp_ms: i64) {
+        if self.hidden_until_ms != i64::MAX {
+            self.hidden_until_ms = self.hidden_until_ms.saturating_sub(self.timestamp_ms.saturating_sub(timestamp_ms));
+        }
+        if let Some(order) = &mut self.order {
+            order.timestamp_ms = timestamp_ms;
+        }
+        self.timestamp_ms = timestamp_ms;
+    }
+
     pub(super) fn heap_bytes(&self) -> usize {
         self.order.as_deref().map_or(0, size_of_val) + self.result.heap_bytes()
     }

@@ -23,17 +23,19 @@ pub struct UserSignals {
 }
 
 impl UserSignals {
-    /// Reads the signals of the events up to a sequence number. Items are identified by the numbers that `item_number`
-    /// assigns to their ids, and the variants of a product must share one.
+    /// Reads the signals of the events up to a sequence number and a time. Items are identified by the numbers that
+    /// `item_number` assigns to their ids, and the variants of a product must share one.
     pub fn new(
         activity: &UserActivity,
         max_sequence: u64,
+        latest_event_ms: i64,
         schema: &Schema,
         roles: &EventTypeRoles,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> UserSignals {
         let types = Vec::from_iter(activity.type_names().map(|name| TypeRoles::new(name, schema, roles)));
-        let events = activity.counted_events(max_sequence);
+        let mut events = activity.counted_events(max_sequence);
+        events.retain(|event| event.timestamp_ms <= latest_event_ms);
         let items = Vec::from_iter(events.iter().map(|event| item_number(activity.item_id(event))));
         let mut orders = UserOrders::default();
         for (index, event) in events.iter().enumerate() {

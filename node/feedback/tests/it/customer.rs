@@ -27,6 +27,8 @@ use std::ops::ControlFlow;
 pub(crate) const DAY_MS: i64 = 86_400_000;
 /// The day on which rates are read. Their window reaches back to day 0.
 pub(crate) const TODAY: i64 = 27;
+/// Counts and training leave out later events.
+pub(crate) const LATEST_EVENT_MS: i64 = 100_000 * DAY_MS;
 /// A product's number is its index. The id of a variant is that of its product, a slash and its size.
 pub(crate) const PRODUCTS: [&str; 2] = ["shirt", "tea"];
 const EXPERIMENT: ExperimentId = ExperimentId(1);
@@ -113,7 +115,7 @@ impl Customer {
     }
 
     fn signals_of(&self, activity: &UserActivity, max_sequence: u64) -> UserSignals {
-        UserSignals::new(activity, max_sequence, &self.schema, &self.roles, &mut product_number)
+        UserSignals::new(activity, max_sequence, LATEST_EVENT_MS, &self.schema, &self.roles, &mut product_number)
     }
 
     fn signals(&self) -> UserSignals {
@@ -187,12 +189,16 @@ impl Customer {
             product_id: &|item| Some(product_of(item)),
             item_number: &mut |item| Ok(product_number(item)),
         };
-        scan_training_users(&user_shard(), &self.state, ALL_SLOTS, &self.schema, naming, &mut visit).unwrap();
+        scan_training_users(&user_shard(), &self.state, ALL_SLOTS, &self.schema, LATEST_EVENT_MS, naming, &mut visit)
+            .unwrap();
         let naming = ItemNaming {
             product_id: &|item| Some(product_of(item)),
             item_number: &mut |item| Ok(product_number(item)),
         };
-        assert_eq!(training_user(&user_shard(), &self.state, &user_id(0), &self.schema, naming).unwrap(), scanned);
+        assert_eq!(
+            training_user(&user_shard(), &self.state, &user_id(0), &self.schema, LATEST_EVENT_MS, naming).unwrap(),
+            scanned
+        );
 
         let Some(user) = scanned else { return Vec::new() };
         let mut likes = Vec::new();

@@ -5,6 +5,7 @@
 mod agreement;
 mod customer;
 mod experiments;
+mod future_events;
 mod refunds;
 mod results;
 #[allow(dead_code, reason = "the tests of docent-shard use the rest")]

@@ -16,6 +16,7 @@ use docent_gateway::data::warnings::{self, EventWarningKind, MAX_WARNINGS};
 use docent_ingest::messages::{format_count, format_time, pluralize};
 use docent_types::Result;
 use docent_types::item::Item;
+use docent_types::limits::MAX_FUTURE_MS;
 use docent_types::listing::{MAX_PAGE_LIMIT, PAGE_BYTES, PageRequest, SampledEvent, UserEventSample};
 use docent_types::schema::Schema;
 use futures::future::BoxFuture;
@@ -256,7 +257,8 @@ impl DataSample<'_> {
     }
 
     fn no_recent_events(&self) -> Option<DataQualityWarning> {
-        let newest_ms = self.events.iter().map(|event| event.timestamp_ms).max()?;
+        let times_ms = self.events.iter().map(|event| event.timestamp_ms);
+        let newest_ms = times_ms.filter(|time_ms| *time_ms <= self.now_ms + MAX_FUTURE_MS).max()?;
         if newest_ms >= self.now_ms - STALE_AFTER_DAYS * DAY_MS {
             return None;
         }

@@ -26,7 +26,7 @@ pub struct RecentUnusedInput(BTreeMap<UnusedReason, CountsByName>);
 impl RecentUnusedInput {
     pub fn add(&mut self, reason: UnusedReason, name: Option<String>, count: u64, now_ms: i64) {
         let counts = self.0.entry(reason).or_default();
-        counts.retain(|_, recent| now_ms - recent.last_seen_ms < RETENTION_MS);
+        counts.retain(|_, recent| (now_ms - recent.last_seen_ms).abs() < RETENTION_MS);
         if name.is_some() && !counts.contains_key(&name) && counts.len() >= MAX_NAMES_PER_REASON {
             forget_rarest_name(counts);
         }
@@ -38,7 +38,9 @@ impl RecentUnusedInput {
     pub fn totals(&self, now_ms: i64) -> Vec<UnusedTotal> {
         let mut totals = Vec::new();
         for (reason, counts) in &self.0 {
-            for (name, recent) in counts.iter().filter(|(_, recent)| now_ms - recent.last_seen_ms < RETENTION_MS) {
+            for (name, recent) in
+                counts.iter().filter(|(_, recent)| (now_ms - recent.last_seen_ms).abs() < RETENTION_MS)
+            {
                 totals.push(UnusedTotal { reason: reason.name().to_owned(), name: name.clone(), count: recent.count });
             }
         }

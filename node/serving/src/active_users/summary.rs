@@ -17,6 +17,8 @@ pub struct HistorySummary {
     pub hidden: Vec<(SlotRange, Fingerprints)>,
     /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     pub hidden_until_ms: i64,
+    /// When a cached summary was built, in the same unit.
+    pub built_ms: i64,
     /// For a user with refunds, the digest of the products by which those were matched.
     pub products_digest: Option<u64>,
     /// The purchased items of `feedback` that are not hidden, if there are any.

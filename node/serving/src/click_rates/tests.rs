@@ -251,7 +251,7 @@ fn count_stored_events(item: u32, event_types: &[&str]) -> UserExposureCounts {
     let schema = Default::default();
     let activity = UserActivity::read_all(&shard, &tx, &user_id, &schema).unwrap();
     let item_number = &mut |id: &str| id.parse().unwrap();
-    UserSignals::new(&activity, u64::MAX, &schema, &Default::default(), item_number).into_exposure_counts(
+    UserSignals::new(&activity, u64::MAX, i64::MAX, &schema, &Default::default(), item_number).into_exposure_counts(
         &[],
         TODAY,
         item_number,

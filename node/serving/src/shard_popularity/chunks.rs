@@ -22,7 +22,11 @@ const SEGMENT_OVERHEAD_BYTES: usize = 64;
 
 /// The segments of each virtual worker whose items have events, and of [`CATALOG_COUNTS_WORKER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct EncodedCounts(BTreeMap<u16, Vec<Segment>>);
+pub(super) struct EncodedCounts {
+    segments: BTreeMap<u16, Vec<Segment>>,
+    /// The earliest time of the events and lists that were left out for being after [`BucketLayout::latest_event_ms`].
+    pub(super) first_skipped_ms: Option<i64>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Segment {
@@ -32,6 +36,11 @@ struct Segment {
 }
 
 impl EncodedCounts {
+    /// Records the times of events or lists that were left out.
+    pub(super) fn record_skipped(&mut self, times_ms: impl IntoIterator<Item = i64>) {
+        self.first_skipped_ms = times_ms.into_iter().chain(self.first_skipped_ms).min();
+    }
+
     /// Adds counts, or changes of counts, of items and of the whole catalog. They must be in the buckets of `layout`.
     pub(super) fn add(
         &mut self,
@@ -48,7 +57,7 @@ impl EncodedCounts {
         by_virtual_worker.insert(CATALOG_COUNTS_WORKER, vec![("", catalog)]);
 
         for (virtual_worker, entries) in by_virtual_worker {
-            let segments = self.0.entry(virtual_worker).or_default();
+            let segments = self.segments.entry(virtual_worker).or_default();
             push_segment(segments, entries);
             if let [full_count, changes @ ..] = segments.as_slice() {
                 let change_bytes: usize =
@@ -58,22 +67,22 @@ impl EncodedCounts {
                 }
             }
         }
-        self.0.retain(|_, segments| !segments.is_empty());
+        self.segments.retain(|_, segments| !segments.is_empty());
         Ok(())
     }
 
     /// Merges all segments, and their buckets into those of a `layout` that is not earlier than theirs.
     pub(super) fn coarsen(&mut self, layout: BucketLayout) -> Result<()> {
-        for segments in self.0.values_mut() {
+        for segments in self.segments.values_mut() {
             *segments = merge_segments(segments, layout)?;
         }
-        self.0.retain(|_, segments| !segments.is_empty());
+        self.segments.retain(|_, segments| !segments.is_empty());
         Ok(())
     }
 
     /// Decodes the sum over the whole catalog.
     fn catalog(&self) -> Result<PopularityCounts> {
-        let segments = self.0.get(&CATALOG_COUNTS_WORKER).into_iter().flatten();
+        let segments = self.segments.get(&CATALOG_COUNTS_WORKER).into_iter().flatten();
         let entries = decode_segments(segments.map(|segment| &segment.bytes[..]))?;
         Ok(sum_by_item(entries).pop().map(|(_, counts)| counts).unwrap_or_default())
     }
@@ -94,7 +103,7 @@ impl EncodedCounts {
         let mut changed = Vec::new();
         let mut response_bytes = 0;
         for &(virtual_worker, known_digest) in known_digests {
-            let segments = self.0.get(&virtual_worker).map_or(&[][..], Vec::as_slice);
+            let segments = self.segments.get(&virtual_worker).map_or(&[][..], Vec::as_slice);
             let digest = segments.last().map_or(0, |segment| segment.digest);
             if digest == known_digest {
                 continue;
@@ -154,7 +163,10 @@ mod tests {
     #[test]
     fn a_caller_can_tell_whether_to_ask_for_more_chunks() {
         let segment = Segment { digest: 1, bytes: Bytes::from(vec![0_u8; TARGET_RESPONSE_BYTES / 2]) };
-        let counts = EncodedCounts((0..3).map(|virtual_worker| (virtual_worker, vec![segment.clone()])).collect());
+        let counts = EncodedCounts {
+            segments: (0..3).map(|virtual_worker| (virtual_worker, vec![segment.clone()])).collect(),
+            first_skipped_ms: None,
+        };
         let first = counts.changed_chunks(&[(0, 0), (1, 0), (2, 0)]);
         assert_eq!((first.len(), may_be_truncated(&first)), (2, true));
         let rest = counts.changed_chunks(&[(0, 1), (1, 1), (2, 0)]);

@@ -32,20 +32,21 @@ impl CountRules<'_> {
     pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
         let mut numbering = ItemNumbering::new(self.products);
         let mut counts = CountsByNumber::default();
+        let mut encoded = EncodedCounts::default();
         let mut user_count = 0;
         scan_activities(&UserShard::new(self.hasher), view, slots, self.schema, &mut |user_id, activity| {
             user_count += u64::from(activity.event_count() > 0);
             counts.add_events(activity.items_of_events(0..=u64::MAX), 1, &mut numbering);
+            encoded.record_skipped(activity.first_time_after(self.layout.latest_event_ms()));
             let signals = self.read_signals(activity, u64::MAX, &mut numbering);
             for (number, signal) in &signals.items {
                 counts.of_item(*number).add_signal(*signal, self.layout);
             }
-            let lists = self.read_lists(view, user_id)?;
+            let lists = self.read_lists(view, user_id, &mut encoded)?;
             let exposure = self.count_exposure(view, user_id, signals, &lists, &mut numbering)?;
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
             Ok(())
         })?;
-        let mut encoded = EncodedCounts::default();
         let catalog = counts.sum();
         encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok((encoded, user_count))
@@ -83,7 +84,10 @@ impl CountRules<'_> {
 
             let old = self.read_signals(&old_activity, before.max_sequence, &mut numbering);
             let new = self.read_signals(&new_activity, after.max_sequence, &mut numbering);
-            user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
+            encoded.record_skipped(new_activity.first_time_after(self.layout.latest_event_ms()));
+            let had_events = old_activity.items_of_events(0..=before.max_sequence).next().is_some();
+            let has_events = new_activity.items_of_events(0..=after.max_sequence).next().is_some();
+            user_count_change += i64::from(has_events) - i64::from(had_events);
             for (number, signal) in entries_not_in(&old.items, &new.items) {
                 changes.of_item(*number).subtract_signal(*signal, self.layout);
             }
@@ -91,10 +95,10 @@ impl CountRules<'_> {
                 changes.of_item(*number).add_signal(*signal, self.layout);
             }
 
-            let mut lists = self.read_lists(&*before.view, user_id)?;
+            let mut lists = self.read_lists(&*before.view, user_id, encoded)?;
             let old_exposure = self.count_exposure(&*before.view, user_id, old, &lists, &mut numbering)?;
             if change.has_changed_lists || change.has_other_changes {
-                lists = self.read_lists(after.view, user_id)?;
+                lists = self.read_lists(after.view, user_id, encoded)?;
             }
             let new_exposure = self.count_exposure(after.view, user_id, new, &lists, &mut numbering)?;
             changes.replace_exposure(&old_exposure, &new_exposure);
@@ -110,12 +114,24 @@ impl CountRules<'_> {
         max_sequence: u64,
         numbering: &mut ItemNumbering<'_>,
     ) -> UserSignals {
-        UserSignals::new(activity, max_sequence, self.schema, self.roles, &mut |id| numbering.number_item(id))
+        let latest_ms = self.layout.latest_event_ms();
+        UserSignals::new(activity, max_sequence, latest_ms, self.schema, self.roles, &mut |id| {
+            numbering.number_item(id)
+        })
     }
 
-    fn read_lists(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<StoredRecommendation>> {
+    /// Returns the lists that count, and records in `encoded` those that do not count yet.
+    fn read_lists(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        encoded: &mut EncodedCounts,
+    ) -> Result<Vec<StoredRecommendation>> {
         let machine = UserShard::new(self.hasher);
-        machine.stored_recommendations(user_id).read_since(view, window_start_ms(self.layout.day()))
+        let mut lists = machine.stored_recommendations(user_id).read_since(view, window_start_ms(self.layout.day()))?;
+        let future_count = lists.partition_point(|list| list.timestamp_ms > self.layout.latest_event_ms());
+        encoded.record_skipped(lists.drain(..future_count).map(|list| list.timestamp_ms));
+        Ok(lists)
     }
 
     /// The result is empty for an alias, and after any opt-out.

@@ -5,7 +5,7 @@ mod long_histories;
 use super::*;
 use crate::cache::CachePool;
 use crate::change_tracker::ChangeTracker;
-use docent_feedback::popularity_counts::{decode_segments, encode_segment, sum_by_item};
+use docent_feedback::popularity_counts::{decode_segments, encode_segment, period_number, sum_by_item};
 use docent_placement::SlotHasher;
 use docent_shard::state::view::ScanVisitor;
 use docent_shard::{InMemoryView, Transaction, UserShard};
@@ -219,6 +219,27 @@ fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
         shard.like(user(number));
     }
     assert_eq!(shard.count(), CountMethod::FullScan, "after most users changed");
+}
+
+#[test]
+fn what_a_wrong_clock_has_dated_counts_only_once_its_time_is_near() {
+    let mut shard = TestShard::counted();
+    shard.now_ms = START_MS + 100 * HOUR_MS;
+    shard.like(user(999));
+    shard.serve(user(999));
+    for (hours, method, is_counted) in [
+        (0, CountMethod::Update, false),
+        (75, CountMethod::Update, false),
+        (76, CountMethod::FullScan, true),
+        (0, CountMethod::FullScan, false),
+    ] {
+        shard.now_ms = START_MS + hours * HOUR_MS;
+        assert_eq!(shard.count(), method, "after {hours} hours");
+        let bytes = sums(&shard.popularity.latest.lock().counts);
+        let (_, counts) = decode_segments([&bytes[..]]).unwrap().into_iter().find(|(id, _)| *id == "i0").unwrap();
+        assert_eq!(counts.buckets.iter().any(|bucket| bucket.start > period_number(START_MS)), is_counted);
+        assert!(is_counted || counts.exposure.is_none());
+    }
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn training(state: &InMemoryView) -> Training {
     };
     let schema = Schema::default();
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let visited = scan_training_users(&user_shard(), state, ALL_SLOTS, &schema, naming, &mut |user| {
+    let visited = scan_training_users(&user_shard(), state, ALL_SLOTS, &schema, i64::MAX, naming, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
@@ -57,7 +57,7 @@ fn training(state: &InMemoryView) -> Training {
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
         let naming = ItemNaming { product_id: &|_| None, item_number };
-        let read_individually = training_user(&user_shard(), state, &id, &schema, naming).unwrap();
+        let read_individually = training_user(&user_shard(), state, &id, &schema, i64::MAX, naming).unwrap();
         assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
     let mut training = Vec::new();
@@ -356,7 +356,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     let schema = Schema::default();
     let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let user = training_user(&user_shard(), &state, &user_id(0), &schema, naming).unwrap().unwrap();
+    let user = training_user(&user_shard(), &state, &user_id(0), &schema, i64::MAX, naming).unwrap().unwrap();
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 

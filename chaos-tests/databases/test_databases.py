@@ -139,6 +139,8 @@ class PostgresTests(unittest.TestCase):
             connector.wait_for_two("failed_polls_total")
             self.assertEqual(shown_items(cluster), catalog)
             self.assertGreater(connector.metric("lag_seconds"), 0)
+            connector.wait_for_two("failed_polls_total")
+            self.assertIn("keeps failing", cluster.run_cli("status"))
 
             cluster.call("DELETE", "/v1/users/1")
             self.server.sql("UPDATE order_lines SET quantity = 4, changed = now(); UPDATE products SET active = true")

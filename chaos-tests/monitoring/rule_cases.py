@@ -99,7 +99,8 @@ CASES = [
     RuleCase(["DocentAuditLogFailing"], 10, {of_node("docent_audit_write_errors_total"): Rising(1)}),
     RuleCase(["DocentTrainingOverdue"], 70, {of_leader("docent_training_schedule_due_timestamp_seconds"): 0}),
     RuleCase(["DocentTrainingOverdue"], 370, {of_leader("docent_training_oldest_job_timestamp_seconds"): 0}),
-    RuleCase(["DocentModelOld"], 65, {of_leader("docent_model_trained_timestamp_seconds"): -7 * 86400}),
+    RuleCase(["DocentStoredListsDropped"], 20, {of_node("docent_recommendations_dropped_total"): Rising(1)}),
+    RuleCase([], 20, {of_node("docent_recommendations_dropped_total"): "0 9x20"}),
     RuleCase(
         ["DocentModelBelowBaseline"],
         DAY_MINUTES + 5,

@@ -46,6 +46,8 @@ const MAX_HEARTBEAT_KEYS: usize = MAX_API_KEYS + MAX_COLLECTIONS * MAX_COLLECTIO
 const MAX_HEARTBEAT_CHANGES: usize = 128;
 /// The maximum number of reached limits in one heartbeat.
 const MAX_HEARTBEAT_LIMITS: usize = 100;
+/// The maximum number of problems in one heartbeat. A node reports one for each of a few checks.
+const MAX_HEARTBEAT_PROBLEMS: usize = 16;
 /// The most undeclared event types of one collection in one heartbeat.
 const MAX_HEARTBEAT_UNDECLARED_TYPES: usize = 100;
 
@@ -208,10 +210,21 @@ impl CoordinatorHandler {
                     other => Err(unexpected_output(&other)),
                 }
             }
+            CoordinatorRequest::UpdateConnector(update) => {
+                update.validate()?;
+                let now_ms = self.clock.now_ms();
+                self.propose_update(CoordinatorCommand::UpdateConnector { update, now_ms }, deadline).await
+            }
             CoordinatorRequest::ReportEventCounts { node, events } => self.report_event_counts(node, &events),
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
             CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
-            CoordinatorRequest::ListProblems => self.health_report().map(CoordinatorResponse::Problems),
+            CoordinatorRequest::ListProblems => {
+                let mut report = self.health_report()?;
+                // An older node could not decode the report, and would take the coordinators for unreachable.
+                let format = self.leader_view.with_state(|state| state.metadata().format());
+                report.problems.retain(|problem| problem.kind.exists_in_format(format));
+                Ok(CoordinatorResponse::Problems(report))
+            }
             CoordinatorRequest::FinalizeUpgrade => self.finalize_upgrade(deadline).await,
             CoordinatorRequest::StartPurge => {
                 let command = CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms(), is_partial: false };
@@ -399,6 +412,7 @@ impl CoordinatorHandler {
         let now = self.clock.monotonic();
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
+            problems.extend(problems::client_problems(state.metadata(), self.clock.now_ms()));
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));
@@ -438,6 +452,7 @@ impl CoordinatorHandler {
             liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
             liveness.record_disk_forecast(heartbeat.node, heartbeat.days_until_disk_full);
             liveness.record_undeclared_types(heartbeat.node, undeclared_types);
+            liveness.record_node_problems(heartbeat.node, heartbeat.problems);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
             liveness.record_stored_bytes(heartbeat.stored_bytes);
             if let Some(report) = &heartbeat.serving {
@@ -655,6 +670,12 @@ fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, 
     {
         return Err(Error::invalid("limits", format!("a heartbeat may name at most {MAX_HEARTBEAT_LIMITS} settings")));
     }
+    if heartbeat.problems.len() > MAX_HEARTBEAT_PROBLEMS
+        || heartbeat.problems.iter().any(|problem| problem.message.len() > MAX_TEXT_BYTES)
+    {
+        let message = format!("a heartbeat may name at most {MAX_HEARTBEAT_PROBLEMS} short problems");
+        return Err(Error::invalid("problems", message));
+    }
     if heartbeat.key_uses.len() > MAX_HEARTBEAT_KEYS {
         return Err(Error::invalid("key_uses", format!("a heartbeat may name at most {MAX_HEARTBEAT_KEYS} keys")));
     }
@@ -830,6 +851,7 @@ request_names! {
     CoordinatorRequest::CreateApiKey(_) => "create_api_key",
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",
+    CoordinatorRequest::UpdateConnector(_) => "update_connector",
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
     CoordinatorRequest::ChangeCollections(_) => "change_collections",
     CoordinatorRequest::ChangeModelUploads(_) => "change_model_uploads",

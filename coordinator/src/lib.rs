@@ -15,6 +15,7 @@
 //! | `backups` | deciding when and on which node a backup is taken (pure) |
 //! | `serving_groups` | planning the item replicas that do not vote (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
+//! | `arrivals` | noticing that events arrive, and that they or a connector have stopped (pure) |
 //! | `cluster_gauges` | the gauges that describe the cluster's members, training and purges (pure) |
 //! | `monitoring` | a coordinator's counters and its metrics page |
 //! | [`state_machine`] | the Raft state machine and its file |
@@ -36,6 +37,7 @@
 //!
 //! A coordinator's id is its position in the settings, from 1 to 99. Node ids count up from 101 and are never reused.
 
+mod arrivals;
 mod backups;
 mod certificates;
 mod cluster_gauges;

@@ -3,10 +3,12 @@
 //!
 //! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 
+use crate::arrivals::ObservedEventCount;
 use crate::moves::MovePlanCache;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport, ServingReport};
 use docent_types::admission::CertificateStatus;
 use docent_types::collection::{CollectionState, StoredBytes};
+use docent_types::health::HealthProblem;
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
 use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{CollectionId, Keyspace, NodeId, ReplicaId, ShardId};
@@ -40,11 +42,13 @@ pub struct LivenessTracker {
     event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
     days_until_disk_full: BTreeMap<NodeId, Option<u64>>,
+    node_problems: BTreeMap<NodeId, Vec<HealthProblem>>,
     undeclared_types: BTreeMap<NodeId, BTreeMap<CollectionId, Vec<String>>>,
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
     event_loads: BTreeMap<CollectionId, RecentEventCounter>,
+    pub(crate) observed_event_counts: BTreeMap<CollectionId, ObservedEventCount>,
     /// The bytes of each shard whose collection has a limit on them.
     stored_bytes: BTreeMap<ShardId, StoredBytes>,
     /// The collections of which any shard has reported events or items to this leader.
@@ -192,6 +196,23 @@ impl LivenessTracker {
         self.limits_reached.get(&node).is_some_and(|limits| limits.iter().any(|limit| limit == "disk_reserve_bytes"))
     }
 
+    /// Records the problems that a node has detected by itself.
+    pub(crate) fn record_node_problems(&mut self, node: NodeId, problems: Vec<HealthProblem>) {
+        self.node_problems.insert(node, problems);
+    }
+
+    /// Returns the problems that the nodes have detected by themselves, each with its node named.
+    pub(crate) fn node_problems(&self) -> Vec<HealthProblem> {
+        let mut problems = Vec::new();
+        for (node, reported) in &self.node_problems {
+            for problem in reported {
+                let message = format!("node {node}: {}", problem.message);
+                problems.push(HealthProblem { member: Some(*node), ..HealthProblem::new(problem.kind, message) });
+            }
+        }
+        problems
+    }
+
     /// Records the undeclared event types that a node received.
     pub fn record_undeclared_types(&mut self, node: NodeId, types: BTreeMap<CollectionId, Vec<String>>) {
         self.undeclared_types.insert(node, types);
@@ -232,6 +253,12 @@ impl LivenessTracker {
     /// Returns the approximate number of events or items in a shard, if its leader has reported it.
     pub(crate) fn shard_size(&self, shard: ShardId) -> Option<u64> {
         self.shard_sizes.get(&shard).copied()
+    }
+
+    /// Returns the events that a collection has ever accepted, once heartbeats have covered all its user shards.
+    pub(crate) fn accepted_event_count(&self, collection: &CollectionState) -> Option<u64> {
+        let mut shards = collection.shards_in_keyspace(Keyspace::Users);
+        shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?))
     }
 
     /// Returns about how many events a collection has accepted within [`RECENT_EVENT_LIFETIME`], under this leader.
@@ -286,6 +313,7 @@ impl LivenessTracker {
         self.replica_reports.retain(|node, _| metadata.is_node_alive(*node));
         self.days_until_disk_full.retain(|node, _| metadata.is_node_alive(*node));
         self.limits_reached.retain(|node, _| metadata.is_node_alive(*node));
+        self.node_problems.retain(|node, _| metadata.is_node_alive(*node));
         self.undeclared_types.retain(|node, _| metadata.is_node_alive(*node));
         self.split_reports.retain(|node, _| metadata.is_node_alive(*node));
 
@@ -346,9 +374,7 @@ impl LivenessTracker {
     fn observe_event_loads(&mut self, metadata: &ClusterMetadata, now: Duration) {
         self.event_loads.retain(|id, _| metadata.collections.get(*id).is_some());
         for collection in metadata.collections.active() {
-            let mut shards = collection.shards_in_keyspace(Keyspace::Users);
-            let total = shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?));
-            let Some(total_count) = total else { continue };
+            let Some(total_count) = self.accepted_event_count(collection) else { continue };
             let first_load = RecentEventCounter { total_count, recent_count: 0.0, observed_at: now };
             let load = self.event_loads.entry(collection.id).or_insert(first_load);
             let elapsed = now.saturating_sub(load.observed_at);

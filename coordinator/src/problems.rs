@@ -5,11 +5,12 @@ use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits::split_advice;
+use docent_types::api_key::ApiKey;
 use docent_types::collection::{CollectionPhase, CollectionState};
-use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::health::{EXPIRY_NOTICE_MS, HealthProblem, HealthProblemKind, describe_expiry};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
-use docent_types::{Keyspace, NodeId};
+use docent_types::{DAY_MS, Keyspace, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ pub(crate) fn detect(
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
     problems.extend(metadata.nodes.keys().filter_map(|node| filling_disk_problem(liveness, *node)));
+    problems.extend(liveness.node_problems());
     problems.extend(crate::upgrades::problem(metadata));
     problems.sort();
     problems
@@ -82,6 +84,43 @@ fn collection_problems(
     problems
 }
 
+/// Returns the problems of the cluster's clients: events and connectors that have stopped, and keys that expire.
+pub(crate) fn client_problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthProblem> {
+    let mut problems = Vec::new();
+    for collection in metadata.collections.active() {
+        let found = crate::arrivals::problems(collection, now_ms);
+        problems.extend(found.into_iter().map(|problem| name_collection(problem, metadata, collection)));
+    }
+    for key in metadata.api_keys.values() {
+        let Some(problem) = expiring_key_problem(key, now_ms) else { continue };
+        let Some(id) = key.collection else {
+            problems.push(problem);
+            continue;
+        };
+        if let Some(collection) = metadata.collections.get(id).filter(|collection| collection.dropped.is_none()) {
+            problems.push(name_collection(problem, metadata, collection));
+        }
+    }
+    problems
+}
+
+/// Reports a key by its id alone, because more roles may read the status than the list of keys.
+fn expiring_key_problem(key: &ApiKey, now_ms: i64) -> Option<HealthProblem> {
+    /// The key of a weekly job is in use too.
+    const MAX_IDLE_MS: i64 = 8 * DAY_MS;
+
+    let expires_ms = key.expires_ms?;
+    let is_in_use = key.revoked_ms.is_none() && now_ms.saturating_sub(key.last_used_ms?) <= MAX_IDLE_MS;
+    let is_temporary = expires_ms.saturating_sub(key.created_ms) <= DAY_MS;
+    if !is_in_use || is_temporary || expires_ms.saturating_sub(now_ms) > EXPIRY_NOTICE_MS {
+        return None;
+    }
+    let expiry = describe_expiry(expires_ms, now_ms);
+    let message =
+        format!("API key {} was used recently and {expiry}; give its clients a new key, and revoke it", key.id);
+    Some(HealthProblem::new(HealthProblemKind::KeyExpiring, message))
+}
+
 fn unfinished_restore_problem() -> HealthProblem {
     let message = "a restore has not finished: no model is live, and shards that lack records accept no requests";
     HealthProblem {
@@ -104,7 +143,7 @@ fn name_collection(
         let name = &collection.name;
         let mut message = problem.message;
         // Commands about the whole cluster would refuse the flag.
-        for command in ["models", "schema", "shards"] {
+        for command in ["connect", "models", "schema", "shards"] {
             message = message.replace(&format!("`docent {command}"), &format!("`docent --collection {name} {command}"));
         }
         problem.message = format!("collection {name}: {message}");

@@ -95,6 +95,7 @@ impl ClusterReconciler {
             let time = PlanTime { monotonic: now, wall_ms: self.clock.now_ms() };
             due.extend(planner::next_commands(&self.policy, state, liveness, time));
             due.extend(self.rotation.next_command(state.metadata(), liveness));
+            due.extend(crate::arrivals::observe_events(state.metadata(), liveness, time.wall_ms));
             due
         });
         let mut change_count = 0;

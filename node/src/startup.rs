@@ -967,6 +967,7 @@ impl NodeDependencies {
         supervisor.spawn_cancellable("part cleanup", OnExit::Fatal, cleanup);
 
         let expiry = RecommendationExpiry {
+            recent_alerts: self.recent_alerts.clone(),
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             clock: self.platform.clock.clone(),
@@ -975,6 +976,7 @@ impl NodeDependencies {
         supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
 
         let event_expiry = EventExpiry {
+            recent_alerts: self.recent_alerts.clone(),
             replicas: shared.replicas.clone(),
             collections: shared.collections.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
@@ -1032,6 +1034,7 @@ impl NodeDependencies {
                 shared.replicas.clone(),
                 gateway.clone(),
                 Duration::from_secs(self.settings.verify_interval_s),
+                self.recent_alerts.clone(),
                 self.platform.clock.clone(),
                 supervisor.clone(),
             );
@@ -1060,8 +1063,12 @@ impl NodeDependencies {
         gauges: NodeGauges,
     ) -> Result<()> {
         let tls = if let Some(files) = &self.certificate_files {
-            let reloads =
-                query_tls::reload_on_change(files.clone(), self.platform.clock.clone(), self.platform.threads);
+            let reloads = query_tls::reload_on_change(
+                files.clone(),
+                self.platform.clock.clone(),
+                self.platform.threads,
+                self.recent_alerts.clone(),
+            );
             self.supervisor.spawn_cancellable("certificate files", OnExit::Fatal, reloads);
             Some(ServerTls::start(files.clone(), self.platform.threads)?)
         } else if self.settings.gateway.uses_tls(self.settings.is_query_port_loopback()) {

@@ -269,6 +269,10 @@ pub fn apply_schema(&mut self, request: impl IntoRequest<crate::v1::ApplySchemaR
 pub fn record_import(&mut self, request: impl IntoRequest<crate::v1::Import>) -> GrpcCall<crate::v1::Import> {
     self.unary("/docent.v1.Docent/RecordImport", request.into_request())
 }
+#[doc = " Records that a connector is running, so that the status reports when it fails or is gone, or retires it.\n"]
+pub fn update_connector(&mut self, request: impl IntoRequest<crate::v1::UpdateConnectorRequest>) -> GrpcCall<crate::v1::UpdateConnectorResponse> {
+    self.unary("/docent.v1.Docent/UpdateConnector", request.into_request())
+}
 #[doc = " Returns the 100 most recent imports.\n"]
 pub fn list_imports(&mut self, request: impl IntoRequest<crate::v1::ListImportsRequest>) -> GrpcCall<crate::v1::ListImportsResponse> {
     self.unary("/docent.v1.Docent/ListImports", request.into_request())

@@ -2520,6 +2520,23 @@ pub struct ListImportsResponse {
     pub imports: ::prost::alloc::vec::Vec<Import>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateConnectorRequest {
+    /// 1 to 512 bytes, without single quotes, backticks or control characters.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The seconds until the next report, or 0 at the end of a single successful run.
+    #[prost(uint32, tag = "2")]
+    pub interval_s: u32,
+    /// True if the connector is running, but cannot do its work.
+    #[prost(bool, tag = "3")]
+    pub is_failing: bool,
+    /// Forgets the connector until it reports again. With the name `events`, forgets when events have arrived.
+    #[prost(bool, tag = "4")]
+    pub is_retired: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateConnectorResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResultsRequest {
     /// The first and the last day in UTC, as `YYYY-MM-DD`. By default, the period has 30 days and ends today.
     #[prost(string, optional, tag = "1")]

@@ -116,13 +116,14 @@ fn unfinished_handshakes_neither_keep_clients_out_nor_stay_open() {
 }
 
 /// Writes a new CA to `dir/ca.pem`, and a certificate from it for 127.0.0.1 to `tls.crt` and `tls.key`.
-fn write_certificate(dir: &Path) {
+fn write_certificate(dir: &Path, expiry_year: i32) {
     let ca_key = KeyPair::generate().unwrap();
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "Test CA");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
-    let server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let mut server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    server.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
     let certificate = server.signed_by(&key, &Issuer::from_params(&ca, &ca_key)).unwrap();
     std::fs::create_dir_all(dir).unwrap();
     std::fs::write(dir.join("ca.pem"), ca.self_signed(&ca_key).unwrap().pem()).unwrap();
@@ -142,7 +143,7 @@ fn given_certificates_are_reloaded_and_a_mismatched_pair_keeps_the_previous_one(
     let dir = cluster.dir().to_owned();
     let addr = cluster.nodes[0].query_addr.clone();
     for name in ["first", "second", "mismatched"] {
-        write_certificate(&dir.join(name));
+        write_certificate(&dir.join(name), 4096);
     }
     std::fs::copy(dir.join("first/tls.key"), dir.join("mismatched/tls.key")).unwrap();
     let section = docs::code_block("docs/operations.md", "own-certificate").unwrap();
@@ -166,7 +167,6 @@ fn given_certificates_are_reloaded_and_a_mismatched_pair_keeps_the_previous_one(
     let connected = new_client_trusting("first");
     eventually("the node serves the given certificate", || connected.is_ready());
 
-    // The library's default validity ends in the year 4096.
     let expiry = || connected.metric("docent_query_certificate_expiry_timestamp_seconds").unwrap();
     eventually("the certificate's expiry is reported", || expiry() == 67_090_118_400.0);
 
@@ -180,6 +180,12 @@ fn given_certificates_are_reloaded_and_a_mismatched_pair_keeps_the_previous_one(
     eventually("the node serves the new certificate", || new_client_trusting("second").is_ready());
     assert!(new_client_trusting("first").get("/healthz").is_err());
     eventually("the open connection, which still works, shows no failure", || !is_failing());
+
+    let is_reported = || must(connected.get("/v1/cluster"))["problems"].to_string().contains("certificate_expiring");
+    assert!(!is_reported());
+    write_certificate(&dir.join("expired"), 2020);
+    switch_link(&dir, "expired");
+    eventually("the status reports the expired certificate", is_reported);
 }
 
 #[test]

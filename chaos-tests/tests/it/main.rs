@@ -50,6 +50,7 @@ mod guide;
 mod harness_faults;
 mod harness_network;
 mod harness_power_loss;
+mod health;
 mod hostile_text;
 mod hybrid;
 mod import_updates;

@@ -205,8 +205,15 @@ fn the_alert_rules_and_the_board_name_only_metrics_that_exist() {
 #[test]
 fn every_problem_has_an_alert_and_every_alert_has_a_severity_and_a_runbook() {
     let rules = read_project_file(ALERT_RULES);
-    for kind in HealthProblemKind::all().map(HealthProblemKind::name) {
-        assert!(rules.contains(&format!("problem: {kind}\n")), "add an alert for {kind} to {ALERT_RULES}");
+    let reference = read_project_file("docs/reference/failures.md");
+    for kind in HealthProblemKind::all() {
+        let name = kind.name();
+        let alert = kind.alert();
+        assert_eq!(json!(kind), name);
+        let rule = rules.split("- alert: ").find(|rule| rule.lines().next() == Some(alert));
+        let label = format!("problem: {name}\n");
+        assert!(rule.is_some_and(|rule| rule.contains(&label)), "add {alert} for {name} to {ALERT_RULES}");
+        assert!(reference.contains(&format!("`{name}`")), "add {name} to docs/reference/failures.md");
     }
     for after_selector in rules.split("kind=\"").skip(1) {
         let (selected, _) = after_selector.split_once('"').unwrap();

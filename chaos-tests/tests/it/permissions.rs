@@ -220,6 +220,7 @@ const MATRIX: &str = "
     GetResults                                     | catalog train operate
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
+    UpdateConnector                                | ingest catalog operate
     ImportEvents                                   |
     ImportUsers                                    | ingest
     ImportUserUpdates                              | ingest

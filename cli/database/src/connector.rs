@@ -10,6 +10,7 @@ use docent_commands::database_flags::ConnectDatabaseArgs;
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::change_filter::ChangeFilter;
+use docent_commands::import::connector_health::{self, HealthReporter};
 use docent_commands::import::pipeline::PipelineOptions;
 use docent_commands::import::registry::{self, CONNECTOR_SOURCE_PREFIX};
 use docent_commands::import::report::ImportReport;
@@ -75,7 +76,9 @@ pub(crate) async fn run(flags: &GlobalFlags, args: &ConnectDatabaseArgs) -> Resu
         logged_warnings: BTreeSet::new(),
     };
     if args.once {
-        return connector.poll().await?.finish(flags.output);
+        let report = connector.poll().await?;
+        connector_health::report_run(&connector.cluster, &connector.name()).await;
+        return report.finish(flags.output);
     }
     let mut signals = ShutdownSignals::listen()?;
     tokio::select! {
@@ -114,11 +117,20 @@ struct DatabaseConnector<'a> {
 }
 
 impl DatabaseConnector<'_> {
+    /// Returns the name under which the status reports this connector's problems.
+    fn name(&self) -> String {
+        format!("database {}", self.reader.identity())
+    }
+
     /// Polls for ever. It returns only an error that looks like a mistake in the command, because no poll has worked.
     async fn follow(&mut self) -> CliError {
         tracing::info!("polling {} every {} s", self.reader.identity(), self.args.interval);
+        let interval = Duration::from_secs(self.args.interval);
+        let mut health = HealthReporter::new(self.name(), interval);
         loop {
-            match self.poll().await {
+            let result = self.poll().await;
+            health.record_attempt(&self.cluster, result.is_ok()).await;
+            match result {
                 Ok(report) => self.log_new_warnings(&report),
                 Err(failure) if !self.has_completed_poll && !is_transient(&failure.error) => return failure,
                 Err(failure) => {
@@ -131,7 +143,7 @@ impl DatabaseConnector<'_> {
                     );
                 }
             }
-            tokio::time::sleep(Duration::from_secs(self.args.interval)).await;
+            tokio::time::sleep(interval).await;
         }
     }
 

@@ -36,6 +36,7 @@ use docent_commands::cli::CommandFuture;
 use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
+use docent_commands::import::connector_health::{self, HealthReporter};
 use docent_commands::import::sender::{BatchSender, ImportTarget};
 use docent_commands::metrics_server;
 use docent_commands::signals::ShutdownSignals;
@@ -62,6 +63,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 const CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which the schema is read again.
 const SCHEMA_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the group's condition is checked for the cluster's status.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs `docent connect kafka`. The future is boxed, so that it is compiled here and not in the binary.
 pub fn run<'a>(flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a> {
@@ -116,8 +119,10 @@ where
         prepared = startup => prepared?,
         signal = signals.next() => return stopped_by_signal(args, signal),
     };
+    let name = format!("kafka {}", config.group);
     // Joining would only make the group's other members rebalance.
     let Some(monitor) = monitor else {
+        connector_health::report_run(&cluster, &name).await;
         report.print_summary(flags.output);
         return Ok(());
     };
@@ -145,12 +150,16 @@ where
         end_reached = &mut monitoring => {
             stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
         }
+        never = report_health(&cluster, &name, &report), if !args.until_end => match never {},
         never = follow_schema(&cluster, attributes_tx, &report), if args.kind != RecordKind::Events => match never {},
         signal = signals.next() => {
             tracing::info!("{signal} received; committing and leaving the group");
             stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))
         }
     };
+    if args.until_end && result.is_ok() {
+        connector_health::report_run(&cluster, &name).await;
+    }
     report.print_summary(flags.output);
     result
 }
@@ -222,6 +231,15 @@ async fn follow_schema(
                 report.record_problem(ProblemSource::Cluster, "schema", &format!("cannot read the schema: {error}"));
             }
         }
+    }
+}
+
+/// Keeps telling the cluster whether the group makes progress.
+async fn report_health(cluster: &ClusterClient, name: &str, report: &ConnectorReport) -> Infallible {
+    let mut health = HealthReporter::new(name.to_owned(), HEALTH_INTERVAL);
+    loop {
+        health.record_attempt(cluster, !report.is_stalled()).await;
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 

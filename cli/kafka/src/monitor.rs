@@ -8,6 +8,7 @@ use super::report::{ConnectorReport, ProblemSource};
 use docent_runtime::Supervisor;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,6 +17,8 @@ use tokio::time::Instant;
 const LAG_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the request to stop and the end of `--until-end` are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A partition is stalled if it has had a lag and no commit for this long, which is far more than a rebalance takes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The offsets that the partitions had at one time.
 struct TopicBounds {
@@ -34,6 +37,8 @@ pub(super) struct LagMonitor {
     supervisor: Supervisor,
     /// `None` until the first measurement has succeeded.
     bounds: Option<TopicBounds>,
+    /// Since when each partition that has a lag has been at its committed offset.
+    waiting_since: BTreeMap<(PartitionId, Option<i64>), Instant>,
 }
 
 impl LagMonitor {
@@ -43,7 +48,7 @@ impl LagMonitor {
         report: Arc<ConnectorReport>,
         supervisor: Supervisor,
     ) -> LagMonitor {
-        LagMonitor { offsets, target, report, supervisor, bounds: None }
+        LagMonitor { offsets, target, report, supervisor, bounds: None, waiting_since: BTreeMap::new() }
     }
 
     /// Returns true if the group has committed the target offsets already. Blocks.
@@ -58,6 +63,8 @@ impl LagMonitor {
             if Instant::now() >= next_measurement {
                 let total_lag = self.measure_lag().inspect_err(|error| self.report_failure(error)).ok();
                 self.report.log_progress(total_lag);
+                let has_stalled_partition = self.waiting_since.values().any(|since| since.elapsed() > STALL_TIMEOUT);
+                self.report.set_stalled(total_lag.is_none() || has_stalled_partition);
                 next_measurement = Instant::now() + LAG_INTERVAL;
             }
             match self.has_reached_target() {
@@ -81,11 +88,17 @@ impl LagMonitor {
         beyond_end.retain(|id, offset| end.get(id).is_some_and(|end| *offset > *end));
         let bounds = self.bounds.insert(TopicBounds { partitions, first, end, beyond_end });
 
+        let waited_since = std::mem::take(&mut self.waiting_since);
         let mut total_lag = 0;
         for (id, end) in &bounds.end {
             let lag = (end - bounds.next_offset(id, committed.get(id).copied())).max(0).unsigned_abs();
             self.report.record_lag(id, lag);
             total_lag += lag;
+            if lag > 0 {
+                let position = (id.clone(), committed.get(id).copied());
+                let since = waited_since.get(&position).copied().unwrap_or_else(Instant::now);
+                self.waiting_since.insert(position, since);
+            }
         }
         Ok(total_lag)
     }

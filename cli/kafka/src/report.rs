@@ -69,6 +69,7 @@ struct ReportState {
     dead_letter_count: u64,
     tombstone_count: u64,
     offset_reset_count: u64,
+    is_stalled: bool,
     outcomes: ImportCounts,
     first_assigned_at: Option<Instant>,
     last_progress: Option<LoggedProgress>,
@@ -156,6 +157,15 @@ impl ConnectorReport {
 
     pub(super) fn record_lag(&self, id: &PartitionId, lag: u64) {
         gauge!(LAG, "topic" => id.topic.clone(), "partition" => id.partition.to_string()).set(lag as f64);
+    }
+
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        self.state.lock().is_stalled = is_stalled;
+    }
+
+    /// Returns true if the brokers do not respond, or a partition has records that the group does not store.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.state.lock().is_stalled
     }
 
     /// Counts the cluster's answers to one request.

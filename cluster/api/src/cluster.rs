@@ -3,7 +3,7 @@
 use crate::backups::BackupStatus;
 use crate::external_schemas;
 use crate::purges::PurgeStatus;
-use docent_types::health::{self, HealthProblemKind};
+use docent_types::health::{self, HealthProblemKind, ProblemSeverity};
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
 use docent_types::split::{SplitProgressStep, SplitStatus};
 use docent_types::upgrade::BuildInfo;
@@ -61,6 +61,13 @@ pub struct HealthProblem {
     pub message: String,
     /// What to do about it. Commands are in backticks.
     pub fix: String,
+    /// Heading for all problems of this kind. A node of 0.2.0 sends neither this, `severity` nor `alert`.
+    pub title: Option<String>,
+    /// How prominently to show the problem.
+    #[schema(value_type = Option<external_schemas::ProblemSeverity>)]
+    pub severity: Option<ProblemSeverity>,
+    /// Name of the problem's alert rule and of its runbook.
+    pub alert: Option<String>,
 }
 
 impl From<health::HealthProblem> for HealthProblem {
@@ -73,6 +80,9 @@ impl From<health::HealthProblem> for HealthProblem {
             member: member.map(|member| member.0),
             message,
             fix: kind.fix().to_owned(),
+            title: Some(kind.title().to_owned()),
+            severity: Some(kind.severity()),
+            alert: Some(kind.alert().to_owned()),
         }
     }
 }

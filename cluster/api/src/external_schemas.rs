@@ -70,6 +70,8 @@ enumerations! {
     SplitProgressStep: split::SplitProgressStep;
     /// Kind of a problem.
     HealthProblemKind: health::HealthProblemKind;
+    /// Severity of a problem: something has failed, something needs attention, or it is advice.
+    ProblemSeverity: health::ProblemSeverity;
     /// Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which
     /// overrides earlier feedback. `neutral` and `impression` (the item was only shown): no feedback.
     Meaning: schema::FeedbackKind;

@@ -138,6 +138,16 @@ groups:
           summary: A replica has not caught up with its leader.
           runbook_url: docs/runbooks.md#docentreplicalagging
 
+      - alert: DocentClockSkew
+        expr: last_over_time(cluster:docent_health_problems:max{kind="clock_skew"}[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+          problem: clock_skew
+        annotations:
+          summary: A member's clock differs from the others'.
+          runbook_url: docs/runbooks.md#docentclockskew
+
       - alert: DocentMemberRestarting
         expr: |
           changes(process_start_time_seconds[30m]) > 3
@@ -251,6 +261,35 @@ groups:
           summary: A node keeps reaching one of its limits.
           runbook_url: docs/runbooks.md#docentatlimit
 
+      - alert: DocentConnectorFailing
+        expr: last_over_time(cluster:docent_health_problems:max{kind="connector_failing"}[2m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+          problem: connector_failing
+        annotations:
+          summary: A connector or a regular import fails or has stopped.
+          runbook_url: docs/runbooks.md#docentconnectorfailing
+
+      - alert: DocentEventsStopped
+        expr: last_over_time(cluster:docent_health_problems:max{kind="events_stopped"}[2m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+          problem: events_stopped
+        annotations:
+          summary: A collection has received no events for unusually long.
+          runbook_url: docs/runbooks.md#docenteventsstopped
+
+      - alert: DocentStoredListsDropped
+        expr: increase(docent_recommendations_dropped_total[10m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node at {{ $labels.instance }} keeps failing to store the lists that it serves.
+          runbook_url: docs/runbooks.md#docentstoredlistsdropped
+
       - alert: DocentUndeclaredEventTypes
         expr: last_over_time(cluster:docent_health_problems:max{kind="undeclared_types"}[2m]) > 0
         for: 15m
@@ -306,6 +345,16 @@ groups:
         annotations:
           summary: The node at {{ $labels.instance }} found unusable data and is rebuilding it.
           runbook_url: docs/runbooks.md#docentdatacorrupted
+
+      - alert: DocentMaintenanceFailing
+        expr: last_over_time(cluster:docent_health_problems:max{kind="maintenance_failing"}[2m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+          problem: maintenance_failing
+        annotations:
+          summary: A node keeps failing to delete expired data or to confirm that replicas agree.
+          runbook_url: docs/runbooks.md#docentmaintenancefailing
 
       - alert: DocentMoveSlow
         expr: last_over_time(cluster:docent_health_problems:max{kind="slow_move"}[2m]) > 0
@@ -375,6 +424,16 @@ groups:
           summary: A node cannot serve the live model version.
           runbook_url: docs/runbooks.md#docentmodelloadfailed
 
+      - alert: DocentModelOutdated
+        expr: last_over_time(cluster:docent_health_problems:max{kind="model_outdated"}[2m]) > 0
+        for: 1h
+        labels:
+          severity: warning
+          problem: model_outdated
+        annotations:
+          summary: The live model is not being replaced, although there are new events.
+          runbook_url: docs/runbooks.md#docentmodeloutdated
+
       - alert: DocentModelHeldBack
         expr: last_over_time(cluster:docent_health_problems:max{kind="held_back"}[2m]) > 0
         for: 1h
@@ -384,20 +443,6 @@ groups:
         annotations:
           summary: The newest model version was not activated.
           runbook_url: docs/runbooks.md#docentmodelheldback
-
-      - alert: DocentModelOld
-        expr: |
-          time()
-          - max by (cluster_id, cluster, namespace, collection) (
-            last_over_time(docent_model_trained_timestamp_seconds[2m])
-          )
-          > 7 * 86400
-        for: 1h
-        labels:
-          severity: info
-        annotations:
-          summary: The live model is more than a week old.
-          runbook_url: docs/runbooks.md#docentmodelold
 
       # The figures of a version are noisy, so this ignores a near tie, and waits for many incremental versions.
       - alert: DocentModelBelowBaseline
@@ -511,11 +556,22 @@ groups:
 
   - name: docent.maintenance
     rules:
+      - alert: DocentKeyExpiring
+        expr: last_over_time(cluster:docent_health_problems:max{kind="key_expiring"}[2m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+          problem: key_expiring
+        annotations:
+          summary: An API key that is in use expires within 14 days, or has just expired.
+          runbook_url: docs/runbooks.md#docentkeyexpiring
+
       - alert: DocentCertificateExpiring
         expr: docent_query_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
         labels:
           severity: warning
+          problem: certificate_expiring
         annotations:
           summary: The certificate for clients at {{ $labels.instance }} expires within 14 days.
           runbook_url: docs/runbooks.md#docentcertificateexpiring

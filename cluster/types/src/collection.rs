@@ -2,8 +2,9 @@
 
 use crate::NodeId;
 use crate::api_key::MAX_RATE_LIMIT;
+use crate::arrivals::{ConnectorState, EventArrivals};
 use crate::backup::{ClusterLineage, RestoreState};
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
@@ -119,6 +120,12 @@ pub struct CollectionState {
     /// The latest earlier revisions of scenarios, newest first.
     #[serde(with = "FieldSince34::<27>")]
     pub scenario_history: Vec<Arc<PastScenario>>,
+    /// When events have arrived. It is `None` before the first.
+    #[serde(with = "FieldSince35::<60>")]
+    pub event_arrivals: Option<EventArrivals>,
+    /// The connectors and imports that have reported and are not retired, by name.
+    #[serde(with = "FieldSince35::<61>")]
+    pub connectors: BTreeMap<String, ConnectorState>,
 }
 
 impl CollectionState {

@@ -49,6 +49,7 @@
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
 //! | [`backup`] | the pages of backups, and the list of erasures and opt-outs |
 //! | [`burst`] | established ids, and bursts of feedback from new ones |
+//! | [`arrivals`] | when events and the reports of connectors have arrived |
 //! | [`health`] | problems that need an operator's attention |
 //! | [`traffic`] | recent request counts and latencies |
 //! | [`visit`] | the division of a user's events into visits |
@@ -66,6 +67,7 @@ pub mod admission;
 pub mod ancillary;
 pub mod anonymity;
 pub mod api_key;
+pub mod arrivals;
 pub mod audience;
 pub mod backup;
 pub mod burst;

@@ -6,6 +6,7 @@
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_types::arrivals::ConnectorUpdate;
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
 use docent_types::codec::FieldSince35;
@@ -258,6 +259,10 @@ pub enum CoordinatorCommand {
     EditScenarios { edit: ScenarioEdit, now_ms: i64 },
     /// Retires the held-back versions that are older than the live one.
     RetireSupersededVersions,
+    /// Records that a collection accepted events on `day`, counted from 1970, and how many it has ever accepted.
+    RecordEventArrival { day: i64, event_count: u64 },
+    /// Records a connector's report at this time, by the proposer's clock, or retires the connector.
+    UpdateConnector { update: ConnectorUpdate, now_ms: i64 },
 }
 
 impl CoordinatorCommand {

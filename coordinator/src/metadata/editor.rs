@@ -87,6 +87,10 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
             CoordinatorCommand::EditScenarios { edit, now_ms } => self.edit_scenarios(edit, now_ms),
             CoordinatorCommand::RecordImport(import) => self.record_import(import),
+            CoordinatorCommand::RecordEventArrival { day, event_count } => {
+                Ok(self.record_event_arrival(day, event_count))
+            }
+            CoordinatorCommand::UpdateConnector { update, now_ms } => self.update_connector(update, now_ms),
             CoordinatorCommand::RemoveSchedule(name) => self.remove_schedule(&name),
             CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {
                 self.queue_scheduled_job(&name, run, now_ms, events)

@@ -19,6 +19,7 @@
 //! | `recovery` | timelines, and rebuilding the state from a node's copy |
 //! | `restore` | the models and experiments of a backup |
 //! | `imports` | the import registry |
+//! | `arrivals` | the days with events, and the reports of connectors |
 //! | `api_keys` | the keys with which clients authenticate |
 //! | `schema` | the schema of events and attributes |
 //! | `scenarios` | named business rules |
@@ -30,6 +31,7 @@
 
 mod admission;
 mod api_keys;
+mod arrivals;
 mod bookkeeping;
 mod collections;
 pub mod command;

@@ -45,9 +45,9 @@ impl CoordinatorCommand {
             }
             Self::ChangeModelUploads { change, .. } => *change != ModelUploadChange::RemoveExpired,
             Self::RestoreServingRecord(record) => matches!(record, ServingRecord::Experiment(_)),
-            // A full collection must be able to replace a leaked key, and to import take-downs or undo an import. Both
+            // A full collection must be able to replace a leaked key, and to import take-downs or undo an import. These
             // registries have a fixed capacity in bytes.
-            Self::CreateApiKey(_) | Self::RecordImport(_) => false,
+            Self::CreateApiKey(_) | Self::RecordImport(_) | Self::UpdateConnector { .. } => false,
             // The others remove or restrict something, or record the cluster's own work.
             Self::Bootstrap(_)
             | Self::RegisterCoordinators(_)
@@ -93,6 +93,7 @@ impl CoordinatorCommand {
             | Self::FinishTrial { .. }
             | Self::RevokeApiKey { .. }
             | Self::RecordApiKeyUses(_)
+            | Self::RecordEventArrival { .. }
             | Self::SetBootstrapKey { .. }
             | Self::StartPurgeSchedule { .. }
             | Self::StartPurge { .. }

@@ -59,6 +59,23 @@ impl ProblemsFixture {
 }
 
 #[test]
+fn an_expiring_key_is_a_problem_only_while_it_is_in_use() {
+    let used_on = |day: i64| ApiKey {
+        expires_ms: Some(90 * DAY_MS),
+        last_used_ms: Some(day * DAY_MS),
+        ..ApiKey::bootstrap([0; 32], 0)
+    };
+    let is_problem = |key: ApiKey, day: i64| expiring_key_problem(&key, day * DAY_MS).is_some();
+    assert!(is_problem(used_on(73), 80));
+    assert!(is_problem(used_on(89), 91), "the expiry itself must not end the problem");
+    assert!(!is_problem(used_on(70), 70));
+    assert!(!is_problem(used_on(60), 80));
+    assert!(!is_problem(ApiKey { last_used_ms: None, ..used_on(80) }, 80));
+    assert!(!is_problem(ApiKey { revoked_ms: Some(1), ..used_on(80) }, 80));
+    assert!(!is_problem(ApiKey { created_ms: 89 * DAY_MS, ..used_on(89) }, 89));
+}
+
+#[test]
 fn a_healthy_cluster_has_no_problems() {
     assert_eq!(ProblemsFixture::placed().problems(60_000), []);
 }

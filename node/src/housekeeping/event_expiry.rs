@@ -13,7 +13,7 @@ use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
 use docent_gateway::data::retention::RetentionCheck;
 use docent_gateway::data::users::UserAccess;
-use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_runtime::{BlockingExecutor, Clock, Deadline, RecentAlerts};
 use docent_shard::users::event_expiry::{ExpiredEvents, ExpiryCursor, ExpiryScan, MAX_DELETIONS, read_expiry_progress};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
@@ -25,6 +25,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// What the status calls this task if it keeps failing.
+const TASK_NAME: &str = "deleting the expired events";
 /// The interval between checks whether a pass is due. A check reads one record of each shard.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a shard is tried again after a failure.
@@ -38,6 +40,7 @@ const MAX_IMPORT_MS: i64 = 7 * DAY_MS;
 
 /// The task that deletes expired events.
 pub(crate) struct EventExpiry {
+    pub(crate) recent_alerts: RecentAlerts,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) collections: Arc<LocalCollections>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
@@ -87,11 +90,17 @@ impl EventExpiry {
                 {
                     continue;
                 }
+                let was_running = state.is_running();
                 let state = self.advance(&replica, state).await.unwrap_or_else(|error| {
                     metrics::counter!("docent_event_expiry_errors_total").increment(1);
                     tracing::debug!(shard = %replica.shard_id, %error, "could not delete expired events; retrying");
+                    self.recent_alerts.record_maintenance_failure(TASK_NAME, replica.shard_id, &error.message);
                     ShardExpiryState::Paused(Deadline::after(RETRY_PAUSE))
                 });
+                // Beginning a pass is no success yet, because its first step may fail every time.
+                if matches!(state, ShardExpiryState::Idle) || (was_running && state.is_running()) {
+                    self.recent_alerts.record_maintenance_success(TASK_NAME, replica.shard_id);
+                }
                 states.insert(replica.replica_id, state);
             }
             if !states.values().any(ShardExpiryState::is_running) {

@@ -2,7 +2,7 @@
 
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
-use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_runtime::{BlockingExecutor, Clock, Deadline, RecentAlerts};
 use docent_shard::users::recommendation_store;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// What the status calls this task if it keeps failing.
+const TASK_NAME: &str = "deleting the expired lists";
 /// The time between sweeps for expired recommendations. Readers ignore them in the meantime.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Timeout for one step of a removal.
@@ -25,6 +27,7 @@ const REMOVAL_RETRY_MS: i64 = 3_600_000;
 /// The task that removes expired recommendations from the shards that this node leads. When the schema loses its
 /// `[recommendations]` section, it removes all that were stored until then.
 pub(crate) struct RecommendationExpiry {
+    pub(crate) recent_alerts: RecentAlerts,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -64,11 +67,16 @@ impl RecommendationExpiry {
 
     async fn expire_collection(&self, id: CollectionId, section_removed_ms: Option<i64>) {
         for replica in self.replicas.owning_slots_in(id) {
-            if replica.shard_id.keyspace == Keyspace::Users
-                && replica.group.is_leader()
-                && let Err(error) = self.expire_shard(&replica, section_removed_ms).await
-            {
-                tracing::debug!(shard = %replica.shard_id, %error, "could not remove expired recommendations");
+            let shard = replica.shard_id;
+            if shard.keyspace != Keyspace::Users || !replica.group.is_leader() {
+                continue;
+            }
+            match self.expire_shard(&replica, section_removed_ms).await {
+                Ok(()) => self.recent_alerts.record_maintenance_success(TASK_NAME, shard),
+                Err(error) => {
+                    tracing::debug!(%shard, %error, "could not remove expired recommendations");
+                    self.recent_alerts.record_maintenance_failure(TASK_NAME, shard, &error.message);
+                }
             }
         }
     }

@@ -14,7 +14,7 @@ use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes}
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
-use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::health::{EXTENDED_HEALTH_FORMAT, HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
 use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
@@ -312,6 +312,7 @@ fn is_idempotent(request: &CoordinatorRequest) -> bool {
         | CoordinatorRequest::RemoveStudy(_) => false,
         // An import without a number would be assigned a new one on each attempt.
         CoordinatorRequest::RecordImport(import) => import.number != 0,
+        CoordinatorRequest::UpdateConnector(update) => !update.is_retired,
         CoordinatorRequest::InCollection { request, .. } => {
             CoordinatorRequest::decode(request).is_ok_and(|request| is_idempotent(&request))
         }
@@ -562,6 +563,7 @@ impl HeartbeatSender {
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
             days_until_disk_full: self.recent_alerts.days_until_disk_full().filter(|_| may_send_forecast),
             key_uses: self.gateway.unrecorded_key_uses(),
+            problems: self.local_problems(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
             stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
@@ -571,6 +573,15 @@ impl HeartbeatSender {
                 queried_collections: self.gateway.queried_collections(),
             }),
         }
+    }
+
+    fn local_problems(&self) -> Vec<HealthProblem> {
+        if self.gateway.newest_metadata().format() < EXTENDED_HEALTH_FORMAT {
+            return Vec::new();
+        }
+        let leaders = self.replicas.owning_slots().into_iter().filter(|replica| replica.group.is_leader());
+        let led_shards: BTreeSet<ShardId> = leaders.map(|replica| replica.shard_id).collect();
+        self.recent_alerts.problems(self.gateway.clock().now_ms(), |shard| led_shards.contains(&shard))
     }
 
     /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.

@@ -2,7 +2,7 @@
 
 use crate::internal_error;
 use docent_gateway::GatewaySettings;
-use docent_runtime::{BlockingExecutor, Clock};
+use docent_runtime::{BlockingExecutor, Clock, RecentAlerts};
 use docent_security::server_tls::CertificateFiles;
 use docent_types::Result;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ pub(crate) async fn reload_on_change(
     files: Arc<CertificateFiles>,
     clock: Arc<dyn Clock>,
     threads: BlockingExecutor,
+    recent_alerts: RecentAlerts,
 ) -> Result<()> {
-    report_expiry(&files, &*clock);
+    report_expiry(&files, &*clock, &recent_alerts);
     let mut failure_count = 0;
     loop {
         let is_failing = failure_count >= FAILURES_BEFORE_REPORT;
@@ -41,7 +42,7 @@ pub(crate) async fn reload_on_change(
             Ok(has_changed) => {
                 if has_changed || is_failing {
                     tracing::info!("reloaded the query port's certificate");
-                    report_expiry(&files, &*clock);
+                    report_expiry(&files, &*clock, &recent_alerts);
                 }
                 failure_count = 0;
             }
@@ -60,8 +61,9 @@ pub(crate) async fn reload_on_change(
 }
 
 /// Publishes the expiry of the certificates that were just loaded, and warns if it has passed or is unknown.
-fn report_expiry(files: &CertificateFiles, clock: &dyn Clock) {
+fn report_expiry(files: &CertificateFiles, clock: &dyn Clock, recent_alerts: &RecentAlerts) {
     let expiry_seconds = files.earliest_expiry().map(|expiry| expiry.as_secs_f64());
+    recent_alerts.set_certificate_expiry(expiry_seconds.map(|seconds| (seconds * 1e3) as i64));
     // A gauge cannot be removed, and the previous certificate's value must not stay.
     metrics::gauge!("docent_query_certificate_expiry_timestamp_seconds").set(expiry_seconds.unwrap_or(f64::NAN));
     match expiry_seconds {

@@ -5,13 +5,15 @@ use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_gateway::Gateway;
 use docent_gateway::data::verify::ShardVerifier;
 use docent_proto::internal::shard::StateDigest;
-use docent_runtime::{BlockingExecutor, Clock, Deadline, Supervisor};
+use docent_runtime::{BlockingExecutor, Clock, Deadline, RecentAlerts, Supervisor};
 use docent_types::{Error, ErrorKind, Result, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
+/// What the status calls this task if it keeps failing.
+const TASK_NAME: &str = "comparing the replicas";
 /// Timeout for comparing the replicas of one shard.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 /// A comparison is followed by a pause of this many times its duration, so those of one leader take 2 % of the time.
@@ -101,6 +103,7 @@ pub async fn verify_periodically(
     replicas: Arc<LocalReplicas>,
     gateway: Gateway,
     interval: Duration,
+    recent_alerts: RecentAlerts,
     clock: Arc<dyn Clock>,
     supervisor: Supervisor,
 ) -> Result<()> {
@@ -117,11 +120,14 @@ pub async fn verify_periodically(
             if !schedule.is_due(shard, started_at, interval) {
                 continue;
             }
-            if let Ok(gateway) = gateway.in_collection(shard.collection)
-                && let Err(error) =
-                    ShardVerifier::new(&gateway).verify_shard(shard, Deadline::after(VERIFY_TIMEOUT)).await
-            {
-                tracing::debug!(%shard, %error, "could not compare the shard's replicas");
+            if let Ok(gateway) = gateway.in_collection(shard.collection) {
+                match ensure_replicas_agree(&gateway, shard).await {
+                    Ok(()) => recent_alerts.record_maintenance_success(TASK_NAME, shard),
+                    Err(error) => {
+                        tracing::debug!(%shard, %error, "could not confirm that the shard's replicas agree");
+                        recent_alerts.record_maintenance_failure(TASK_NAME, shard, &error.message);
+                    }
+                }
             }
             let pause = clock.monotonic().saturating_sub(started_at) * PAUSE_FACTOR;
             tokio::select! {
@@ -133,6 +139,17 @@ pub async fn verify_periodically(
             () = tokio::time::sleep(poll_interval) => {}
             () = supervisor.cancelled() => {}
         }
+    }
+    Ok(())
+}
+
+async fn ensure_replicas_agree(gateway: &Gateway, shard: ShardId) -> Result<()> {
+    let verification = ShardVerifier::new(gateway).verify_shard(shard, Deadline::after(VERIFY_TIMEOUT)).await?;
+    if verification.divergence().is_some() {
+        return Err(Error::new(ErrorKind::Corrupt, "they hold different data; run `docent verify`"));
+    }
+    for (_, digest) in verification.replicas {
+        digest?;
     }
     Ok(())
 }

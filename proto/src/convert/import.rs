@@ -1,6 +1,7 @@
 //! Converts import records, and the updates that imports make to items and users.
 
 use crate::v1;
+use docent_types::arrivals::ConnectorUpdate;
 use docent_types::import::{ImportEntry, ItemUpdate, MAX_REMOVED_FIELDS, UndoProgress, UpdateOutcome, UserUpdate};
 use docent_types::item::{ItemChange, ItemState};
 use docent_types::{Error, SLOTS, event};
@@ -16,6 +17,13 @@ impl From<v1::Import> for ImportEntry {
     fn from(import: v1::Import) -> ImportEntry {
         let v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
         ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
+    }
+}
+
+impl From<v1::UpdateConnectorRequest> for ConnectorUpdate {
+    fn from(request: v1::UpdateConnectorRequest) -> ConnectorUpdate {
+        let v1::UpdateConnectorRequest { name, interval_s, is_failing, is_retired } = request;
+        ConnectorUpdate { name, interval_s, is_failing, is_retired }
     }
 }
 

@@ -3,12 +3,13 @@
 
 use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCertificates, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_types::arrivals::ConnectorUpdate;
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
 use docent_types::codec::{FieldSince34, FieldSince35};
 use docent_types::collection::{CollectionChange, StoredBytes};
 use docent_types::experiment::ExperimentChange;
-use docent_types::health::HealthReport;
+use docent_types::health::{HealthProblem, HealthReport};
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{
     MetadataPosition, ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrainingJob,
@@ -136,6 +137,8 @@ pub enum CoordinatorRequest {
     GetMetadataIndex,
     /// Like `ChangeScenarios`, with a check of the revision.
     EditScenarios(ScenarioEdit),
+    /// Records the report of a connector, or retires it. The sender checks that the cluster has format 35.
+    UpdateConnector(ConnectorUpdate),
 }
 
 impl CoordinatorRequest {
@@ -250,6 +253,9 @@ pub struct Heartbeat {
     /// It is `None` unless the node's disk is filling up steadily.
     #[serde(with = "FieldSince35::<16>")]
     pub days_until_disk_full: Option<u64>,
+    /// The problems that only the node can detect. The leader adds the node's id.
+    #[serde(with = "FieldSince35::<60>")]
+    pub problems: Vec<HealthProblem>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.

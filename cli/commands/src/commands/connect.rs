@@ -5,8 +5,11 @@ use crate::commands::import::{EventFlags, EventFormatFlag, MAX_CONCURRENT_BATCHE
 use crate::database_flags::ConnectDatabaseArgs;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::output;
+use docent_client::GrpcClient;
 use docent_ingest::columns;
 use docent_ingest::stream::StreamFormat;
+use docent_proto::v1;
 use docent_types::limits::MAX_BATCH_SIZE;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,6 +24,11 @@ pub enum ConnectCommand {
     Database(Box<ConnectDatabaseArgs>),
     /// Store the JSON records of Kafka topics until stopped; several copies with the same --group share the work
     Kafka(Box<KafkaArgs>),
+    /// Stop reporting a connector or a regular import as missing; its data and its position are kept
+    Retire {
+        /// The name that `docent status` shows, or `events` for events that have stopped on purpose
+        name: String,
+    },
 }
 
 /// Flags of `docent connect kafka`.
@@ -200,5 +208,18 @@ pub async fn run(flags: &GlobalFlags, command: &ConnectCommand, binary: &dyn Bin
             args.validate()?;
             binary.connect_kafka(flags, args).await
         }
+        ConnectCommand::Retire { name } => retire(flags, name).await,
     }
+}
+
+async fn retire(flags: &GlobalFlags, name: &str) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let request = v1::UpdateConnectorRequest { name: name.to_owned(), is_retired: true, ..Default::default() };
+    cluster.call_at_most_once(GrpcClient::update_connector, request).await?;
+    if flags.is_json() {
+        output::print_json(&serde_json::json!({ "retired": name }));
+    } else {
+        output::print_line(format!("retired '{name}'; it is watched again if it resumes"));
+    }
+    Ok(())
 }

@@ -104,6 +104,9 @@ fn health_problem(problem: &v1::HealthProblem) -> Result<HealthProblem> {
     Ok(HealthProblem {
         kind,
         fix: kind.fix().to_owned(),
+        title: Some(kind.title().to_owned()),
+        severity: Some(kind.severity()),
+        alert: Some(kind.alert().to_owned()),
         collection: non_empty(&problem.collection),
         shard: non_empty(&problem.shard),
         member: non_zero(problem.member),

@@ -17,6 +17,7 @@
 //! | [`sender`] | sending one batch over gRPC |
 //! | [`change_filter`] | sending only the records that differ, for a source that is polled |
 //! | [`registry`] | the cluster's import registry |
+//! | [`connector_health`] | telling the cluster that a connector or a regular import still works |
 //! | [`undo`] | undoing an import by its number |
 //! | [`visitor_merges`] | merging the visitors of an analytics export into their accounts |
 //! | [`whole_catalog`] | hiding the items that the files of a whole catalog lack |
@@ -27,6 +28,7 @@ pub mod bucket_files;
 pub mod catalog_probe;
 pub mod change_filter;
 pub mod command_line;
+pub mod connector_health;
 pub mod event_preview;
 pub mod generated;
 pub mod inputs;

@@ -1,6 +1,7 @@
 //! The client side of the cluster's import registry.
 
 use crate::error::Result;
+use crate::import::connector_health;
 use crate::import::report::ImportReport;
 use crate::output;
 use docent_api::imports::ImportCounts;
@@ -102,6 +103,10 @@ impl<'a> ActiveImport<'a> {
                 "`docent imports list` will show import {number} as unfinished: {}",
                 error.message
             ));
+        }
+        let is_all_rejected = rejected > 0 && accepted + duplicate == 0;
+        if !is_all_rejected {
+            connector_health::report_run(self.cluster, &connector_health::import_name(&self.source)).await;
         }
         (accepted > 0).then_some(number)
     }

@@ -1258,6 +1258,12 @@ operations! {
         }
         /// Records the start, the end or the undoing of an import.
         RecordImport { name: "record_import", permission: write(&[Ingest, Catalog, Operate]), rpcs: ["RecordImport"], }
+        /// Records that a connector is running or failing, or retires it.
+        UpdateConnector {
+            name: "update_connector",
+            permission: write(&[Ingest, Catalog, Operate]),
+            rpcs: ["UpdateConnector"],
+        }
         /// Stores exported events, even of users who have since opted out. It also needs `override_consent`.
         ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
         /// Stores exported users with their consent, blocks and aliases. An opt-out also needs `set_consent`.

@@ -111,7 +111,8 @@ impl<'a> ClusterHandlers<'a> {
         );
         let cluster_metadata = self.gateway.newest_metadata();
         // The readiness check waits for a node that has just died, which may have been marked as down since the report.
-        if health.problems.is_empty() && cluster_metadata.index != index_before_report {
+        let reports_outage = health.problems.iter().any(|problem| problem.kind <= HealthProblemKind::MemberDown);
+        if !reports_outage && cluster_metadata.index != index_before_report {
             health = self.fetch_health_report().await;
         }
         let HealthReport { mut problems, seconds_since_last_seen, split_progress } = health;

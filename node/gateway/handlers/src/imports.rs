@@ -19,7 +19,9 @@ use docent_gateway::routing::concurrent::try_join_all;
 use docent_gateway::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::unexpected_shard_response;
+use docent_types::arrivals::ConnectorUpdate;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::health::EXTENDED_HEALTH_FORMAT;
 use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
@@ -74,6 +76,21 @@ impl<'a> ImportHandlers<'a> {
             Ok(import)
         };
         self.gateway.admit(Operation::RecordImport, work)
+    }
+
+    /// Records the report of a connector, or retires it.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field; `NotFound` if there is none to retire; `Conflict` until the upgrade is finalized.
+    pub fn update_connector(self, update: ConnectorUpdate) -> BoxFuture<'a, Result<()>> {
+        let work = async move {
+            update.validate()?;
+            self.gateway.newest_metadata().require_format(EXTENDED_HEALTH_FORMAT, "watching connectors")?;
+            let request = CoordinatorRequest::UpdateConnector(update);
+            self.gateway.coordinators().call(request, self.gateway.write_deadline()).await?;
+            Ok(())
+        };
+        self.gateway.admit(Operation::UpdateConnector, work)
     }
 
     /// Creates items or changes the fields that the updates mention. Once this returns, no node recommends an item that

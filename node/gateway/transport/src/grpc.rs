@@ -607,6 +607,11 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.imports().record_import(request.into()).await, Into::into)
     }
 
+    async fn update_connector(&self, request: v1::UpdateConnectorRequest) -> GrpcResult<v1::UpdateConnectorResponse> {
+        let result = self.gateway.imports().update_connector(request.into()).await;
+        to_grpc_response(result, |()| v1::UpdateConnectorResponse {})
+    }
+
     async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {
         let result = self.gateway.imports().list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })

@@ -39,12 +39,12 @@ pub(crate) fn add_problems(page: &mut GaugePage, metadata: &ClusterMetadata, pro
 }
 
 /// Adds the gauges that follow from the cluster metadata.
-pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata) {
+pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata, now_ms: i64) {
     add_members(page, metadata);
     for collection in metadata.collections.active() {
         let labels = Vec::from_iter(collection_label(metadata, collection.id));
         page.set("docent_cluster_splits", &labels, collection.shard_splits.len() as f64);
-        add_models(page, collection, &labels);
+        add_models(page, collection, &labels, now_ms);
         add_jobs(page, collection, &labels);
         add_schedules(page, collection, &labels);
     }
@@ -75,12 +75,14 @@ fn add_members(page: &mut GaugePage, metadata: &ClusterMetadata) {
     }
 }
 
-fn add_models(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str, &str)]) {
+fn add_models(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str, &str)], now_ms: i64) {
     page.set("docent_cluster_models", labels, collection.models.len() as f64);
     page.set("docent_cluster_live_version", labels, collection.live.map_or(0, |live| live.version) as f64);
 
     let Some(model) = collection.live_model() else { return };
-    page.set_timestamp("docent_model_trained_timestamp_seconds", labels, model.created_ms);
+    if let Some(trained_ms) = collection.trained_ms(model, now_ms) {
+        page.set_timestamp("docent_model_trained_timestamp_seconds", labels, trained_ms);
+    }
     // These are the figures by which a version is compared with the baselines before it goes live.
     let (model_metric, baseline_metric) = if model.metrics.contains_key(replay::NDCG) {
         (replay::NDCG, replay::BASELINE_NDCG)
@@ -164,7 +166,7 @@ mod tests {
     /// Returns the value of the first series of the gauge `name`.
     fn gauge(metadata: &ClusterMetadata, name: &str) -> Option<f64> {
         let mut page = GaugePage::new(ClusterId(1));
-        add_metadata(&mut page, &policy(), metadata);
+        add_metadata(&mut page, &policy(), metadata, 0);
         let text = page.render();
         let line = text.lines().find(|line| line.starts_with(&format!("{name}{{")))?;
         line.rsplit(' ').next()?.parse().ok()

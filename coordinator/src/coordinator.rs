@@ -26,6 +26,7 @@ use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, Supervisor, entropy};
 use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::training::TrainSettings;
 use docent_types::{ClusterId, CollectionId, Error, ErrorKind, NodeId, Result, codec};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -69,22 +70,25 @@ impl Coordinator {
     /// Opens the data directory, joins the other coordinators, and serves RPCs and `metrics` on `settings.listen`.
     ///
     /// Returns without waiting for a leader. Later failures are reported to `supervisor`.
+    /// Coordinators know no algorithms, so the caller supplies the settings of a plain `docent train`.
     ///
     /// # Errors
     /// Fails if the settings, secret or data directory are invalid, the port is in use, or storage cannot be read. The
     /// error names the setting or path.
     pub fn start(
         settings: CoordinatorSettings,
+        first_job_settings: TrainSettings,
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
     ) -> BoxFuture<'static, Result<Coordinator>> {
         // An unboxed future would be compiled again in each crate that awaits it.
-        Box::pin(Self::open_and_serve(settings, platform, supervisor, metrics))
+        Box::pin(Self::open_and_serve(settings, first_job_settings, platform, supervisor, metrics))
     }
 
     async fn open_and_serve(
         settings: CoordinatorSettings,
+        first_job_settings: TrainSettings,
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
@@ -99,7 +103,7 @@ impl Coordinator {
             let measurements = monitoring::measure_disk(platform.clone(), coordinator.settings.data_dir.clone());
             supervisor.spawn_cancellable("disk", OnExit::Fatal, measurements);
         }
-        coordinator.serve(port, issuer, platform, metrics)?;
+        coordinator.serve(first_job_settings, port, issuer, platform, metrics)?;
         let maintain_membership =
             coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
         supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, maintain_membership);
@@ -253,6 +257,7 @@ impl Coordinator {
     /// Starts the RPC server, the reconciler and the heartbeat sender.
     fn serve(
         &self,
+        first_job_settings: TrainSettings,
         port: LimitedListener,
         issuer: Arc<CertificateIssuer>,
         platform: Platform,
@@ -262,7 +267,7 @@ impl Coordinator {
         let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch(), clock.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
-        let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
+        let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key, first_job_settings)?);
         let rotation = SecretRotation::new(policy.local_id, &issuer.secret);
         let request_handler = Arc::new(CoordinatorHandler {
             collection: CollectionId::DEFAULT,

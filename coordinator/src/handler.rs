@@ -413,6 +413,7 @@ impl CoordinatorHandler {
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
             problems.extend(problems::client_problems(state.metadata(), self.clock.now_ms()));
+            problems.extend(crate::model_updates::problems(state.metadata(), liveness, self.clock.now_ms()));
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));

@@ -13,6 +13,7 @@
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
 //! | `replacement` | deciding whether a new node may replace the member that has its name (pure) |
 //! | `backups` | deciding when and on which node a backup is taken (pure) |
+//! | `model_updates` | queueing the daily job, and reporting an outdated model (pure) |
 //! | `serving_groups` | planning the item replicas that do not vote (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | `arrivals` | noticing that events arrive, and that they or a connector have stopped (pure) |
@@ -49,6 +50,7 @@ mod leader_view;
 pub mod liveness;
 pub mod metadata;
 pub mod metadata_watch;
+mod model_updates;
 mod monitoring;
 mod moves;
 pub mod planner;

@@ -39,7 +39,6 @@ pub struct LivenessTracker {
     lagging_replicas: BTreeMap<ReplicaId, (u64, Duration)>,
     replica_reports: BTreeMap<NodeId, NodeReplicas>,
     certificates: BTreeMap<NodeId, CertificateStatus>,
-    event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
     days_until_disk_full: BTreeMap<NodeId, Option<u64>>,
     node_problems: BTreeMap<NodeId, Vec<HealthProblem>>,
@@ -293,7 +292,7 @@ impl LivenessTracker {
 
     /// Records a user shard's event count, as reported by its leader.
     pub fn record_event_count(&mut self, shard: ShardId, events: u64) {
-        self.event_counts.insert(shard, events);
+        self.shard_sizes.insert(shard, events);
     }
 
     /// Starts timers for whatever is new in the metadata, and drops observations that no longer apply.
@@ -346,7 +345,6 @@ impl LivenessTracker {
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
         self.stored_bytes.retain(|shard, _| metadata.shard(*shard).is_some());
         self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
-        self.event_counts.retain(|shard, _| metadata.hosted_shard(*shard).is_some());
         for shard in metadata.shards() {
             self.update_lagging_replicas(shard.id, &shard.serving_replicas, now);
         }
@@ -509,7 +507,7 @@ impl LivenessTracker {
 
     /// Returns the number of events ever accepted, or `None` until every user shard has reported its count.
     pub(crate) fn total_event_count(&self, collection: &CollectionState) -> Option<u64> {
-        collection.shards_in_keyspace(Keyspace::Users).map(|shard| self.event_counts.get(&shard.id)).sum()
+        collection.shards_in_keyspace(Keyspace::Users).map(|shard| self.shard_sizes.get(&shard.id)).sum()
     }
 
     /// Returns true if a replica was reported as lost, or has lost acknowledged entries.

@@ -43,7 +43,7 @@ pub(crate) fn render_gauges(cluster: ClusterId, handler: &CoordinatorHandler) ->
     handler.leader_view.with_state_and_liveness(|state, liveness| {
         let metadata = state.metadata();
         cluster_gauges::add_problems(&mut page, metadata, &report.problems);
-        cluster_gauges::add_metadata(&mut page, policy, metadata);
+        cluster_gauges::add_metadata(&mut page, policy, metadata, handler.clock.now_ms());
         for shard in metadata.shards() {
             let name = shard.id.to_string();
             let mut labels = vec![("shard", name.as_str())];

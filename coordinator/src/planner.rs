@@ -74,13 +74,10 @@ fn plan_training(
     time: PlanTime,
 ) -> Vec<CoordinatorCommand> {
     let mut due = Vec::new();
-    if expired_live_version(collection, time.wall_ms).is_some() {
+    if expired_live_version(collection, state.metadata().format(), time.wall_ms).is_some() {
         due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
-    } else if collection.is_daily_training_due(time.wall_ms)
-        && state.metadata().is_format_initialized()
-        && liveness.total_event_count(collection).is_some_and(|events| collection.has_untrained_events(events))
-    {
-        due.push(CoordinatorCommand::QueueDailyJob { now_ms: time.wall_ms });
+    } else {
+        due.extend(crate::model_updates::due_command(policy, state.metadata(), collection, liveness, time.wall_ms));
     }
     due.extend(plan_scheduled_jobs(collection, liveness, time.wall_ms));
     due.extend(plan_study_trials(collection, time.wall_ms));
@@ -137,7 +134,7 @@ fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ 
     metadata.nodes.values().filter(|node| node.is_alive).map(|node| node.id)
 }
 
-/// Plans a job for every schedule that is due and whose previous job has finished.
+/// Plans a job for every schedule that is due or has a failure to retry, once its previous job has finished.
 fn plan_scheduled_jobs(
     collection: &CollectionState,
     liveness: &LivenessTracker,
@@ -145,7 +142,9 @@ fn plan_scheduled_jobs(
 ) -> impl Iterator<Item = CoordinatorCommand> {
     let events = liveness.total_event_count(collection);
     let is_due = move |scheduled: &&ScheduleState| {
-        can_queue_scheduled_job(collection, scheduled) && scheduled.is_due(now_ms, events)
+        let last_job = scheduled.last_job.and_then(|id| collection.jobs.get(&id));
+        let is_retry_due = last_job.is_some_and(|job| collection.is_retry_due(job, now_ms));
+        can_queue_scheduled_job(collection, scheduled) && (is_retry_due || scheduled.is_due(now_ms, events))
     };
     collection.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
         name: scheduled.schedule.name.clone(),

@@ -3,6 +3,7 @@
 use docent_types::NodeId;
 use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterConfig;
+use docent_types::training::TrainSettings;
 use std::time::Duration;
 
 /// The settings that planning depends on.
@@ -18,6 +19,8 @@ pub struct PlannerPolicy {
     pub node_timeout: Duration,
     /// How long to wait for the slowest replicas to stage a version.
     pub stage_timeout: Duration,
+    /// The settings with which a collection without a live version trains by itself.
+    pub first_job_settings: TrainSettings,
     /// Pause before a failed job's next attempt.
     pub job_retry_delay: Duration,
     /// A running attempt fails after this long without progress.

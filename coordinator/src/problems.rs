@@ -133,7 +133,7 @@ fn unfinished_restore_problem() -> HealthProblem {
 }
 
 /// Names the collection in a problem's field, in its message, and in the commands that the message suggests.
-fn name_collection(
+pub(crate) fn name_collection(
     mut problem: HealthProblem,
     metadata: &ClusterMetadata,
     collection: &CollectionState,

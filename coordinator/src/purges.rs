@@ -98,7 +98,7 @@ mod tests {
 
     fn policy() -> PlannerPolicy {
         let settings = CoordinatorSettings { user_shards: 1, ..CoordinatorSettings::default() };
-        settings.planner_policy(ClusterId(1), [0; 16]).unwrap()
+        settings.planner_policy(ClusterId(1), [0; 16], Default::default()).unwrap()
     }
 
     fn apply(state: &mut CoordinatorState, command: CoordinatorCommand) {

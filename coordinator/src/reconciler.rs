@@ -216,7 +216,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
-        CoordinatorCommand::QueueDailyJob { .. } => {
+        CoordinatorCommand::QueueDailyJob { .. } | CoordinatorCommand::QueueModelUpdate { .. } => {
             tracing::info!("queueing the daily job of a collection without a schedule")
         }
         CoordinatorCommand::QueueFullRun { .. } => {

@@ -170,7 +170,7 @@ mod tests {
         let mut log = cluster_with_named_node(3);
         set_alive(&mut log, PREDECESSOR, false);
         let metadata = log.state.metadata();
-        let policy = CoordinatorSettings::default().planner_policy(ClusterId(1), [0; 16]).unwrap();
+        let policy = CoordinatorSettings::default().planner_policy(ClusterId(1), [0; 16], Default::default()).unwrap();
         let check = |liveness: &LivenessTracker, seconds: u64| {
             let predecessor = &metadata.nodes[&PREDECESSOR];
             check_observations(&policy, metadata, liveness, predecessor, Duration::from_secs(seconds))

@@ -8,6 +8,7 @@ use docent_runtime::telemetry;
 use docent_types::admission::MAX_COORDINATOR_ID;
 use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterConfig;
+use docent_types::training::TrainSettings;
 use docent_types::{ClusterId, Error, NodeId, Result};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -266,7 +267,12 @@ impl CoordinatorSettings {
     }
 
     /// Builds the planner's policy. `drawn_key` is a new cluster's placement key if the settings have none.
-    pub(crate) fn planner_policy(&self, cluster: ClusterId, drawn_key: [u8; 16]) -> Result<PlannerPolicy> {
+    pub(crate) fn planner_policy(
+        &self,
+        cluster: ClusterId,
+        drawn_key: [u8; 16],
+        first_job_settings: TrainSettings,
+    ) -> Result<PlannerPolicy> {
         Ok(PlannerPolicy {
             local_id: self.node_id(),
             bootstrap_config: ClusterConfig {
@@ -280,6 +286,7 @@ impl CoordinatorSettings {
             coordinators: self.members(),
             node_timeout: Duration::from_millis(self.node_timeout_ms),
             stage_timeout: Duration::from_millis(self.stage_timeout_ms),
+            first_job_settings,
             job_retry_delay: Duration::from_millis(self.job_retry_ms),
             job_stall_timeout: Duration::from_millis(self.job_stall_timeout_ms),
             staged_models_max: self.staged_models_max,
@@ -377,8 +384,15 @@ mod tests {
     #[test]
     fn a_given_key_is_the_clusters_key() {
         let key = CoordinatorSettings { placement_key: Some("0102030405060708090a0b0c0d0e0f10".into()), ..settings() };
-        let policy = key.planner_policy(ClusterId(1), [9; 16]).unwrap();
+        let policy = key.planner_policy(ClusterId(1), [9; 16], TrainSettings::default()).unwrap();
         assert_eq!(policy.bootstrap_config.placement_key[..3], [1, 2, 3]);
-        assert_eq!(settings().planner_policy(ClusterId(1), [9; 16]).unwrap().bootstrap_config.placement_key, [9; 16]);
+        assert_eq!(
+            settings()
+                .planner_policy(ClusterId(1), [9; 16], TrainSettings::default())
+                .unwrap()
+                .bootstrap_config
+                .placement_key,
+            [9; 16]
+        );
     }
 }

@@ -81,7 +81,7 @@ use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::training::AlgorithmRegistry;
+use docent_types::training::{AlgorithmRegistry, RawSettings, TrainSettings};
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +92,11 @@ use tokio::sync::{Semaphore, watch};
 /// Returns the names and settings of all algorithms.
 pub fn algorithm_registry() -> AlgorithmRegistry {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
+}
+
+/// Returns the settings of a job that names none.
+pub fn default_train_settings() -> TrainSettings {
+    algorithm_registry().parse_settings(RawSettings::default()).expect("defaults lie within their ranges")
 }
 
 fn trainable_algorithms() -> TrainableAlgorithms {

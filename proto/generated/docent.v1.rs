@@ -1553,6 +1553,12 @@ pub struct Cluster {
     /// The schedule of backups and their latest outcomes. Absent without a schedule and before the first backup.
     #[prost(message, optional, tag = "30")]
     pub backups: ::core::option::Option<BackupStatus>,
+    /// What replaces the live model: `daily`, `scheduled` or `paused`. Empty until an upgrade from 0.2.0 is finalized.
+    #[prost(string, tag = "40")]
+    pub model_updates: ::prost::alloc::string::String,
+    /// Why model updates are paused, or what the next one waits for.
+    #[prost(string, tag = "41")]
+    pub model_updates_reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthProblem {

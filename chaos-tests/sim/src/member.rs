@@ -251,7 +251,8 @@ pub async fn run_coordinator(
         let report = Coordinator::recover(settings, platform, supervisor, given_up).await;
         return outcome.fill(report.map(|_| 1).map_err(|error| error.to_string()));
     }
-    let coordinator = match Coordinator::start(settings, platform, supervisor.clone(), None).await {
+    let first_job_settings = docent_node::startup::default_train_settings();
+    let coordinator = match Coordinator::start(settings, first_job_settings, platform, supervisor.clone(), None).await {
         Ok(coordinator) => coordinator,
         Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("failed to start: {error}"))),
     };

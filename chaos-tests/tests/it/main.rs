@@ -71,6 +71,7 @@ mod metadata_recovery;
 mod metrics;
 mod migration;
 mod model_imports;
+mod model_updates;
 mod moves;
 mod narrow_lists;
 mod new_users;

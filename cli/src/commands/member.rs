@@ -31,7 +31,14 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
-    let start = Coordinator::start(settings, build_info::member_platform(), supervisor.clone(), Some(metrics));
+    let first_job_settings = docent_node::startup::default_train_settings();
+    let start = Coordinator::start(
+        settings,
+        first_job_settings,
+        build_info::member_platform(),
+        supervisor.clone(),
+        Some(metrics),
+    );
     run_until_shutdown("coordinator", start, supervisor, |coordinator| {
         coordinator.shutdown(COORDINATOR_SHUTDOWN_TIMEOUT)
     })

@@ -22,6 +22,12 @@ pub struct Cluster {
     pub is_ready: bool,
     /// Version of the live model, or 0 if no model is live.
     pub live_version: u64,
+    /// What replaces the live model: `daily`, `scheduled` or `paused`. Absent until an upgrade from 0.2.0 is finalized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model_updates: Option<String>,
+    /// Why model updates are paused, or what the next one waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model_updates_reason: Option<String>,
     /// Number of replicas of each shard.
     pub replication: u8,
     /// Log index of the cluster metadata that the node has seen. It never decreases.

@@ -140,7 +140,13 @@ impl ErasureReceipt {
             is_former: !metadata.is_replica_hosted(replica.shard, *id),
         });
         let removed = purges.removed_nodes.iter().filter(|(_, purged_through)| **purged_through < purge);
-        let models = collection.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
+        // A version that a wrong clock has dated in the future is still older than those that were registered after it.
+        let last_earlier = collection.models.values().rfind(|model| model.created_ms <= record.erased_ms);
+        let last_earlier_version = last_earlier.map_or(0, |model| model.version);
+        let models = collection
+            .models
+            .values()
+            .filter(|model| model.full_run_ms <= record.erased_ms || model.version <= last_earlier_version);
 
         ErasureReceipt {
             receipt_id: id.to_string(),

@@ -10,6 +10,7 @@ use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
 use crate::metadata::{ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement, TrainingJob};
 use crate::model_import::ModelUpload;
+use crate::model_updates::ModelUpdateRecord;
 use crate::rules::{PastScenario, Scenario};
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
@@ -120,11 +121,13 @@ pub struct CollectionState {
     /// The latest earlier revisions of scenarios, newest first.
     #[serde(with = "FieldSince34::<27>")]
     pub scenario_history: Vec<Arc<PastScenario>>,
+    #[serde(with = "FieldSince35::<28>")]
+    pub model_updates: ModelUpdateRecord,
     /// When events have arrived. It is `None` before the first.
-    #[serde(with = "FieldSince35::<60>")]
+    #[serde(with = "FieldSince35::<29>")]
     pub event_arrivals: Option<EventArrivals>,
     /// The connectors and imports that have reported and are not retired, by name.
-    #[serde(with = "FieldSince35::<61>")]
+    #[serde(with = "FieldSince35::<30>")]
     pub connectors: BTreeMap<String, ConnectorState>,
 }
 

@@ -56,6 +56,7 @@
 //! | [`write_timing`] | the age of a write that has waited |
 //! | [`training`] | the settings of a training job |
 //! | [`model_import`] | item vectors and rankers that were trained elsewhere |
+//! | [`model_updates`] | whether the live model is being replaced, and why not |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
 //! | [`quality`] | the quality gate that compares a new model with the live one |
 //! | [`error`] | the error type that crosses process boundaries |
@@ -93,6 +94,7 @@ pub mod listing;
 pub mod merge;
 pub mod metadata;
 pub mod model_import;
+pub mod model_updates;
 pub mod order_line;
 pub mod packed_impressions;
 pub mod placement;

@@ -31,6 +31,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The maximum number of jobs that may wait in one collection's queue.
+pub const MAX_QUEUED_JOBS: usize = 100;
+
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 // `layout` implements the traits, because the encoding wraps these fields in another message.
@@ -443,6 +446,11 @@ impl CollectionState {
                 Some(format!("the queue has {earlier} more ahead of this job, and one job runs at a time"))
             }
         }
+    }
+
+    /// Returns true if [`MAX_QUEUED_JOBS`] jobs are waiting.
+    pub fn is_job_queue_full(&self) -> bool {
+        self.jobs.values().filter(|job| job.state == JobState::Queued).count() >= MAX_QUEUED_JOBS
     }
 
     /// Returns the live model.

@@ -15,6 +15,8 @@ const DAILY_INTERVAL_MS: i64 = 86_400_000;
 const MAX_NAME_BYTES: usize = 64;
 /// The shortest allowed interval between two jobs of a schedule.
 const MIN_INTERVAL_MS: u64 = 1_000;
+/// A schedule whose last job is dated further ahead than this is due, because a wrong clock has dated that job.
+const MAX_CLOCK_LEAD_MS: i64 = 60_000;
 /// The longest interval: a year.
 const MAX_INTERVAL_MS: u64 = 366 * 24 * 3_600_000;
 
@@ -87,8 +89,8 @@ pub fn check_name(name: &str) -> Result<()> {
 impl CollectionState {
     /// Returns true if the collection has no schedule, and is to train at `now_ms` provided that it has new events.
     ///
-    /// Once an operator has chosen an older version, this is false until a newer one has gone live. It is also false
-    /// during an experiment, whose arms must stay what they were, and while an uploaded model is live.
+    /// This is the rule of format 34, which must not change because log entries are applied with it. Later formats use
+    /// [`CollectionState::model_update_status`].
     pub fn is_daily_training_due(&self, now_ms: i64) -> bool {
         let (Some(live), Some(model)) = (self.live, self.live_model()) else { return false };
         let last_job_ms = self.jobs.values().next_back().map_or(model.created_ms, |job| job.created_ms);
@@ -114,7 +116,8 @@ impl ScheduleState {
     pub fn is_due(&self, now_ms: i64, events: Option<u64>) -> bool {
         let elapsed_ms = u64::try_from(now_ms.saturating_sub(self.since_ms)).unwrap_or(0);
         let new_events = events.map_or(0, |events| events.saturating_sub(self.since_events));
-        self.schedule.every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms)
+        let is_dated_in_future = self.since_ms.saturating_sub(now_ms) > MAX_CLOCK_LEAD_MS;
+        self.schedule.every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms || is_dated_in_future)
             || self.schedule.after_events.is_some_and(|threshold| new_events >= threshold)
     }
 }
@@ -171,6 +174,7 @@ mod tests {
             // The time and the event count can both decrease: after a clock is set back, and after a shard is recovered
             // from an older replica.
             (0, Some(0), false),
+            (-DAILY_INTERVAL_MS, None, true),
         ] {
             assert_eq!(scheduled.is_due(now_ms, events), is_due, "{now_ms} {events:?}");
         }

@@ -263,6 +263,11 @@ pub enum CoordinatorCommand {
     RecordEventArrival { day: i64, event_count: u64 },
     /// Records a connector's report at this time, by the proposer's clock, or retires the connector.
     UpdateConnector { update: ConnectorUpdate, now_ms: i64 },
+    /// Records when the proposer first saw events in a collection without a live version.
+    RecordFirstEvents { now_ms: i64 },
+    /// Queues the daily job, unless the live version or the newest job is no longer the one that the proposer saw. It
+    /// replaces `QueueDailyJob` from format 35 on.
+    QueueModelUpdate { settings: TrainSettings, live_version: Option<u64>, last_job: Option<u64>, now_ms: i64 },
 }
 
 impl CoordinatorCommand {

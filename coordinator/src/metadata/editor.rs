@@ -48,6 +48,10 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
             CoordinatorCommand::QueueFullRun { now_ms } => self.queue_full_run(now_ms),
             CoordinatorCommand::QueueDailyJob { now_ms } => self.queue_daily_job(now_ms),
+            CoordinatorCommand::RecordFirstEvents { now_ms } => Ok(self.record_first_events(now_ms)),
+            CoordinatorCommand::QueueModelUpdate { settings, live_version, last_job, now_ms } => {
+                self.queue_model_update(settings, live_version, last_job, now_ms)
+            }
             CoordinatorCommand::RecordJobStep { attempt, step } => self.record_job_step(attempt, step),
             CoordinatorCommand::SetLowCpuShare { attempt, node, percent } => {
                 self.set_low_cpu_share(attempt, node, percent)

@@ -35,7 +35,9 @@ impl CollectionEditor<'_> {
                 if self.experiment(&name)?.is_running() {
                     return Err(conflict(format!("experiment {name} is running; end it first")));
                 }
-                self.collection_mut().experiments.remove(&name);
+                if let Some(removed) = self.collection_mut().experiments.remove(&name) {
+                    self.record_former_arm_schedules(&removed.definition);
+                }
                 CHANGED
             }
             ExperimentChange::Record { id, counts, point, is_final } => self.record_counts(id, counts, point, is_final),
@@ -107,6 +109,8 @@ impl CollectionEditor<'_> {
         if let Some(version) = experiment.arms[arm].version {
             self.check_version_is_loaded(version)?;
             self.activate_manually(version)?;
+            // The winner may be older than the live version, but its settings are to be trained from now on.
+            self.set_rolled_back(false);
         }
         if experiment.is_running() {
             self.end_experiment(id, now_ms, format!("arm {} was rolled out", chosen.name));
@@ -257,7 +261,7 @@ impl CollectionEditor<'_> {
 
     /// Checks that no running experiment depends on a schedule that is to be removed.
     pub(super) fn check_schedule_is_unused(&self, name: &str) -> Result<()> {
-        match self.collection.running_experiments().find(|experiment| follows_schedule(&experiment.definition, name)) {
+        match self.collection.running_experiments().find(|experiment| experiment.definition.follows_schedule(name)) {
             Some(experiment) => Err(in_use_error("schedule", name, experiment)),
             None => Ok(()),
         }
@@ -369,14 +373,10 @@ impl CollectionEditor<'_> {
     }
 }
 
-fn follows_schedule(definition: &ExperimentDefinition, name: &str) -> bool {
-    definition.arms.iter().any(|arm| matches!(&arm.model, ArmModel::Schedule(followed) if followed == name))
-}
-
 /// Checks that the versions of an arm's schedule do not go live while another arm is served by the live version.
 pub(super) fn check_schedule_stays_apart(definition: &ExperimentDefinition, schedule: &TrainingSchedule) -> Result<()> {
     let has_live_arm = definition.arms.iter().any(|arm| arm.model == ArmModel::Live);
-    if schedule.settings.activate && has_live_arm && follows_schedule(definition, &schedule.name) {
+    if schedule.settings.activate && has_live_arm && definition.follows_schedule(&schedule.name) {
         return Err(conflict(format!(
             "schedule {} activates its versions, so two arms of experiment {} would get the same model; set the \
              schedule with --no-activate",

@@ -7,7 +7,7 @@ use super::{
     ApplyResult, CollectionEditor, CommandEffect, CommandOutput, JobAttempt, conflict, not_bootstrapped, not_found,
 };
 use docent_types::collection::CollectionState;
-use docent_types::metadata::{self, ClusterMetadata, JobState, TrainingJob};
+use docent_types::metadata::{self, ClusterMetadata, JobState, MAX_QUEUED_JOBS, TrainingJob};
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{Error, ErrorKind, NodeId};
 
@@ -16,8 +16,6 @@ pub const MAX_FAILED_ATTEMPTS: u32 = 3;
 /// The maximum number of attempts of a job, including those whose driver died. This stops a job that crashes its
 /// drivers.
 pub const MAX_JOB_EPOCHS: u64 = 10;
-/// The maximum number of jobs that may wait in one collection's queue.
-const MAX_QUEUED_JOBS: usize = 100;
 /// The number of finished jobs whose records are retained.
 const MAX_FINISHED_JOBS: usize = 100;
 /// The number of jobs whose progress history is retained. It is small because every update sends the whole collection
@@ -252,8 +250,7 @@ fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metad
 
 /// Returns true if shards are placed and the queue has room for another job.
 pub(crate) fn can_queue_job(collection: &CollectionState) -> bool {
-    let waiting = collection.jobs.values().filter(|job| job.state == JobState::Queued).count();
-    !collection.shards.is_empty() && waiting < MAX_QUEUED_JOBS
+    !collection.shards.is_empty() && !collection.is_job_queue_full()
 }
 
 /// Builds the error for requests that arrive before the initial placement.

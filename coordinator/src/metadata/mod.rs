@@ -59,7 +59,7 @@ mod upgrades;
 
 pub(crate) use collections::{check_room_for_shards, history_limit, next_deletion_command};
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
-pub(crate) use continuation::expired_live_version;
+pub(crate) use continuation::{expired_live_version, retraining_settings};
 pub(crate) use jobs::can_queue_job;
 pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
 pub use members::FIRST_NODE_ID;

@@ -206,8 +206,10 @@ impl CollectionEditor<'_> {
     /// Makes a version live at an operator's request, and excludes all existing versions from automatic activation so
     /// that none of them overrides the choice.
     pub(super) fn activate_manually(&mut self, version: u64) -> ApplyResult {
+        let is_rollback = self.is_rollback_to(version);
         let effect = self.activate(version)?;
         if matches!(effect, CommandEffect::Changed(_)) {
+            self.set_rolled_back(is_rollback);
             self.hold_back_daily_job();
         }
         let last_version = self.bookkeeping.last_version;
@@ -219,6 +221,14 @@ impl CollectionEditor<'_> {
             }
             _ => Ok(effect),
         }
+    }
+
+    /// Returns true if activating `version` returns to one that was live before, other than to take a rollback back.
+    fn is_rollback_to(&self, version: u64) -> bool {
+        let Some(live) = self.collection.live else { return false };
+        let is_retired = self.model(version).is_ok_and(|model| model.state == ModelState::Retired);
+        let was_live = is_retired || live.previous == Some(version);
+        was_live && (version < live.version || !self.collection.is_rolled_back())
     }
 
     pub(super) fn rollback(&mut self) -> ApplyResult {
@@ -251,6 +261,7 @@ impl CollectionEditor<'_> {
             }
         }
         collection.live = Some(activation);
+        self.set_rolled_back(false);
         CommandEffect::Changed(CommandOutput::Activated(activation))
     }
 

@@ -27,9 +27,9 @@ impl CollectionEditor<'_> {
                 self.check_restored_versions_are_staged()?;
                 self.restore_experiment(*experiment)
             }
-            ServingRecord::Activation { live_version, last_version, last_experiment_id } => {
+            ServingRecord::Activation { live_version, last_version, last_experiment_id, is_rolled_back } => {
                 self.check_restored_versions_are_staged()?;
-                self.finish_restore(live_version, last_version, last_experiment_id)
+                self.finish_restore(live_version, last_version, last_experiment_id, is_rolled_back)
             }
         }
     }
@@ -114,12 +114,14 @@ impl CollectionEditor<'_> {
         live_version: Option<u64>,
         last_version: u64,
         last_experiment_id: ExperimentId,
+        is_rolled_back: bool,
     ) -> ApplyResult {
         // A version that an operator has activated during the restore stays live.
         if let Some(version) = live_version
             && self.collection.live.is_none()
         {
             self.activate_manually(version)?;
+            self.set_rolled_back(is_rolled_back);
         }
         self.bookkeeping.last_version = self.bookkeeping.last_version.max(last_version);
         let collection = self.collection_mut();

@@ -7,6 +7,8 @@ use super::studies::is_job_finished;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::Error;
 use docent_types::collection::CollectionState;
+use docent_types::experiment::ExperimentDefinition;
+use docent_types::model_updates::MODEL_UPDATES_FORMAT;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
 use docent_types::training::TrainSettings;
 
@@ -43,6 +45,7 @@ impl CollectionEditor<'_> {
         self.check_schedule_is_unused(name)?;
         self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
         self.collection_mut().schedules.remove(name);
+        self.collection_mut().model_updates.former_arm_schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -55,6 +58,50 @@ impl CollectionEditor<'_> {
         let job = self.job_mut(self.last_job_id)?;
         job.is_daily = true;
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
+    }
+
+    pub(super) fn queue_model_update(
+        &mut self,
+        settings: TrainSettings,
+        live_version: Option<u64>,
+        last_job: Option<u64>,
+        now_ms: i64,
+    ) -> ApplyResult {
+        let is_plan_current = self.collection.live.map(|live| live.version) == live_version
+            && self.collection.jobs.keys().next_back().copied() == last_job
+            && self.collection.requested_rollback_target().is_none();
+        if !is_plan_current {
+            return Err(conflict("the live version or the jobs have changed since the daily job was planned"));
+        }
+        self.queue_job(settings, now_ms)?;
+        let job = self.job_mut(self.last_job_id)?;
+        job.is_daily = true;
+        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
+    }
+
+    pub(super) fn record_first_events(&mut self, now_ms: i64) -> CommandEffect {
+        if self.collection.model_updates.first_events_ms.is_some() {
+            return CommandEffect::Unchanged(CommandOutput::Done);
+        }
+        self.collection_mut().model_updates.first_events_ms = Some(now_ms);
+        CommandEffect::Changed(CommandOutput::Done)
+    }
+
+    /// Records whether a rollback chose the live version. The format is part of the replicated state, so all replicas
+    /// begin to record this at the same entry, which no older binary applies.
+    pub(super) fn set_rolled_back(&mut self, is_rolled_back: bool) {
+        if self.cluster.format() >= MODEL_UPDATES_FORMAT {
+            self.collection_mut().model_updates.is_rolled_back = Some(is_rolled_back);
+        }
+    }
+
+    /// Keeps the schedules of a removed experiment's arms from pausing the daily job.
+    pub(super) fn record_former_arm_schedules(&mut self, removed: &ExperimentDefinition) {
+        if self.cluster.format() >= MODEL_UPDATES_FORMAT {
+            let collection = self.collection_mut();
+            let followed = collection.schedules.keys().filter(|name| removed.follows_schedule(name));
+            collection.model_updates.former_arm_schedules.extend(followed.cloned());
+        }
     }
 
     /// Keeps an unfinished daily job from replacing the version that an operator has just chosen.

@@ -62,6 +62,8 @@ impl CoordinatorCommand {
             | Self::PlaceShards
             | Self::QueueFullRun { .. }
             | Self::QueueDailyJob { .. }
+            | Self::RecordFirstEvents { .. }
+            | Self::QueueModelUpdate { .. }
             | Self::AssignJob { .. }
             | Self::RecordJobStep { .. }
             | Self::SetLowCpuShare { .. }

@@ -14,6 +14,7 @@ pub(crate) fn policy() -> PlannerPolicy {
         coordinators: vec![(NodeId(1), "c1:1".into()), (NodeId(2), "c2:1".into())],
         node_timeout: MS(1_000),
         stage_timeout: MS(5_000),
+        first_job_settings: TrainSettings::default(),
         job_retry_delay: MS(500),
         job_stall_timeout: MS(60_000),
         staged_models_max: 2,
@@ -369,7 +370,7 @@ fn surplus_versions_are_retired() {
 }
 
 /// Starts the experiment `test`, whose second arm has this model.
-fn start_experiment(model: ArmModel) -> CoordinatorCommand {
+pub(crate) fn start_experiment(model: ArmModel) -> CoordinatorCommand {
     let arm = |name: &str, model| ArmDefinition { name: name.into(), weight: 1, scenario: None, model };
     let definition = ExperimentDefinition {
         name: "test".into(),
@@ -462,6 +463,19 @@ fn a_schedule_queues_its_next_job_when_the_time_has_passed_and_the_last_one_is_o
         fixture.log.apply(CoordinatorCommand::RemoveSchedule("s".into())).unwrap_err().kind,
         docent_types::ErrorKind::NotFound
     );
+}
+
+#[test]
+fn a_schedule_retries_a_failed_job_before_its_next_turn() {
+    let mut fixture = scheduled(Some(DAY_MS), None);
+    let first = fixture.run_due(DAY_MS).unwrap();
+    fixture.log.expect_ok(first);
+    let driver = NodeId(101);
+    fixture.log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch: 1, driver });
+    let attempt = JobAttempt { job: 1, epoch: 1, driver };
+    fixture.log.expect_ok(CoordinatorCommand::FailJobAttempt { attempt, error: "full".into(), is_retryable: false });
+    assert_eq!(fixture.run_due(DAY_MS + 3_599_999), None);
+    assert!(fixture.run_due(DAY_MS + 3_600_000).is_some());
 }
 
 #[test]
@@ -699,7 +713,7 @@ impl PlannerFixture {
         for shard in self.log.collection().shards.keys() {
             self.liveness.record_event_count(*shard, events_per_shard);
         }
-        self.next(at).into_iter().find(|command| matches!(command, CoordinatorCommand::QueueDailyJob { .. }))
+        self.next(at).into_iter().find(|command| matches!(command, CoordinatorCommand::QueueModelUpdate { .. }))
     }
 }
 

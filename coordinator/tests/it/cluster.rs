@@ -265,7 +265,7 @@ pub(crate) fn start_process(
     let settings = settings.clone();
     let started = runtime.block_on(async {
         let platform = Platform { net: Arc::new(PreboundNetwork(Mutex::new(listener))), ..Platform::real() };
-        Coordinator::start(settings, platform, Supervisor::new(), None).await
+        Coordinator::start(settings, Default::default(), platform, Supervisor::new(), None).await
     });
     started.map(|coordinator| CoordinatorProcess { runtime, coordinator })
 }

@@ -615,7 +615,11 @@ impl HeartbeatSender {
     }
 }
 
+/// Coordinators of format 34 need a separate report of the event counts. Later ones take them from the heartbeats.
 fn does_training_wait_for_events(cluster_metadata: &ClusterMetadata, now_ms: i64) -> bool {
+    if cluster_metadata.format() >= docent_types::model_updates::MODEL_UPDATES_FORMAT {
+        return false;
+    }
     let mut schedules = cluster_metadata.collections.active().flat_map(|collection| collection.schedules.values());
     schedules.any(|state| state.schedule.after_events.is_some())
         || cluster_metadata.collections.active().any(|collection| collection.is_daily_training_due(now_ms))

@@ -120,8 +120,14 @@ fn print_status(state: &v1::Cluster, connectors: &[ConnectorStatus]) {
     output::print_line(format!("health   {health}"));
     if state.shards.windows(2).any(|pair| pair[0].collection != pair[1].collection) {
         output::print_line("models   `docent collections list` shows the live version of each collection");
+        output::print_line("updates  `docent --collection NAME status` shows whether they are paused");
     } else {
         output::print_suggestion(format!("model    {live}"));
+        match (state.model_updates.as_str(), state.model_updates_reason.as_str()) {
+            ("", _) => {}
+            (mode, "") => output::print_line(format!("updates  {mode}")),
+            (mode, reason) => output::print_line(format!("updates  {mode}: {}", output::single_line(reason))),
+        }
     }
     if let Some(purge) = &state.purge {
         output::print_line(format!("purge    {}", super::purge::describe_purge(purge)));

@@ -27,6 +27,8 @@ pub fn cluster(cluster: &v1::Cluster) -> Result<ClusterStatus<'_>> {
         node: cluster.node,
         is_ready: cluster.is_ready,
         live_version: cluster.live_version,
+        model_updates: non_empty(&cluster.model_updates),
+        model_updates_reason: non_empty(&cluster.model_updates_reason),
         replication: narrow(cluster.replication)?,
         metadata_index: cluster.metadata_index,
         format: cluster.format,

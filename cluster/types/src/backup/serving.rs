@@ -2,9 +2,11 @@
 //! original did (decision 0089).
 
 use crate::api_key::{ApiKey, ApiKeyId, ApiKeyState};
+use crate::codec::FieldSince35;
 use crate::collection::CollectionState;
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
+use crate::model_updates::MODEL_UPDATES_FORMAT;
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +30,9 @@ pub enum ServingRecord {
         /// The highest version so far. The restored cluster continues after it.
         last_version: u64,
         last_experiment_id: ExperimentId,
+        /// Whether a rollback chose the live version, so that the daily job must not replace it.
+        #[serde(with = "FieldSince35::<4>")]
+        is_rolled_back: bool,
     },
     /// A key that was active.
     ApiKey(Box<ApiKey>),
@@ -55,6 +60,7 @@ impl CollectionState {
             live_version: self.live.map(|live| live.version),
             last_version: self.models.keys().next_back().copied().unwrap_or(0),
             last_experiment_id: self.last_experiment_id,
+            is_rolled_back: cluster.format() >= MODEL_UPDATES_FORMAT && self.is_rolled_back(),
         });
         // The cluster's keys are backed up with the default collection.
         for key in cluster.api_keys.values().filter(|key| key.collection.unwrap_or_default() == self.id) {

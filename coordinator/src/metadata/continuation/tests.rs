@@ -181,7 +181,10 @@ fn a_retry_keeps_the_parent_but_the_last_attempt_runs_in_full() {
 fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse() {
     let mut log = MetadataFixture::with_nodes(2);
     log.go_live_at(incremental(8), 0);
-    assert!(expired_live_version(log.collection(), 99 * HOUR_MS).is_none(), "a full run does not expire");
+    assert!(
+        expired_live_version(log.collection(), log.state.metadata().format(), 99 * HOUR_MS).is_none(),
+        "a full run does not expire"
+    );
     log.go_live_at(incremental(8), 10 * HOUR_MS);
     log.go_live_at(incremental(8), 20 * HOUR_MS);
     let due_ms = 24 * HOUR_MS;

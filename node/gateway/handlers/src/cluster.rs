@@ -18,6 +18,7 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorRespons
 use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, ShardPlacement};
+use docent_types::model_updates::ModelUpdateMode;
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::split::{SplitStatus, SplitTarget};
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
@@ -35,6 +36,10 @@ pub struct ClusterStatus {
     pub cluster_metadata: Arc<ClusterMetadata>,
     /// The request's collection.
     pub collection: Arc<CollectionState>,
+    /// What replaces that collection's live model.
+    pub model_updates: Option<ModelUpdateMode>,
+    /// Why model updates are paused, or what the next one waits for.
+    pub model_updates_reason: Option<String>,
     /// The shards of the collections that the request covers.
     pub shards: Vec<ShardPlacement>,
     pub purge: Option<PurgeStatus>,
@@ -136,8 +141,12 @@ impl<'a> ClusterHandlers<'a> {
         let mut leaders = self.gateway.router().leaders.all();
         leaders.retain(|shard, _| cluster_metadata.shard(*shard).is_some());
         let has_cluster_key = self.gateway.principal().own_collection().is_none();
+        let collection = self.gateway.collection_in(&cluster_metadata);
+        let updates = collection.model_update_status(&cluster_metadata, None, self.gateway.clock().now_ms());
         ClusterStatus {
-            collection: self.gateway.collection_in(&cluster_metadata),
+            collection,
+            model_updates: updates.as_ref().map(|updates| updates.mode),
+            model_updates_reason: updates.and_then(|updates| updates.reason),
             shards,
             purge: purge_status(self.gateway),
             backups: BackupStatus::from_metadata(&cluster_metadata).filter(|_| has_cluster_key),

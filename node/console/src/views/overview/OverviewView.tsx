@@ -53,7 +53,7 @@ function ClusterSummary({ overview }: { overview: Overview }) {
       {!hasSeriousProblem(overview) && <ProblemsCard problems={overview.cluster.problems} />}
       {(hasLiveModel || hasServed) && <TrafficSection overview={overview} />}
       <div className="summary-cards">
-        <LiveModelCard model={overview.live_model ?? undefined} />
+        <LiveModelCard model={overview.live_model ?? undefined} cluster={overview.cluster} />
         <ClusterCard overview={overview} />
         <DataCard counts={overview.counts} />
       </div>

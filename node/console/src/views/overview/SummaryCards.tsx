@@ -9,7 +9,12 @@ import { hrefTo } from "@/lib/route";
 import { Age, Card, EmptyState, Notice, ProgressBar, RelativeTime } from "@/ui";
 import { QualitySummary } from "@/views/models/quality/QualitySummary";
 
-export function LiveModelCard({ model }: { model: Model | undefined }) {
+export function LiveModelCard({ model, cluster }: { model: Model | undefined; cluster: Overview["cluster"] }) {
+  const updates = cluster.model_updates_reason != null && (
+    <p className="small">
+      Updates are {cluster.model_updates}: {cluster.model_updates_reason}
+    </p>
+  );
   const link = (
     <a className="small" href={hrefTo(["models"])}>
       All models
@@ -21,6 +26,7 @@ export function LiveModelCard({ model }: { model: Model | undefined }) {
         <EmptyState icon={Boxes} title="No model is live">
           Until one is, users get the most popular items.
         </EmptyState>
+        {updates}
       </Card>
     );
   }
@@ -32,6 +38,7 @@ export function LiveModelCard({ model }: { model: Model | undefined }) {
   return (
     <Card title="Live model" description={description} actions={link}>
       <QualitySummary model={model} isBrief />
+      {updates}
     </Card>
   );
 }

@@ -14,6 +14,8 @@ impl From<ClusterStatus> for Cluster {
             node: status.node_id.0,
             is_ready: status.is_ready,
             live_version: status.collection.live.map_or(0, |live| live.version),
+            model_updates: status.model_updates.map(|mode| mode.name().to_owned()),
+            model_updates_reason: status.model_updates_reason.clone(),
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
             format: metadata.format().into(),

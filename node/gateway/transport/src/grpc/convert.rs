@@ -123,6 +123,8 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         node: status.node_id.0,
         is_ready: status.is_ready,
         live_version: status.collection.live.map_or(0, |live| live.version),
+        model_updates: status.model_updates.map(|mode| mode.name().to_owned()).unwrap_or_default(),
+        model_updates_reason: status.model_updates_reason.clone().unwrap_or_default(),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
         purge: status.purge.clone().map(encode_purge_status),

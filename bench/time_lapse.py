@@ -112,6 +112,7 @@ def main() -> None:
         controls.write_bytes(bytes(struct.calcsize("7q")))
         os.environ.update(LD_PRELOAD=str(library), DOCENT_SHIM=str(controls))
         cluster = LocalCluster(arguments.binary, Path(name))
+        cluster.settings["coordinator"]["clock_jump_wait_s"] = 0
         with cluster.running():
             cluster.call("PUT", "/v1/items", {"items": [{"item_id": item} for item in ITEMS]})
             lapse = TimeLapse(cluster, controls)

@@ -39,7 +39,7 @@ fn due_change(
             return None;
         }
         let error = Some("the node went down or lost its backup_dir during the backup".to_owned());
-        return Some(BackupActivityChange::FinishAttempt { number: attempt.number, error, now_ms });
+        return Some(BackupActivityChange::FinishAttempt { number: attempt.number, error, now_ms, kept: Vec::new() });
     }
     if metadata.shards().next().is_none() || !is_attempt_due(schedule, activity, now_ms) {
         return None;
@@ -138,7 +138,8 @@ mod tests {
     }
 
     fn succeed(metadata: &mut ClusterMetadata, number: u64, now_ms: i64) {
-        metadata.backups.activity.apply(BackupActivityChange::FinishAttempt { number, error: None, now_ms });
+        let change = BackupActivityChange::FinishAttempt { number, error: None, now_ms, kept: Vec::new() };
+        metadata.backups.activity.apply(change);
     }
 
     fn problem_kinds(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthProblemKind> {

@@ -48,6 +48,7 @@ impl CertificateIssuer {
         admission: &MemberAdmission,
         node: NodeId,
         request: &CertificateRequest,
+        now_ms: i64,
     ) -> Result<Vec<IssuedCertificates>> {
         let mut authorities: Vec<_> = self.secret.newest_first().map(ClusterSecret::authority).collect();
         authorities.retain(|authority| !admission.retired_authorities.contains(&authority.fingerprint()));
@@ -60,7 +61,6 @@ impl CertificateIssuer {
             let message = format!("coordinator {} lacks the cluster's newest secret; give it that file", self.local_id);
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        let now_ms = self.platform.clock.now_ms();
         authorities.iter().map(|authority| authority.issue(node, request, now_ms, self.lifetime)).collect()
     }
 

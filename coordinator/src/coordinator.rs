@@ -1,6 +1,7 @@
 //! A running coordinator: opens its storage and Raft group, and starts its services and background tasks.
 
 use crate::certificates::CertificateIssuer;
+use crate::cluster_clock::ClusterClock;
 use crate::coordinator_join::CoordinatorPeers;
 use crate::data_dir::CoordinatorDataDir;
 use crate::handler::CoordinatorHandler;
@@ -263,6 +264,8 @@ impl Coordinator {
         platform: Platform,
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
+        let cluster_clock = Arc::new(ClusterClock::open(&self.settings, platform.clone(), self.watch_metadata()));
+        self.supervisor.spawn_cancellable("cluster clock", OnExit::Fatal, cluster_clock.clone().maintain());
         let Platform { clock, build, .. } = platform;
         let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch(), clock.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
@@ -277,6 +280,7 @@ impl Coordinator {
             issuer: issuer.clone(),
             rotation,
             clock: clock.clone(),
+            cluster_clock: cluster_clock.clone(),
         });
         let handlers: Vec<(ServiceId, Arc<dyn docent_rpc::RpcHandler>)> = vec![
             (ServiceId::Coordinator, request_handler.clone()),
@@ -309,7 +313,8 @@ impl Coordinator {
             proposer: proposer.clone(),
             leader_view,
             metadata,
-            clock,
+            clock: clock.clone(),
+            cluster_clock,
             interval,
             rotation,
             issuer,
@@ -322,6 +327,8 @@ impl Coordinator {
             build,
             proposer,
             self.coordinator_peers.client.clone(),
+            self.watch_metadata(),
+            clock,
             heartbeat_interval,
             supervisor.clone(),
         );

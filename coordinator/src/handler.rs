@@ -3,6 +3,7 @@
 //! The rules that decide whether a command is accepted are in [`crate::metadata`].
 
 use crate::certificates::CertificateIssuer;
+use crate::cluster_clock::ClusterClock;
 use crate::leader_view::LeaderView;
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorState, JobAttempt, JoinCommand};
 use crate::planner_policy::PlannerPolicy;
@@ -21,11 +22,14 @@ use docent_runtime::{Clock, Deadline, traces};
 use docent_types::admission::{CertificateRequest, IssuedCertificates, check_node_name};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS, MAX_COLLECTION_API_KEYS};
 use docent_types::backup::BackupReport;
-use docent_types::backup::schedule::BackupActivityChange;
+use docent_types::backup::schedule::{BackupActivityChange, MIN_KEPT_BACKUPS};
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::collection::{CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS};
+use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::{ClusterMetadata, ModelState, reloading_version};
+use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::purge::PurgeReport;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
@@ -60,6 +64,7 @@ pub struct CoordinatorHandler {
     pub(crate) issuer: Arc<CertificateIssuer>,
     pub(crate) rotation: SecretRotation,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
     /// The collection in which commands are proposed. Each request sets it in its own clone.
     pub(crate) collection: CollectionId,
 }
@@ -137,7 +142,8 @@ impl CoordinatorHandler {
                 self.propose_activation(CoordinatorCommand::ActivateManually(version), deadline).await
             }
             CoordinatorRequest::Rollback => self.propose_activation(CoordinatorCommand::Rollback, deadline).await,
-            CoordinatorRequest::ChangeExperiment(change) => {
+            CoordinatorRequest::ChangeExperiment(mut change) => {
+                self.correct_experiment_times(&mut change);
                 self.propose_update(CoordinatorCommand::ChangeExperiment(change), deadline).await
             }
             CoordinatorRequest::ChangePlacement { change, is_dry_run } => {
@@ -168,16 +174,21 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::GetTimeAndSchemaRevision => {
                 self.proposer.check_leader()?;
+                let time = self.cluster_clock.wait_for_time(deadline).await?;
                 let metadata = self.leader_view.with_state(|state| state.metadata().clone());
                 let schema_revision = metadata.collections.require(self.collection)?.schema.revision;
-                Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: self.clock.now_ms(), schema_revision })
+                let latest_ms = (metadata.format() >= CLUSTER_TIME_FORMAT).then_some(time.latest_ms);
+                Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: time.confirmed_ms, schema_revision, latest_ms })
             }
             CoordinatorRequest::ChangeCollections(change) => {
-                let now_ms = self.clock.now_ms();
+                let now_ms = self.cluster_clock.tracker().latest_ms();
                 self.propose_update(CoordinatorCommand::ChangeCollections { change, now_ms }, deadline).await
             }
             CoordinatorRequest::ChangeModelUploads(change) => {
-                let now_ms = self.clock.now_ms();
+                let now_ms = match change {
+                    ModelUploadChange::QueueJob { .. } => self.clock.now_ms(),
+                    _ => self.cluster_clock.tracker().latest_ms(),
+                };
                 match self.propose(CoordinatorCommand::ChangeModelUploads { change, now_ms }, deadline).await? {
                     CommandOutput::Job(job) => Ok(CoordinatorResponse::Job(job)),
                     _ => Ok(self.metadata_index_response()),
@@ -248,6 +259,25 @@ impl CoordinatorHandler {
                 }
                 self.propose_update(CoordinatorCommand::RecordPurgeReport { node, report }, deadline).await
             }
+        }
+    }
+
+    /// Replaces the times of a node whose clock is wrong. An experiment's start and end are final, and counts from the
+    /// future would keep newer ones from being stored.
+    fn correct_experiment_times(&self, change: &mut ExperimentChange) {
+        let tracker = self.cluster_clock.tracker();
+        if let ExperimentChange::Start { now_ms, .. }
+        | ExperimentChange::End { now_ms, .. }
+        | ExperimentChange::RollOut { now_ms, .. }
+        | ExperimentChange::StopArms { now_ms, .. } = change
+        {
+            *now_ms = tracker.corrected_ms(*now_ms);
+        }
+        if let ExperimentChange::Record { counts, point, .. } | ExperimentChange::StopArms { counts, point, .. } =
+            change
+        {
+            counts.counted_at_ms = counts.counted_at_ms.min(tracker.corrected_ms(counts.counted_at_ms));
+            point.counted_at_ms = counts.counted_at_ms;
         }
     }
 
@@ -350,7 +380,7 @@ impl CoordinatorHandler {
 
     fn issue_certificates(&self, node: NodeId, request: &CertificateRequest) -> Result<Vec<IssuedCertificates>> {
         let metadata = self.leader_view.with_state(|state| state.metadata().clone());
-        self.issuer.issue(&metadata.admission, node, request)
+        self.issuer.issue(&metadata.admission, node, request, self.cluster_clock.capped_now_ms())
     }
 
     /// Tells a node that has just started which of its replicas have lost acknowledged entries. The replica reports of
@@ -410,11 +440,13 @@ impl CoordinatorHandler {
         }
 
         let now = self.clock.monotonic();
+        let clock_problems = self.cluster_clock.tracker().problems();
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
             problems.extend(problems::client_problems(state.metadata(), self.clock.now_ms()));
             problems.extend(crate::model_updates::problems(state.metadata(), liveness, self.clock.now_ms()));
             problems.extend(self.rotation.problem(state.metadata(), liveness));
+            problems.extend(clock_problems);
             problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));
             problems.extend(crate::backups::problems(state.metadata(), self.clock.now_ms()));
@@ -431,6 +463,7 @@ impl CoordinatorHandler {
     /// Records a heartbeat. Only changes are proposed, so a routine heartbeat adds no log entry.
     async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Deadline) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
+        let now_ms = self.cluster_clock.capped_now_ms();
         let commands = self.leader_view.with_state(|state| {
             if state.metadata().member(heartbeat.node).is_none() {
                 let message = format!("node {} is not a member of this cluster; it has to join first", heartbeat.node);
@@ -439,10 +472,13 @@ impl CoordinatorHandler {
             }
             let mut commands = heartbeat_changes(state, &heartbeat)?;
             commands.truncate(MAX_HEARTBEAT_CHANGES);
-            commands.extend(key_use_command(state.metadata(), &heartbeat.key_uses, self.clock.now_ms()));
+            commands.extend(key_use_command(state.metadata(), &heartbeat.key_uses, now_ms));
             Ok(commands)
         })?;
         self.record_heartbeat(heartbeat.node);
+        if let Some(time_ms) = heartbeat.now_ms {
+            self.cluster_clock.tracker().record(heartbeat.node, time_ms);
+        }
         let reports = heartbeat.collection_reports.into_iter();
         let undeclared_types = reports.map(|(collection, report)| (collection, report.undeclared_types)).collect();
         self.leader_view.with_liveness(|liveness| {
@@ -592,7 +628,11 @@ fn check_caller(caller: Caller, request: &CoordinatorRequest) -> Result<()> {
 fn accept_backup_report(mut report: BackupReport, leader_now_ms: i64) -> Result<BackupReport> {
     match &mut report {
         BackupReport::ListFailed { message, .. } => truncate_utf8(message, MAX_TEXT_BYTES),
-        BackupReport::Activity(BackupActivityChange::FinishAttempt { error, now_ms, .. }) => {
+        BackupReport::Activity(BackupActivityChange::FinishAttempt { error, now_ms, kept, .. }) => {
+            kept.truncate(MIN_KEPT_BACKUPS * MAX_COLLECTIONS);
+            for backup in kept {
+                truncate_utf8(&mut backup.name, MAX_NAME_BYTES);
+            }
             *now_ms = leader_now_ms;
             if let Some(message) = error {
                 truncate_utf8(message, MAX_TEXT_BYTES);

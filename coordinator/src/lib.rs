@@ -14,6 +14,7 @@
 //! | `replacement` | deciding whether a new node may replace the member that has its name (pure) |
 //! | `backups` | deciding when and on which node a backup is taken (pure) |
 //! | `model_updates` | queueing the daily job, and reporting an outdated model (pure) |
+//! | `clock_tracker`, `cluster_clock` | deriving the time by which the cluster deletes (pure), and storing it |
 //! | `serving_groups` | planning the item replicas that do not vote (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | `arrivals` | noticing that events arrive, and that they or a connector have stopped (pure) |
@@ -41,6 +42,8 @@
 mod arrivals;
 mod backups;
 mod certificates;
+mod clock_tracker;
+mod cluster_clock;
 mod cluster_gauges;
 pub mod coordinator;
 mod coordinator_join;

@@ -10,7 +10,8 @@ use crate::metadata::{
 };
 use crate::planner_policy::PlannerPolicy;
 use crate::{moves, serving_groups, splits};
-use docent_types::collection::CollectionState;
+use docent_types::cluster_time::{CLUSTER_TIME_FORMAT, ClusterTime, MAX_CLOCK_SKEW_MS};
+use docent_types::collection::{CollectionChange, CollectionState};
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::model_import::ModelUploadChange;
 use docent_types::schedule::ScheduleState;
@@ -58,11 +59,39 @@ pub fn next_commands(
             due.extend(crate::storage_limits::due_command(collection, liveness));
             let commands = plan_training(policy, state, collection, liveness, time);
             due.extend(commands.into_iter().map(|command| command.in_collection(collection.id)));
-        } else {
-            due.extend(next_deletion_command(metadata, collection, time.wall_ms));
         }
     }
     due
+}
+
+/// Returns the commands that delete by age, which the leader's clock must not decide alone.
+pub(crate) fn due_deletions(metadata: &ClusterMetadata, time: ClusterTime) -> Vec<CoordinatorCommand> {
+    metadata.collections.iter().filter_map(|collection| plan_deletion(metadata, collection, time)).collect()
+}
+
+fn plan_deletion(
+    metadata: &ClusterMetadata,
+    collection: &CollectionState,
+    time: ClusterTime,
+) -> Option<CoordinatorCommand> {
+    let Some(dropped) = collection.dropped else {
+        if expired_uploads(collection, time.confirmed_ms).is_empty() {
+            return None;
+        }
+        let removal = CoordinatorCommand::ChangeModelUploads {
+            change: ModelUploadChange::RemoveExpired,
+            now_ms: time.confirmed_ms,
+        };
+        return Some(removal.in_collection(collection.id));
+    };
+    let is_in_future = dropped.dropped_ms > time.latest_ms.saturating_add_unsigned(MAX_CLOCK_SKEW_MS);
+    if is_in_future && metadata.format() >= CLUSTER_TIME_FORMAT {
+        let change = CollectionChange::RedateDrop(collection.id);
+        return Some(CoordinatorCommand::ChangeCollections { change, now_ms: time.latest_ms });
+    }
+    let has_grace_period = dropped.delete_at_ms > dropped.dropped_ms;
+    let now_ms = if has_grace_period { time.confirmed_ms } else { time.latest_ms };
+    next_deletion_command(metadata, collection, now_ms)
 }
 
 /// Plans the jobs that one collection queues, and the lifecycle of its versions.
@@ -82,12 +111,6 @@ fn plan_training(
     due.extend(plan_scheduled_jobs(collection, liveness, time.wall_ms));
     due.extend(plan_study_trials(collection, time.wall_ms));
     due.extend(plan_model_rollout(policy, state, collection, liveness, time.monotonic));
-    if !expired_uploads(collection, time.wall_ms).is_empty() {
-        due.push(CoordinatorCommand::ChangeModelUploads {
-            change: ModelUploadChange::RemoveExpired,
-            now_ms: time.wall_ms,
-        });
-    }
     if !superseded_versions(collection).is_empty() {
         due.push(CoordinatorCommand::RetireSupersededVersions);
     }

@@ -33,7 +33,9 @@ pub(crate) fn due_command(
 /// Reports each node whose purge keeps failing or is overdue at `now_ms`.
 pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthProblem> {
     let purges = &metadata.purges;
-    let hours = purges.incomplete_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms) / HOUR_MS);
+    // A start that a wrong clock has dated in the future must not hide a purge that is stuck.
+    let hours =
+        purges.incomplete_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).saturating_abs() / HOUR_MS);
     let mut problems = Vec::new();
     for node in purges.pending_nodes() {
         let is_failing = purges.progress.get(&node).is_some_and(|progress| progress.is_failing);

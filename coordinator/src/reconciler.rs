@@ -1,6 +1,7 @@
 //! A coordinator's background loops: the leader plans and proposes commands, and followers send it heartbeats.
 
 use crate::certificates::CertificateIssuer;
+use crate::cluster_clock::ClusterClock;
 use crate::leader_view::LeaderView;
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorCommand;
@@ -13,6 +14,7 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, Heartbeat};
 use docent_raft::GroupStatus;
 use docent_rpc::{GrpcPeerClient, PeerClient};
 use docent_runtime::{Clock, Deadline, Supervisor};
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
 use docent_types::upgrade::BuildInfo;
@@ -35,6 +37,7 @@ pub(crate) struct ClusterReconciler {
     /// The cluster metadata as this coordinator has applied it.
     pub(crate) metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
     pub(crate) interval: Duration,
     pub(crate) issuer: Arc<CertificateIssuer>,
     pub(crate) rotation: SecretRotation,
@@ -71,6 +74,7 @@ impl ClusterReconciler {
                 tracing::info!(coordinator = %self.policy.local_id, term, "this coordinator became the leader");
                 let now = self.clock.monotonic();
                 self.leader_view.with_liveness(|liveness| *liveness = LivenessTracker::new(now));
+                self.cluster_clock.tracker().discard_readings();
             }
             led_term = term;
             if term.is_some() {
@@ -88,6 +92,7 @@ impl ClusterReconciler {
     async fn reconcile_once(&self) {
         let now = self.clock.monotonic();
         self.compensate_for_pause(now);
+        let cluster_time = self.cluster_clock.tracker().time();
         let due = self.leader_view.with_state_and_liveness(|state, liveness| {
             liveness.observe_metadata(state.metadata(), now);
             // A new cluster gets its format before it is bootstrapped, and so before any node can join.
@@ -96,6 +101,9 @@ impl ClusterReconciler {
             due.extend(planner::next_commands(&self.policy, state, liveness, time));
             due.extend(self.rotation.next_command(state.metadata(), liveness));
             due.extend(crate::arrivals::observe_events(state.metadata(), liveness, time.wall_ms));
+            if let Some(cluster_time) = cluster_time {
+                due.extend(planner::due_deletions(state.metadata(), cluster_time));
+            }
             due
         });
         let mut change_count = 0;
@@ -160,6 +168,8 @@ pub(crate) async fn send_heartbeats(
     build: BuildInfo,
     proposer: CommandProposer,
     peers: GrpcPeerClient,
+    metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    clock: Arc<dyn Clock>,
     interval: Duration,
     supervisor: Supervisor,
 ) -> Result<()> {
@@ -173,7 +183,9 @@ pub(crate) async fn send_heartbeats(
         let status = proposer.group().status();
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let certificate = peers.identity().tls().certificate_status();
-        let heartbeat = Heartbeat { node: local_id, build: Some(build.clone()), certificate, ..Heartbeat::default() };
+        let now_ms = (metadata.borrow().format() >= CLUSTER_TIME_FORMAT).then(|| clock.now_ms());
+        let heartbeat =
+            Heartbeat { node: local_id, now_ms, build: Some(build.clone()), certificate, ..Heartbeat::default() };
         let body = CoordinatorRequest::Heartbeat(heartbeat).encode();
         let deadline = Deadline::after(interval);
         let result = tokio::select! {

@@ -87,8 +87,11 @@ pub struct CoordinatorSettings {
     /// The time from the start of one scheduled backup to the next; 0 takes none. One of the nodes that have a
     /// `backup_dir` writes each backup there.
     pub backup_interval_s: u64,
-    /// The age at which a scheduled backup is removed. The newest intact one is always kept, and so are manual ones.
+    /// The age at which a scheduled backup is removed. The newest three are always kept, and so are manual ones.
     pub backup_retention_s: u64,
+    /// How long a cluster with a single node waits after a jump of the clock, or after being off, before it deletes by
+    /// the new time; 0 does not wait. Several nodes confirm each other's time instead.
+    pub clock_jump_wait_s: u64,
     /// The coordinators' raft group.
     pub raft: docent_raft::RaftOptions,
     /// The coordinator's journal.
@@ -143,6 +146,7 @@ impl Default for CoordinatorSettings {
             purge_interval_s: 86_400,
             backup_interval_s: 0,
             backup_retention_s: 604_800,
+            clock_jump_wait_s: 3_600,
             raft: docent_raft::RaftOptions::default(),
             journal: CoordinatorJournalSettings::default(),
             telemetry: telemetry::TelemetrySettings::default(),

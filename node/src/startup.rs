@@ -973,6 +973,7 @@ impl NodeDependencies {
 
         let expiry = RecommendationExpiry {
             recent_alerts: self.recent_alerts.clone(),
+            gateway: gateway.clone(),
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             clock: self.platform.clock.clone(),

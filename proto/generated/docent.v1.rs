@@ -266,6 +266,9 @@ pub struct ErasureReceipt {
     /// The model versions that were trained before the erasure, or that descend from one that was.
     #[prost(uint64, repeated, tag = "7")]
     pub model_versions: ::prost::alloc::vec::Vec<u64>,
+    /// The names of the scheduled backups from before the erasure that are kept past their retention period.
+    #[prost(string, repeated, tag = "8")]
+    pub kept_backups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -8,6 +8,7 @@ mod limits;
 mod lineage;
 mod placement;
 mod privacy;
+mod wrong_clocks;
 
 use crate::support::{eventually, must};
 use docent_chaos::client::NodeClient;

@@ -174,4 +174,11 @@ fn a_schedule_reports_its_failures_and_removes_only_its_own_replaced_backups() {
 
     let names = backup_names(&backups);
     assert!(names.contains("manual") && names.iter().any(|name| name.starts_with("scheduled-")), "{names:?}");
+    assert!(names.len() > 3, "fewer than three scheduled backups are left: {names:?}");
+
+    eventually("a receipt names the two backups that are past their retention", || {
+        let erasure = must(client.delete("/v1/users/ben"));
+        let receipt = must(client.get(&format!("/v1/receipts/{}", erasure["receipt_id"].as_str().unwrap())));
+        receipt["kept_backups"].as_array().unwrap().len() == 2
+    });
 }

@@ -74,7 +74,14 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     let start = async {
         let node = start.await?;
         node.take_scheduled_backups(|backup| {
-            write_scheduled_backup(backup.connection, &backup.dir, backup.number, backup.schedule, backup.cancellation)
+            write_scheduled_backup(
+                backup.connection,
+                &backup.dir,
+                backup.number,
+                backup.schedule,
+                backup.time_source,
+                backup.cancellation,
+            )
         })?;
         Ok(node)
     };

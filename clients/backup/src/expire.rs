@@ -7,6 +7,7 @@ use crate::pending::{self, IncompleteBackup};
 use crate::scheduled::SCHEDULED_PREFIX;
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::DELETION_MARKER_SUFFIX;
+use docent_types::backup::schedule::{KeptBackup, MIN_KEPT_BACKUPS};
 
 /// What an expiry does with the backups in a location.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub struct ExpiryPlan {
     pub abandoned: Vec<IncompleteBackup>,
     /// For each backup that is kept although it may be too old, a sentence that says why; or one that there is none.
     pub notes: Vec<String>,
+    /// The backups that a schedule keeps although they are too old.
+    pub kept: Vec<KeptBackup>,
 }
 
 /// Chooses the backups of all collections in `location` that were created before `cutoff_ms`.
@@ -47,20 +50,56 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
             plan.notes.push(format!("keeping {}, an incomplete backup that may be running", incomplete.files));
         }
     }
-    choose_expired(backups, cutoff_ms, &mut plan);
+    choose_expired(&mut backups, cutoff_ms, &mut plan);
     Ok(plan)
 }
 
 /// Like [`plan_expiry`], but only for the scheduled backups of the cluster that has just written `newest`. Manual
-/// backups and those of other clusters are left to the operator.
+/// backups and those of other clusters are left to the operator, and the newest [`MIN_KEPT_BACKUPS`] stay.
 pub fn plan_scheduled_expiry(location: &Location, cutoff_ms: i64, newest: &BackupManifest) -> Result<ExpiryPlan> {
     let mut plan = ExpiryPlan::default();
     let mut backups = read_scheduled_backups(location, &mut plan)?;
     backups.retain(|backup| is_same_cluster(newest, &backup.manifest));
     plan.abandoned = pending::find_incomplete_backups(location)?;
     plan.abandoned.retain(|backup| backup.has_name_prefix(SCHEDULED_PREFIX) && backup.modified_ms < cutoff_ms);
-    choose_expired(backups, cutoff_ms, &mut plan);
+
+    // The others are from a predecessor, so they say nothing about dates and are no part of the minimum.
+    let (mut own, mut others): (Vec<_>, Vec<_>) =
+        backups.into_iter().partition(|backup| replaces(newest, &backup.manifest));
+    correct_dates(&mut own, newest.created_ms);
+    choose_expired(&mut own, cutoff_ms, &mut plan);
+    choose_expired(&mut others, cutoff_ms, &mut plan);
+    plan.expired.retain(|expired| own.iter().take(MIN_KEPT_BACKUPS).all(|backup| backup.location != *expired));
+
+    for StoredBackup { location, manifest, .. } in own.into_iter().chain(others) {
+        if manifest.created_ms < cutoff_ms && !plan.expired.contains(&location) {
+            let collection = manifest.collection.name;
+            plan.kept.push(KeptBackup { collection, name: location.name(), created_ms: manifest.created_ms });
+        }
+    }
     Ok(plan)
+}
+
+/// Makes the dates of one cluster's backups follow the order of its logs, and sorts them newest first. One from the
+/// future gets the date of the next, and one that seems older than the previous one gets the date of that.
+fn correct_dates(backups: &mut [StoredBackup], now_ms: i64) {
+    // Of two backups with the same data, one from the future counts as the older, so that it expires some day.
+    backups.sort_by_key(|StoredBackup { manifest, .. }| {
+        (manifest.log_position(), manifest.created_ms <= now_ms, manifest.created_ms)
+    });
+    let mut next_ms = now_ms;
+    for backup in backups.iter_mut().rev() {
+        if backup.manifest.created_ms > now_ms {
+            backup.manifest.created_ms = next_ms;
+        }
+        next_ms = backup.manifest.created_ms;
+    }
+    let mut previous_ms = i64::MIN;
+    for backup in backups.iter_mut() {
+        previous_ms = previous_ms.max(backup.manifest.created_ms);
+        backup.manifest.created_ms = previous_ms;
+    }
+    backups.reverse();
 }
 
 /// Chooses the scheduled backups from before `cutoff_ms` of the collections that this cluster has deleted.
@@ -99,10 +138,10 @@ fn unknown_age_note(backup: &Location, failure: &BackupError) -> String {
 
 /// Adds those of `backups` to the plan that are older than `cutoff_ms` and that an intact one has replaced, or
 /// whose collection was deleted.
-fn choose_expired(mut backups: Vec<StoredBackup>, cutoff_ms: i64, plan: &mut ExpiryPlan) {
+fn choose_expired(backups: &mut [StoredBackup], cutoff_ms: i64, plan: &mut ExpiryPlan) {
     backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.created_ms));
     let mut intact: Vec<&BackupManifest> = Vec::new();
-    for backup in &backups {
+    for backup in backups.iter() {
         let is_too_old = backup.manifest.created_ms < cutoff_ms;
         if intact.iter().any(|newer| replaces(newer, &backup.manifest)) || backup.is_of_deleted_collection() {
             if is_too_old {
@@ -122,7 +161,7 @@ fn choose_expired(mut backups: Vec<StoredBackup>, cutoff_ms: i64, plan: &mut Exp
 
 /// Returns true if `newer` makes `older` unnecessary. A cluster that was created again from the same secret has the
 /// same id as its predecessor, but another placement key or a shorter log.
-fn replaces(newer: &BackupManifest, older: &BackupManifest) -> bool {
+pub(crate) fn replaces(newer: &BackupManifest, older: &BackupManifest) -> bool {
     is_same_cluster(newer, older)
         && newer.placement_key_fingerprint == older.placement_key_fingerprint
         && newer.log_position() >= older.log_position()
@@ -200,6 +239,8 @@ mod tests {
         predecessor.shards[0].max_sequence += 1;
         for (name, manifest) in [
             ("scheduled-newest", newest.clone()),
+            ("scheduled-second", BackupManifest { created_ms: 8, ..sample_manifest() }),
+            ("scheduled-third", BackupManifest { created_ms: 7, ..sample_manifest() }),
             ("scheduled-old", sample_manifest()),
             ("scheduled-other", other_cluster),
             ("scheduled-predecessor", predecessor),
@@ -210,6 +251,27 @@ mod tests {
         }
         let location = Location::from(dir.path());
         assert_eq!(plan_scheduled_expiry(&location, 100, &newest).unwrap().expired, [location.join("scheduled-old")]);
+    }
+
+    #[test]
+    fn wrong_dates_displace_no_backup_and_the_newest_three_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut newest = sample_manifest();
+        for (number, created_ms) in [10, i64::MAX, 30, -1_000, 50, 60, 70].into_iter().enumerate() {
+            newest.created_ms = created_ms;
+            newest.shards[0].max_sequence += 1;
+            let path = dir.path().join(format!("scheduled-{number}"));
+            std::fs::create_dir(&path).unwrap();
+            write_backup(&path, &newest);
+        }
+        let location = Location::from(dir.path());
+        assert_eq!(manifest::read_newest(&location).unwrap().remove(0).unwrap().manifest, newest);
+        assert_eq!(plan_scheduled_expiry(&location, 15, &newest).unwrap().expired, [location.join("scheduled-0")]);
+
+        let plan = plan_scheduled_expiry(&location, 65, &newest).unwrap();
+        assert_eq!(plan.expired, [3, 2, 1, 0].map(|number| location.join(&format!("scheduled-{number}"))));
+        let kept_names: Vec<_> = plan.kept.into_iter().map(|backup| backup.name).collect();
+        assert_eq!(kept_names, ["scheduled-5", "scheduled-4"]);
     }
 
     #[test]

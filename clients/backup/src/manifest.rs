@@ -2,11 +2,13 @@
 
 use crate::collections::{self, CollectionManifest};
 use crate::error::{BackupError, Result};
+use crate::expire::replaces;
 use crate::shard_file::ShardFileSummary;
 use crate::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::deletion_marker;
 use docent_placement::split::initial_shard_count;
+use docent_runtime::{Clock, SystemClock};
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_types::backup::ClusterLineage;
@@ -337,14 +339,28 @@ pub fn read_newest(dir: &Location) -> Result<Vec<Result<StoredBackup>>> {
     let mut newest = Vec::new();
     for folder in collections::list_folders(dir)? {
         let backups: Result<Vec<_>> = list_backups(&folder).and_then(|paths| paths.iter().map(read).collect());
-        newest.extend(
-            backups.map(|backups| backups.into_iter().max_by_key(|backup| backup.manifest.created_ms)).transpose(),
-        );
+        newest.extend(backups.map(choose_newest).transpose());
     }
     if newest.is_empty() {
         return Err(BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})")));
     }
     Ok(newest)
+}
+
+/// Returns the backup with the latest date, except for one from the future whose cluster has a backup of newer data.
+fn choose_newest(mut backups: Vec<StoredBackup>) -> Option<StoredBackup> {
+    let now_ms = SystemClock::default().now_ms();
+    backups.sort_by_key(|backup| backup.manifest.created_ms);
+    loop {
+        let latest = backups.pop()?;
+        let is_outdated = backups.iter().any(|other| {
+            replaces(&other.manifest, &latest.manifest)
+                && other.manifest.log_position() > latest.manifest.log_position()
+        });
+        if latest.manifest.created_ms <= now_ms || !is_outdated {
+            return Some(latest);
+        }
+    }
 }
 
 /// Like [`list_backups`], but adds the backups of all collections in `dir`.

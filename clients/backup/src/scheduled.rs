@@ -8,8 +8,8 @@ use crate::{create, expire, restore};
 use docent_client::ClusterClient;
 use docent_object_storage::Location;
 use docent_proto::v1;
-use docent_runtime::{Clock, SystemClock};
-use docent_types::backup::schedule::BackupSchedule;
+use docent_types::backup::schedule::{BackupSchedule, KeptBackup};
+use docent_types::cluster_time::ClusterTimeSource;
 use docent_types::collection::CollectionName;
 use docent_types::{Error, ErrorKind};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const DATA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Backs up every collection that has data, and removes their expired backups. It blocks, and must run on a blocking
-/// thread of the node's runtime.
+/// thread of the node's runtime. Returns the backups that stay although they have expired.
 ///
 /// `connection` leads to the node's gRPC API, and `number` makes the backup's name unique. Closing `cancellation`
 /// abandons the work.
@@ -37,12 +37,13 @@ pub fn write_scheduled_backup(
     dir: &Location,
     number: u64,
     schedule: BackupSchedule,
+    time_source: ClusterTimeSource,
     cancellation: oneshot::Receiver<()>,
-) -> Result<(), Error> {
+) -> Result<Vec<KeptBackup>, Error> {
     let work = async {
         let cluster = ClusterClient::from_connection(connection, CALL_TIMEOUT).await?;
         // The hints of these errors are for somebody at a terminal.
-        back_up_and_expire(&cluster, dir, number, schedule).await.map_err(|failure| *failure.error)
+        back_up_and_expire(&cluster, dir, number, schedule, time_source).await.map_err(|failure| *failure.error)
     };
     Handle::current().block_on(async {
         tokio::select! {
@@ -58,7 +59,8 @@ async fn back_up_and_expire(
     dir: &Location,
     number: u64,
     schedule: BackupSchedule,
-) -> Result<()> {
+    time_source: ClusterTimeSource,
+) -> Result<Vec<KeptBackup>> {
     // If its volume is not mounted, creating the directory would put the backups on the node's own disk.
     if let Location::Local(path) = dir
         && !path.is_dir()
@@ -67,14 +69,27 @@ async fn back_up_and_expire(
     }
     loop {
         let selection = CollectionSelection::fetch(cluster).await?;
-        let started_ms = SystemClock::default().now_ms();
-        let run = ScheduledRun { dir, number, schedule, started_ms, reuses_backups: selection.included.len() > 1 };
-        let backups = selection.run_for_each(cluster, async |client, name| run.back_up(client, name).await).await;
+        let time = time_source().await;
+        let run = ScheduledRun {
+            dir,
+            number,
+            schedule,
+            started_ms: time.latest_ms,
+            cutoff_ms: time.confirmed_ms.saturating_sub_unsigned(schedule.retention_s.saturating_mul(1_000)),
+            reuses_backups: selection.included.len() > 1,
+        };
+        let outcomes = selection.run_for_each(cluster, async |client, name| run.back_up(client, name).await).await;
         let cluster_id = fetch_placement(cluster).await?.cluster_id;
-        remove_expired(&expire::plan_expiry_of_deleted_collections(dir, run.cutoff_ms(), &cluster_id)?)?;
-        let backups: Vec<_> = backups?.into_iter().flatten().collect();
+        remove_expired(&expire::plan_expiry_of_deleted_collections(dir, run.cutoff_ms, &cluster_id)?)?;
+        let mut backups = Vec::new();
+        let mut kept = Vec::new();
+        for outcome in outcomes?.into_iter().flatten() {
+            backups.push((outcome.location, outcome.manifest));
+            kept.extend(outcome.kept);
+        }
         if !backups.is_empty() {
-            return create::record_backups(cluster, dir, &backups).await;
+            create::record_backups(cluster, dir, &backups).await?;
+            return Ok(kept);
         }
         tokio::time::sleep(DATA_POLL_INTERVAL * selection.included.len() as u32).await;
     }
@@ -86,23 +101,23 @@ struct ScheduledRun<'a> {
     number: u64,
     schedule: BackupSchedule,
     started_ms: i64,
+    /// The time before which backups have passed the retention.
+    cutoff_ms: i64,
     /// Whether a recent backup of a collection is enough. Otherwise the retries for one collection that keeps failing
     /// would fill the location with backups of the others.
     reuses_backups: bool,
 }
 
-impl ScheduledRun<'_> {
-    /// Returns the time before which backups have passed the retention.
-    fn cutoff_ms(&self) -> i64 {
-        self.started_ms.saturating_sub_unsigned(self.schedule.retention_s.saturating_mul(1_000))
-    }
+/// A collection's newest backup, and those that stay past the retention.
+struct CollectionOutcome {
+    location: Location,
+    manifest: BackupManifest,
+    kept: Vec<KeptBackup>,
+}
 
+impl ScheduledRun<'_> {
     /// Backs up one collection and applies the retention to it. Returns `None` if it has no data.
-    async fn back_up(
-        &self,
-        cluster: &ClusterClient,
-        collection: &CollectionName,
-    ) -> Result<Option<(Location, BackupManifest)>> {
+    async fn back_up(&self, cluster: &ClusterClient, collection: &CollectionName) -> Result<Option<CollectionOutcome>> {
         let placement = fetch_placement(cluster).await?;
         if !has_data_to_back_up(cluster, &placement).await? {
             return Ok(None);
@@ -117,12 +132,12 @@ impl ScheduledRun<'_> {
         };
         tracing::info!(%location, bytes = manifest.total_bytes(), "wrote a scheduled backup");
 
-        let plan = expire::plan_scheduled_expiry(&folder, self.cutoff_ms(), &manifest);
-        plan.and_then(|plan| remove_expired(&plan)).map_err(|failure| {
+        let plan = expire::plan_scheduled_expiry(&folder, self.cutoff_ms, &manifest);
+        let kept = plan.and_then(|plan| remove_expired(&plan).map(|()| plan.kept)).map_err(|failure| {
             let cause = failure.error.message;
             BackupError::failed(format!("{location} was written, but expired backups were not removed: {cause}"))
         })?;
-        Ok(Some((location, manifest)))
+        Ok(Some(CollectionOutcome { location, manifest, kept }))
     }
 
     /// Returns the collection's last scheduled backup if it is from the last half of an interval.
@@ -130,7 +145,11 @@ impl ScheduledRun<'_> {
         if !self.reuses_backups {
             return Ok(None);
         }
-        let last = manifest::list_backups(folder)?.into_iter().rfind(|path| path.name().starts_with(SCHEDULED_PREFIX));
+        // Names sort by time, and later ones than this come from a wrong clock.
+        let name_limit = format!("{SCHEDULED_PREFIX}{}", create::default_name(self.started_ms.saturating_add(1_000)));
+        let paths = manifest::list_backups(folder)?;
+        let last =
+            paths.into_iter().rfind(|path| path.name().starts_with(SCHEDULED_PREFIX) && path.name() < name_limit);
         let Some(Ok(backup)) = last.as_ref().map(manifest::read) else { return Ok(None) };
         let age_s = self.started_ms.abs_diff(backup.manifest.created_ms) / 1_000;
         let is_own = Vec::<String>::from(backup.manifest.lineage.clone()) == placement.lineage;

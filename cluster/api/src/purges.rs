@@ -101,6 +101,9 @@ pub struct ErasureReceipt {
     pub removed_nodes: Vec<u64>,
     /// The model versions that were trained before the erasure, or that descend from one that was.
     pub model_versions: Vec<u64>,
+    /// The names of the scheduled backups from before the erasure that are kept past their retention period.
+    #[serde(default)]
+    pub kept_backups: Vec<String>,
 }
 
 /// A replica's entry in a receipt.
@@ -147,6 +150,9 @@ impl ErasureReceipt {
             .models
             .values()
             .filter(|model| model.full_run_ms <= record.erased_ms || model.version <= last_earlier_version);
+        let kept = &metadata.backups.activity.kept;
+        let backups =
+            kept.iter().filter(|backup| backup.collection == collection.name && backup.created_ms <= record.erased_ms);
 
         ErasureReceipt {
             receipt_id: id.to_string(),
@@ -156,6 +162,7 @@ impl ErasureReceipt {
             replicas: replicas.collect(),
             removed_nodes: removed.map(|(node, _)| node.0).collect(),
             model_versions: models.map(|model| model.version).collect(),
+            kept_backups: backups.map(|backup| backup.name.clone()).collect(),
         }
     }
 }

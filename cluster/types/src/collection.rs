@@ -316,6 +316,8 @@ pub enum CollectionChange {
     Close(CollectionId),
     /// Reports the erasure list of a collection that was closed at `closed_ms`.
     RecordFinalErasures { id: CollectionId, closed_ms: i64, list: FinalErasureList },
+    /// Moves a drop that a wrong clock has dated in the future to the present. It needs format 35.
+    RedateDrop(CollectionId),
 }
 
 /// One collection, and the state of the cluster metadata that it was taken from. Clones are cheap.

@@ -43,6 +43,7 @@
 //! | [`api_key`] | API keys and their roles |
 //! | [`admission`] | join tokens, certificates and removed nodes |
 //! | [`upgrade`] | the members' binaries, and the format in which the cluster writes |
+//! | [`cluster_time`] | the time by which a cluster deletes |
 //! | [`collection`] | the independent catalogs of a cluster |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
@@ -74,6 +75,7 @@ pub mod backup;
 pub mod burst;
 pub mod click_model;
 pub mod clicked_lists;
+pub mod cluster_time;
 pub mod codec;
 pub mod collection;
 pub mod command;

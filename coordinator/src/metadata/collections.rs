@@ -54,6 +54,7 @@ impl CoordinatorState {
             CollectionChange::Drop { id, keep_ms } => {
                 self.edit_collection(id, |editor| editor.mark_dropped(keep_ms, now_ms))
             }
+            CollectionChange::RedateDrop(id) => self.edit_collection(id, |editor| Ok(editor.redate_drop(now_ms))),
             CollectionChange::Undrop(id) => self.edit_collection(id, |editor| Ok(editor.undrop())),
             CollectionChange::Close(id) => self.edit_collection(id, |editor| {
                 check_deletion_is_due(&editor.collection, now_ms)?;
@@ -191,6 +192,17 @@ impl CollectionEditor<'_> {
             job.error = Some("its collection was dropped".to_owned());
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    fn redate_drop(&mut self, now_ms: i64) -> CommandEffect {
+        let Some(dropped) = self.collection.dropped.filter(|dropped| dropped.dropped_ms > now_ms) else {
+            return CommandEffect::Unchanged(CommandOutput::Done);
+        };
+        let keep_ms = dropped.delete_at_ms.saturating_sub(dropped.dropped_ms);
+        // A second drop, by the right time, has replaced the end already.
+        let delete_at_ms = if keep_ms < 0 { dropped.delete_at_ms } else { now_ms.saturating_add(keep_ms) };
+        self.collection_mut().dropped = Some(PendingDrop { dropped_ms: now_ms, delete_at_ms, ..dropped });
+        CommandEffect::Changed(CommandOutput::Done)
     }
 
     fn advance_deletion(&mut self, from: DeletionStep, to: DeletionStep) -> CommandEffect {

@@ -28,7 +28,9 @@ fn queue_job(log: &mut MetadataFixture, collection: CollectionId) -> Coordinator
 /// Applies one round of the planner, and returns the job that is running afterwards.
 fn plan(log: &mut MetadataFixture, wall_ms: i64) -> Option<(CollectionId, JobAttempt)> {
     let time = PlanTime { monotonic: Duration::ZERO, wall_ms };
-    for command in next_commands(&policy(), &log.state, &LivenessTracker::default(), time) {
+    let mut due = next_commands(&policy(), &log.state, &LivenessTracker::default(), time);
+    due.extend(due_deletions(log.state.metadata(), ClusterTime { confirmed_ms: wall_ms, latest_ms: wall_ms }));
+    for command in due {
         log.expect_ok(command);
     }
     let (collection, job) = log.state.metadata().jobs().find(|(_, job)| job.state == JobState::Running)?;
@@ -225,6 +227,17 @@ fn a_watcher_gets_only_the_changed_collections_and_shares_the_others() {
         received = next;
         sent = Some(metadata);
     }
+}
+
+#[test]
+fn a_drop_that_is_dated_in_the_future_begins_again_and_ends_by_the_confirmed_time() {
+    let mut log = MetadataFixture::with_collections(3, 1);
+    let change = CollectionChange::Drop { id: FIRST, keep_ms: 100 };
+    log.expect_ok(CoordinatorCommand::ChangeCollections { change, now_ms: docent_types::DAY_MS });
+    plan(&mut log, 50);
+    let metadata = log.state.metadata();
+    assert!(due_deletions(metadata, ClusterTime { confirmed_ms: 149, latest_ms: 900 }).is_empty());
+    assert_eq!(due_deletions(metadata, ClusterTime { confirmed_ms: 150, latest_ms: 900 }).len(), 1);
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl EventExpiry {
         }
     }
 
-    /// Begins or resumes a pass if one is due. This node's own clock only decides when to ask for the agreed time.
+    /// Begins or resumes a pass if one is due. This node's own clock only decides when to ask for the confirmed time.
     async fn begin_if_due(&self, replica: &LocalReplica) -> Result<ShardExpiryState> {
         let stored = read_expiry_progress(&*replica.view()?)?;
         let by_own_clock = self.current_pass(replica, self.clock.now_ms())?;
@@ -132,7 +132,7 @@ impl EventExpiry {
         }
 
         let gateway = self.gateway.in_collection(replica.shard_id.collection)?;
-        let started_ms = RetentionCheck::new(&gateway).agreed_time_ms(replica.shard_id).await?;
+        let started_ms = RetentionCheck::new(&gateway).cluster_time().await?.confirmed_ms;
         Ok(match ExpiryProgress::due(stored, ExpiryPass { started_ms, ..by_own_clock }) {
             Some(progress) => {
                 let cursor = ExpiryCursor::at_slot(progress.next_slot);

@@ -2,6 +2,8 @@
 
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
+use docent_gateway::Gateway;
+use docent_gateway::data::retention::RetentionCheck;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, RecentAlerts};
 use docent_shard::users::recommendation_store;
 use docent_types::command::{UserCommand, UserOutcome};
@@ -30,6 +32,7 @@ pub(crate) struct RecommendationExpiry {
     pub(crate) recent_alerts: RecentAlerts,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    pub(crate) gateway: Gateway,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) threads: BlockingExecutor,
 }
@@ -53,25 +56,27 @@ impl RecommendationExpiry {
                 full_sweep = Deadline::after(EXPIRY_INTERVAL);
             }
             sections_removed_ms.retain(|id, _| known.contains_key(id));
+            let changed_ms = self.clock.now_ms();
+            let confirmed_ms = RetentionCheck::new(&self.gateway).wait_for_cluster_time().await.confirmed_ms;
             for (id, settings) in &known {
                 let earlier = previous.get(id).unwrap_or(settings);
                 if earlier.is_declared && !settings.is_declared {
-                    sections_removed_ms.insert(*id, self.clock.now_ms());
+                    sections_removed_ms.insert(*id, changed_ms);
                 }
                 if is_full_sweep || earlier != settings {
-                    self.expire_collection(*id, sections_removed_ms.get(id).copied()).await;
+                    self.expire_collection(*id, confirmed_ms, sections_removed_ms.get(id).copied()).await;
                 }
             }
         }
     }
 
-    async fn expire_collection(&self, id: CollectionId, section_removed_ms: Option<i64>) {
+    async fn expire_collection(&self, id: CollectionId, confirmed_ms: i64, section_removed_ms: Option<i64>) {
         for replica in self.replicas.owning_slots_in(id) {
             let shard = replica.shard_id;
             if shard.keyspace != Keyspace::Users || !replica.group.is_leader() {
                 continue;
             }
-            match self.expire_shard(&replica, section_removed_ms).await {
+            match self.expire_shard(&replica, confirmed_ms, section_removed_ms).await {
                 Ok(()) => self.recent_alerts.record_maintenance_success(TASK_NAME, shard),
                 Err(error) => {
                     tracing::debug!(%shard, %error, "could not remove expired recommendations");
@@ -81,13 +86,18 @@ impl RecommendationExpiry {
         }
     }
 
-    async fn expire_shard(&self, replica: &LocalReplica, section_removed_ms: Option<i64>) -> Result<()> {
+    async fn expire_shard(
+        &self,
+        replica: &LocalReplica,
+        confirmed_ms: i64,
+        section_removed_ms: Option<i64>,
+    ) -> Result<()> {
         let now_ms = self.clock.now_ms();
         let slots = replica.slots;
         let metadata = self.cluster_metadata.borrow().clone();
         let collection = metadata.collections.require(replica.shard_id.collection)?;
         let schema = collection.schema.clone();
-        let mut before_ms = schema.recommendation_retention_start_ms(now_ms);
+        let mut before_ms = schema.recommendation_retention_start_ms(confirmed_ms);
         if let Some(removed_ms) = section_removed_ms
             && schema.recommendations.is_none()
             && (0..REMOVAL_RETRY_MS).contains(&(now_ms - removed_ms))

@@ -4,12 +4,14 @@
 //! cluster through the public API on a connection within the process.
 
 use crate::internal_error;
+use docent_gateway::data::retention::RetentionCheck;
 use docent_gateway::{Gateway, QueryServer};
 use docent_object_storage::Location;
 use docent_runtime::{BlockingExecutor, Supervisor};
-use docent_types::backup::schedule::BackupSchedule;
+use docent_types::backup::schedule::{BackupSchedule, KeptBackup};
+use docent_types::cluster_time::ClusterTimeSource;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, NodeId, Result};
+use docent_types::{NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
@@ -18,17 +20,17 @@ use tokio::sync::{oneshot, watch};
 /// The pause before a report is sent again.
 const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Backs up every collection and removes the expired backups. It is called on a thread that may block.
-pub type BackupWriter = fn(ScheduledBackup) -> Result<()>;
+/// Backs up every collection, removes the expired backups and returns those that stay nevertheless. It may block.
+pub type BackupWriter = fn(ScheduledBackup) -> Result<Vec<KeptBackup>>;
 
 /// What a [`BackupWriter`] needs for one backup.
-#[derive(Debug)]
 pub struct ScheduledBackup {
     /// The number of the attempt, which is unique within the cluster.
     pub number: u64,
     /// The node's `backup_dir`.
     pub dir: Location,
     pub schedule: BackupSchedule,
+    pub time_source: ClusterTimeSource,
     /// A gRPC connection to this node, with all roles.
     pub connection: DuplexStream,
     /// Is closed when the node stops or the attempt is no longer wanted. The writer must then return.
@@ -78,21 +80,26 @@ impl ScheduledBackupTask {
     }
 
     async fn take_backup(&self, number: u64, schedule: BackupSchedule) {
-        let error: Option<Error> = self.write_backup(number, schedule).await.err();
-        if let Some(error) = &error {
+        let outcome = self.write_backup(number, schedule).await;
+        if let Err(error) = &outcome {
             tracing::warn!(attempt = number, dir = %self.backup_dir, %error, "the scheduled backup failed");
         }
-        let message = error.map(|error| error.message);
-        while let Err(error) = self.gateway.finish_backup_attempt(number, message.clone()).await {
+        while let Err(error) = self.gateway.finish_backup_attempt(number, outcome.clone()).await {
             tracing::debug!(%error, "could not report the outcome of a scheduled backup; retrying");
             tokio::time::sleep(REPORT_RETRY_PAUSE).await;
         }
     }
 
-    async fn write_backup(&self, number: u64, schedule: BackupSchedule) -> Result<()> {
+    async fn write_backup(&self, number: u64, schedule: BackupSchedule) -> Result<Vec<KeptBackup>> {
         let (_cancel_on_drop, cancellation) = oneshot::channel();
         let connection = self.query_server.connect_in_process(&self.gateway, &self.supervisor);
-        let backup = ScheduledBackup { number, dir: self.backup_dir.clone(), schedule, connection, cancellation };
+        let gateway = self.gateway.clone();
+        let time_source: ClusterTimeSource = Box::new(move || {
+            let gateway = gateway.clone();
+            Box::pin(async move { RetentionCheck::new(&gateway).wait_for_cluster_time().await })
+        });
+        let dir = self.backup_dir.clone();
+        let backup = ScheduledBackup { number, dir, schedule, time_source, connection, cancellation };
         let writer = self.writer;
         BlockingExecutor::Os.run_blocking(move || writer(backup)).await.map_err(internal_error)?
     }

@@ -14,6 +14,7 @@ use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes}
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::health::{EXTENDED_HEALTH_FORMAT, HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
@@ -553,8 +554,10 @@ impl HeartbeatSender {
             reports.entry(id).or_default().undeclared_types = types;
         }
         let may_send_forecast = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
+        let may_send_time = self.gateway.newest_metadata().format() >= CLUSTER_TIME_FORMAT;
         Heartbeat {
             node: self.node,
+            now_ms: may_send_time.then(|| self.gateway.clock().now_ms()),
             build: Some(self.build.clone()),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
             staged_versions,

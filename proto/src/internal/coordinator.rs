@@ -98,7 +98,7 @@ pub enum CoordinatorRequest {
     ReportBackups(BackupReport),
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
-    /// Reads the leader's clock and the schema's revision, which a node confirms before it deletes expired events.
+    /// Reads the cluster's time and the schema's revision, which a node confirms before it deletes expired events.
     GetTimeAndSchemaRevision,
     /// Records the start or the outcome of an import.
     RecordImport(ImportEntry),
@@ -254,8 +254,11 @@ pub struct Heartbeat {
     #[serde(with = "FieldSince35::<16>")]
     pub days_until_disk_full: Option<u64>,
     /// The problems that only the node can detect. The leader adds the node's id.
-    #[serde(with = "FieldSince35::<60>")]
+    #[serde(with = "FieldSince35::<17>")]
     pub problems: Vec<HealthProblem>,
+    /// The member's wall clock, in milliseconds since 1970.
+    #[serde(with = "FieldSince35::<18>")]
+    pub now_ms: Option<i64>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.
@@ -420,8 +423,15 @@ pub enum CoordinatorResponse {
     Handshake(HandshakeResponse),
     /// Reply to `ListProblems`.
     Problems(HealthReport),
-    /// Reply to `GetTimeAndSchemaRevision`. The time is in milliseconds since 1970.
-    TimeAndSchemaRevision { now_ms: i64, schema_revision: u64 },
+    /// Reply to `GetTimeAndSchemaRevision`. The times are those of a `ClusterTime`.
+    TimeAndSchemaRevision {
+        /// The confirmed time.
+        now_ms: i64,
+        schema_revision: u64,
+        /// It is `None` before format 35, when the nodes' clocks have no part in `now_ms`.
+        #[serde(with = "FieldSince35::<3>")]
+        latest_ms: Option<i64>,
+    },
     /// Reply to `SetSchema`, with the resulting revision.
     SchemaRevision(u64),
     /// Reply to `RecordImport`, with the import's number.

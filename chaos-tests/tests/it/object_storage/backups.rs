@@ -143,8 +143,8 @@ fn another_node_takes_the_scheduled_backup_of_one_that_dies_during_it() {
         || read_backups(&survivor),
         |backups| backups["last_success"].is_object() && backups["failure"].is_null(),
     );
-    // The retention leaves one backup of seven files and the erasure list, and nothing of the interrupted one.
-    poll_until(|| list_recursively(&bucket.root()), |files| files.len() == 8);
+    // The retention leaves three backups of seven files and the erasure list, and nothing of the interrupted one.
+    poll_until(|| list_recursively(&bucket.root()), |files| files.len() == 22);
 }
 
 /// Imports items whose descriptions make the item shard larger than two parts of an upload.

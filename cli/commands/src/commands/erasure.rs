@@ -51,6 +51,10 @@ pub async fn show_receipt(flags: &GlobalFlags, cluster: &ClusterClient, receipt_
             "models   trained before the erasure, or continued from such a version: {versions}"
         ));
     }
+    if !receipt.kept_backups.is_empty() {
+        let names = receipt.kept_backups.join(", ");
+        output::print_line(format!("backups  from before the erasure, and kept past their retention: {names}"));
+    }
     if !receipt.removed_nodes.is_empty() {
         let nodes = join_numbers(&receipt.removed_nodes);
         output::print_line(format!("removed  nodes that left before they had purged; wipe their disks: {nodes}"));

@@ -1,7 +1,12 @@
 //! The schedule of backups, and the record of their outcomes (decision 0089).
 
+use crate::codec::FieldSince35;
+use crate::collection::CollectionName;
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
+
+/// The newest scheduled backups of a collection that stay, however old they are.
+pub const MIN_KEPT_BACKUPS: usize = 3;
 
 /// How often the cluster backs itself up, and how long it keeps those backups. The coordinators' leader copies it from
 /// its settings.
@@ -9,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct BackupSchedule {
     /// The time from the start of one scheduled backup to the start of the next. It is above 0.
     pub interval_s: u64,
-    /// The age at which a scheduled backup is removed, unless it is the newest intact one.
+    /// The age at which a scheduled backup is removed, unless it is among the newest [`MIN_KEPT_BACKUPS`].
     pub retention_s: u64,
 }
 
@@ -36,6 +41,15 @@ pub struct CompletedBackup {
     pub finished_ms: i64,
 }
 
+/// A scheduled backup that is kept past its retention period.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptBackup {
+    pub collection: CollectionName,
+    pub name: String,
+    /// Its start in milliseconds since 1970.
+    pub created_ms: i64,
+}
+
 /// The failure of the latest scheduled attempt that has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailure {
@@ -58,6 +72,9 @@ pub struct BackupActivity {
     pub last_success: Option<CompletedBackup>,
     /// Cleared when a scheduled attempt succeeds or the schedule is removed.
     pub failure: Option<BackupFailure>,
+    /// What the last successful attempt has kept past the retention period.
+    #[serde(with = "FieldSince35::<6>")]
+    pub kept: Vec<KeptBackup>,
 }
 
 /// A change of the [`BackupActivity`]. Times are in milliseconds since 1970.
@@ -68,7 +85,13 @@ pub enum BackupActivityChange {
     /// Starts the attempt that follows the last one.
     StartAttempt { number: u64, node: NodeId, now_ms: i64 },
     /// Ends an attempt, with the reason if it has failed.
-    FinishAttempt { number: u64, error: Option<String>, now_ms: i64 },
+    FinishAttempt {
+        number: u64,
+        error: Option<String>,
+        now_ms: i64,
+        #[serde(with = "FieldSince35::<4>")]
+        kept: Vec<KeptBackup>,
+    },
     /// Records a scheduled or manual backup.
     RecordBackup(CompletedBackup),
 }
@@ -93,7 +116,9 @@ impl BackupActivity {
                     self.last_attempt = Some(BackupAttempt { number, node, started_ms: now_ms, is_running: true });
                 }
             }
-            BackupActivityChange::FinishAttempt { number, error, now_ms } => self.finish_attempt(number, error, now_ms),
+            BackupActivityChange::FinishAttempt { number, error, now_ms, kept } => {
+                self.finish_attempt(number, error, now_ms, kept)
+            }
             BackupActivityChange::RecordBackup(backup) => self.last_success = Some(backup),
         }
     }
@@ -109,9 +134,12 @@ impl BackupActivity {
         }
     }
 
-    fn finish_attempt(&mut self, number: u64, error: Option<String>, now_ms: i64) {
+    fn finish_attempt(&mut self, number: u64, error: Option<String>, now_ms: i64, kept: Vec<KeptBackup>) {
         let Some(attempt) = self.running_attempt().filter(|attempt| attempt.number == number) else { return };
         self.last_attempt = Some(BackupAttempt { is_running: false, ..attempt });
+        if error.is_none() {
+            self.kept = kept;
+        }
         let count = self.failure.as_ref().map_or(1, |failure| failure.count.saturating_add(1));
         self.failure = error.map(|message| BackupFailure { node: attempt.node, failed_ms: now_ms, count, message });
     }

@@ -94,7 +94,7 @@ impl UserShards for ClusterUserShards<'_> {
     async fn events_page(&self, user_id: &UserId, after: Option<EventId>) -> Result<EventsPage> {
         let (mut events, next) =
             UserAccess::new(self.gateway).read_events(user_id, after, COPY_PAGE_EVENTS, self.deadline).await?;
-        RetentionCheck::new(self.gateway).drop_expired_events(self.shard_for_user(user_id)?, &mut events).await;
+        RetentionCheck::new(self.gateway).drop_expired_events(&mut events).await;
         Ok((events, next))
     }
 

@@ -5,7 +5,8 @@ use crate::routing::metadata_view::MetadataView;
 use crate::state::metadata_age::LeaderReport;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::backup::BackupReport;
-use docent_types::backup::schedule::BackupActivityChange;
+use docent_types::backup::schedule::{BackupActivityChange, KeptBackup};
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::rules::Scenario;
@@ -84,14 +85,19 @@ impl Gateway {
         self.collection().schema.clone()
     }
 
-    /// Ends this node's attempt at a scheduled backup, with the reason if it has failed.
+    /// Ends this node's attempt at a scheduled backup, with what it has kept past the retention or why it has failed.
     ///
     /// # Errors
     /// `Unavailable` if the coordinators have no leader.
-    pub fn finish_backup_attempt(&self, number: u64, error: Option<String>) -> BoxFuture<'_, Result<()>> {
+    pub fn finish_backup_attempt(&self, number: u64, outcome: Result<Vec<KeptBackup>>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let now_ms = self.inner.clock.now_ms();
-            self.report_backup_activity(BackupActivityChange::FinishAttempt { number, error, now_ms }).await
+            let (kept, error) = match outcome {
+                Ok(kept) if self.newest_metadata().format() >= CLUSTER_TIME_FORMAT => (kept, None),
+                Ok(_) => (Vec::new(), None),
+                Err(error) => (Vec::new(), Some(error.message)),
+            };
+            self.report_backup_activity(BackupActivityChange::FinishAttempt { number, error, now_ms, kept }).await
         })
     }
 

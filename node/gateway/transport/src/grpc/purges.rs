@@ -40,5 +40,6 @@ pub(super) fn encode_receipt(receipt: ErasureReceipt) -> v1::ErasureReceipt {
         replicas: replicas.collect(),
         removed_nodes: receipt.removed_nodes,
         model_versions: receipt.model_versions,
+        kept_backups: receipt.kept_backups,
     }
 }

@@ -1,0 +1,43 @@
+//! The time by which a cluster deletes, which no single clock decides (decision 0172).
+
+use std::pin::Pin;
+
+/// The first format in which heartbeats carry the time.
+pub const CLUSTER_TIME_FORMAT: u8 = 35;
+
+/// Clocks that differ by no more than this agree.
+pub const MAX_CLOCK_SKEW_MS: u64 = 5 * 60_000;
+
+/// Bounds of the present, in milliseconds since 1970. They are equal while the clocks agree.
+///
+/// A period that begins at `latest_ms` and ends by `confirmed_ms` is never too short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterTime {
+    /// A time that has been reached.
+    pub confirmed_ms: i64,
+    /// A time that has not been passed.
+    pub latest_ms: i64,
+}
+
+/// Asks the coordinators for the time, until they respond.
+pub type ClusterTimeSource = Box<dyn Fn() -> Pin<Box<dyn Future<Output = ClusterTime> + Send>> + Send + Sync>;
+
+/// Returns the latest time that a majority of `clock_count` clocks has reached, given the times of some of them.
+pub fn reached_by_majority(mut times_ms: Vec<i64>, clock_count: usize) -> Option<i64> {
+    times_ms.sort_unstable();
+    times_ms.into_iter().rev().nth(clock_count / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_wrong_clock_of_three_never_advances_the_time() {
+        assert_eq!(reached_by_majority(vec![10, i64::MAX, 11], 3), Some(11));
+        assert_eq!(reached_by_majority(vec![i64::MAX, 10], 3), Some(10));
+        assert_eq!(reached_by_majority(vec![i64::MAX], 3), None);
+        assert_eq!(reached_by_majority(vec![0, 10, 11], 3), Some(10));
+        assert_eq!(reached_by_majority(vec![10], 1), Some(10));
+    }
+}

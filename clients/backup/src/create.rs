@@ -18,6 +18,7 @@ use docent_object_storage::collection_folders::{COLLECTIONS_FOLDER, collection_f
 use docent_proto::v1;
 use docent_runtime::entropy;
 use docent_types::backup::ClusterLineage;
+use docent_types::collection::CollectionName;
 use docent_types::{Error, ErrorKind};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 /// The number of shards to download concurrently. A node serves up to four streams.
 const MAX_CONCURRENT_SHARDS: usize = 3;
+/// Binaries of earlier formats refuse a manifest with [`BackupManifest::covered_collections`].
+const COVERED_COLLECTIONS_FORMAT: u32 = 35;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -39,8 +42,9 @@ pub fn create_backup<'a>(
     dir: &'a Location,
     name: &'a str,
     created_ms: i64,
+    covered_collections: &'a [CollectionName],
 ) -> LocalBoxFuture<'a, Result<(Location, BackupManifest)>> {
-    Box::pin(write_backup(cluster, observer, dir, name, created_ms))
+    Box::pin(write_backup(cluster, observer, dir, name, created_ms, covered_collections))
 }
 
 async fn write_backup(
@@ -49,6 +53,7 @@ async fn write_backup(
     dir: &Location,
     name: &str,
     created_ms: i64,
+    covered_collections: &[CollectionName],
 ) -> Result<(Location, BackupManifest)> {
     check_name(name)?;
     let id = u64::from_be_bytes(entropy::bytes().map_err(|error| BackupError::failed(error.to_string()))?);
@@ -84,6 +89,11 @@ async fn write_backup(
         cluster_id: placement.cluster_id,
         collection,
         other_collections: knows_collections.then_some(placement.other_collections),
+        covered_collections: if format >= COVERED_COLLECTIONS_FORMAT {
+            covered_collections.to_vec()
+        } else {
+            Vec::new()
+        },
         lineage: ClusterLineage::try_from(placement.lineage).map_err(BackupError::failed)?,
         created_ms,
         sealed_placement_key: encode_hex(&placement.sealed_placement_key),

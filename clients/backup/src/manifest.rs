@@ -13,6 +13,7 @@ use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::{check_min_cluster_format, is_readable_format, unsupported_format_error};
+use docent_types::collection::CollectionName;
 use docent_types::{Keyspace, ShardId, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -50,6 +51,10 @@ pub struct BackupManifest {
     /// The cluster's other collections that were not dropped. It is absent in a backup with a collection's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_collections: Option<Vec<String>>,
+    /// The collections that the same run was to back up, so that a lost one can be told from one that was empty or left
+    /// out. It is empty unless the run was for the whole cluster, and before format 35.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub covered_collections: Vec<CollectionName>,
     /// Decides which erasure lists belong to the backup.
     pub lineage: ClusterLineage,
     /// Start time in milliseconds since 1970.
@@ -468,6 +473,7 @@ pub(crate) mod tests {
             cluster_id: "c".into(),
             collection: CollectionManifest::default(),
             other_collections: None,
+            covered_collections: Vec::new(),
             lineage: ClusterLineage::new(docent_types::ClusterId(1)),
             created_ms: 1,
             sealed_placement_key: "00".into(),

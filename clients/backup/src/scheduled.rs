@@ -72,6 +72,7 @@ async fn back_up_and_expire(
         let time = time_source().await;
         let run = ScheduledRun {
             dir,
+            covered_collections: find_collections_with_data(cluster, &selection.included).await,
             number,
             schedule,
             started_ms: time.latest_ms,
@@ -95,9 +96,27 @@ async fn back_up_and_expire(
     }
 }
 
+/// Returns those of `names` that are due for a backup. One that cannot be asked counts as due, and its backup then
+/// reports the error.
+async fn find_collections_with_data(cluster: &ClusterClient, names: &[CollectionName]) -> Vec<CollectionName> {
+    let mut found = Vec::new();
+    for name in names {
+        let client = collections::client_for(cluster, name);
+        let has_data = match fetch_placement(&client).await {
+            Ok(placement) => has_data_to_back_up(&client, &placement).await.unwrap_or(true),
+            Err(_) => true,
+        };
+        if has_data {
+            found.push(name.clone());
+        }
+    }
+    found
+}
+
 /// One attempt to back up all collections.
 struct ScheduledRun<'a> {
     dir: &'a Location,
+    covered_collections: Vec<CollectionName>,
     number: u64,
     schedule: BackupSchedule,
     started_ms: i64,
@@ -118,6 +137,9 @@ struct CollectionOutcome {
 impl ScheduledRun<'_> {
     /// Backs up one collection and applies the retention to it. Returns `None` if it has no data.
     async fn back_up(&self, cluster: &ClusterClient, collection: &CollectionName) -> Result<Option<CollectionOutcome>> {
+        if !self.covered_collections.contains(collection) {
+            return Ok(None);
+        }
         let placement = fetch_placement(cluster).await?;
         if !has_data_to_back_up(cluster, &placement).await? {
             return Ok(None);
@@ -127,7 +149,15 @@ impl ScheduledRun<'_> {
             Some(backup) => (backup.location, backup.manifest),
             None => {
                 let name = format!("{SCHEDULED_PREFIX}{}-{}", create::default_name(self.started_ms), self.number);
-                create::create_backup(cluster, &LogObserver, self.dir, &name, self.started_ms).await?
+                create::create_backup(
+                    cluster,
+                    &LogObserver,
+                    self.dir,
+                    &name,
+                    self.started_ms,
+                    &self.covered_collections,
+                )
+                .await?
             }
         };
         tracing::info!(%location, bytes = manifest.total_bytes(), "wrote a scheduled backup");

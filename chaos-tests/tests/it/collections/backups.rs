@@ -187,13 +187,14 @@ fn a_write_key_selects_its_collection_and_an_export_takes_its_erasures_only_wher
 fn a_new_cluster_with_the_exported_configuration_restores_every_collection_whose_backup_is_intact() {
     let options = small_cluster_options(1);
     let cluster = TestCluster::start(&options).unwrap();
-    for name in ["a", "b", "c"] {
+    for name in ["a", "b", "c", "lost"] {
         add_users(&create_collection(&cluster, name));
     }
     run(&cluster, "backup create first --collection c");
     run(&cluster, "backup restore first --collection copy");
     run(&cluster, "backup create backups --name monday");
     let folders = cluster.dir().join("backups/collections");
+    std::fs::remove_dir_all(folders.join("lost")).unwrap();
     std::fs::write(folders.join("a/monday/manifest.json"), "{").unwrap();
     let mut files = std::fs::read_dir(folders.join("b/monday")).unwrap().map(Result::unwrap);
     let users_file = files.find(|file| file.file_name().to_string_lossy().starts_with("users")).unwrap();
@@ -203,7 +204,7 @@ fn a_new_cluster_with_the_exported_configuration_restores_every_collection_whose
     std::fs::write(restored.dir().join("docent.toml"), cluster.run_cli(&["config", "export"]).unwrap()).unwrap();
     run(&restored, "apply docent.toml");
     let restore = format!("backup restore {}/backups --all-collections", cluster.dir().display());
-    assert_refused(&restored, &restore, "2 of 5 collections failed");
+    assert_refused(&restored, &restore, "3 of 6 collections failed");
     assert_eq!(users_in(&restored, "c"), USERS);
     assert_eq!(users_in(&restored, "copy"), USERS);
 }

@@ -137,8 +137,9 @@ async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> 
         None => create::default_name(now_ms),
     };
     let selection = CollectionSelection::fetch(&cluster).await?;
+    let covered: &[CollectionName] = if selection.covers_cluster { &selection.included } else { &[] };
     let backups = selection.run_for_each(&cluster, async |client, _| {
-        let (path, manifest) = create::create_backup(client, &TerminalObserver, dir, &name, now_ms).await?;
+        let (path, manifest) = create::create_backup(client, &TerminalObserver, dir, &name, now_ms, covered).await?;
         if !flags.is_json() {
             print_created(&path, &manifest);
         }
@@ -396,7 +397,7 @@ async fn run_for_each_backup(
     for backup in backups {
         let (subject, result) = match backup {
             Ok(backup) => (format!("collection {}", backup.manifest.collection.name), work(&backup).await),
-            Err(failure) => ("unreadable backup".to_owned(), Err(failure)),
+            Err(failure) => ("missing or unreadable backup".to_owned(), Err(failure)),
         };
         match result {
             Ok(value) => results.push(value),

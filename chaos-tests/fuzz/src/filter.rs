@@ -74,6 +74,7 @@ pub(crate) fn resolve_scenario(scenario: &BusinessRules) -> Option<CompiledRules
         viewed_item: Some(&*ITEM),
         histories: &histories,
         item_types: context.attribute_types,
+        hides_stored_pseudonyms: false,
         pseudonymize: &|user_id| Ok(user_id.to_owned()),
     };
     let resolved = rules.resolve(values).expect("only a pseudonym can fail");

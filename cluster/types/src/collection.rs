@@ -132,6 +132,18 @@ pub struct CollectionState {
 }
 
 impl CollectionState {
+    /// Returns true if another collection may store the same pseudonyms, so that clients must not see or test them.
+    pub fn is_copy(&self) -> bool {
+        self.name != self.pseudonym_scope
+    }
+
+    /// Returns true if a scenario, or an earlier revision of one, contains this exported pseudonym.
+    pub fn has_scenario_naming(&self, pseudonym: &str) -> bool {
+        let current = self.scenarios.values().map(|scenario| &scenario.rules);
+        let past = self.scenario_history.iter().map(|past| &past.scenario.rules);
+        current.chain(past).any(|rules| rules.named_pseudonyms().contains(&pseudonym))
+    }
+
     /// Returns the phase, on which requests, the status, backups and deletions agree.
     pub fn phase(&self) -> CollectionPhase {
         match self.dropped.map(|dropped| dropped.deletion) {

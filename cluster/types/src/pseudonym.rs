@@ -53,6 +53,12 @@ pub fn parse_exported(text: &str) -> Option<(DataKeyFingerprint, &str)> {
     Some((fingerprint.parse().ok()?, ciphertext))
 }
 
+/// Returns the words of `text` that start like an exported pseudonym.
+pub fn find_exported(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, ':' | '-' | '_'));
+    words.filter(|word| parse_exported(word).is_some())
+}
+
 /// Returns the exported form of a pseudonym.
 pub fn format_exported(fingerprint: DataKeyFingerprint, ciphertext: &str) -> String {
     format!("{EXPORTED_PREFIX}{fingerprint}:{ciphertext}")

@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use crate::event;
 use crate::id::ItemId;
 use crate::limits::MAX_RESPONSE_ITEMS;
+use crate::pseudonym::find_exported;
 use crate::request_options::REQUEST_OPTIONS;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -172,6 +173,23 @@ pub struct PastScenario {
 }
 
 impl BusinessRules {
+    /// Returns the exported pseudonyms in all expressions, whatever they are compared with.
+    pub fn named_pseudonyms(&self) -> Vec<&str> {
+        let mut expressions: Vec<&String> = self.filter.iter().chain(&self.boost_formula).collect();
+        expressions.extend(self.filters.iter().flatten().map(|rule| &rule.filter));
+        expressions.extend(self.boost.iter().flatten().map(|rule| &rule.filter));
+        expressions.extend(self.reserve.iter().flatten().map(|rule| &rule.filter));
+
+        let mut conditions: Vec<&RuleCondition> = Vec::new();
+        conditions.extend(self.filters.iter().flatten().flat_map(|rule| &rule.when));
+        conditions.extend(self.boost.iter().flatten().flat_map(|rule| &rule.when));
+        conditions.extend(self.reserve.iter().flatten().flat_map(|rule| &rule.when));
+        conditions.extend(self.pins.iter().flatten().flat_map(|rule| &rule.when));
+        conditions.extend(self.caps.iter().flatten().flat_map(|rule| &rule.when));
+        expressions.extend(conditions.into_iter().flat_map(|when| &when.condition));
+        expressions.into_iter().map(String::as_str).flat_map(find_exported).collect()
+    }
+
     /// Gives the rules of an arm the kind of list and the fallback of the `row` that it replaces, unless they have a
     /// kind. An arm that only changes the ranking would otherwise also change what the row is.
     pub fn inherit_list(&mut self, row: &BusinessRules) {

@@ -175,6 +175,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         } else if request.rules.personalization.is_some() {
             rules.warnings.push("personalization has no effect without candidate_scores".to_owned());
         }
+        if collection.is_copy() {
+            rules.reject_stored_pseudonyms()?;
+        }
         rules.replace_user_ids(&collection.schema.attributes.items, |named| {
             backend.authorize_named_owner(named)?;
             backend.pseudonymize_owner(named)

@@ -56,6 +56,7 @@ pub(crate) async fn resolve_rules(
             viewed_item: viewed_item.as_ref(),
             histories: &histories,
             item_types: &context.schema().attributes.items,
+            hides_stored_pseudonyms: context.backend.collection().is_copy(),
             pseudonymize: &|user_id| context.backend.pseudonymize_owner(user_id),
         })
     })?;

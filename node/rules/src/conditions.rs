@@ -206,6 +206,7 @@ mod tests {
             viewed_item: Some(&kettle),
             histories: &BTreeMap::new(),
             item_types: &BTreeMap::new(),
+            hides_stored_pseudonyms: false,
             pseudonymize: &pseudonymize,
         };
         let rules = rules.resolve(values).unwrap();

@@ -13,6 +13,7 @@ use crate::rules::CompiledRules;
 use crate::value_kinds::ValueKind;
 use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::Item;
+use docent_types::pseudonym::{STORED_PREFIX, parse_stored};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{Error, ErrorKind, Result};
@@ -49,6 +50,9 @@ pub struct ReferenceValues<'a> {
     pub histories: &'a BTreeMap<HistorySelector, HistoryItems>,
     /// The item attributes that the schema declares.
     pub item_types: &'a AttributeTypes,
+    /// Whether stored pseudonyms match only between attributes of the type `user`; see
+    /// [`CompiledRules::reject_stored_pseudonyms`].
+    pub hides_stored_pseudonyms: bool,
     /// Returns the pseudonym of a user id, for a comparison with an item attribute of the type `user`.
     pub pseudonymize: &'a dyn Fn(&str) -> Result<String>,
 }
@@ -58,6 +62,32 @@ impl CompiledRules {
     pub fn references(&self) -> BTreeSet<RuleReference<'_>> {
         let formula_fields = self.formula.iter().flat_map(BoostFormula::numeric_fields);
         self.all_clauses().flat_map(clause_references).chain(formula_fields.filter_map(field_reference)).collect()
+    }
+
+    /// Checks that no literal could spell out a stored pseudonym, which items keep when their attribute loses the type
+    /// `user`. A restored copy stores those of its origin, and must not tell whom they stand for. Call this before
+    /// [`CompiledRules::replace_user_ids`].
+    ///
+    /// # Errors
+    /// `Invalid` for the field `filter`.
+    pub fn reject_stored_pseudonyms(&self) -> Result<()> {
+        for clause in self.all_clauses().filter(|clause| may_hold_pseudonyms(&clause.operand.field)) {
+            let has_stored_form = match &clause.predicate {
+                Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts) | Predicate::Under(texts) => {
+                    texts.iter().any(|text| parse_stored(text).is_some())
+                }
+                Predicate::StartsWith(prefix) => prefix.starts_with(STORED_PREFIX),
+                _ => false,
+            };
+            if has_stored_form {
+                let message = format!(
+                    "a text that starts with {STORED_PREFIX} could be a stored pseudonym of another collection; name \
+                     users by their ids, or by this collection's pseudonyms"
+                );
+                return Err(Error::invalid("filter", message));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the names of the user attributes that any rule reads.
@@ -199,6 +229,10 @@ fn right_reference(clause: &FilterClause) -> Option<(RuleReference<'_>, Referenc
     }
 }
 
+fn may_hold_pseudonyms(field: &ItemField) -> bool {
+    matches!(field, ItemField::Attribute(_) | ItemField::ViewedItem(_))
+}
+
 fn clause_references(clause: &FilterClause) -> impl Iterator<Item = RuleReference<'_>> {
     field_reference(&clause.operand.field).into_iter().chain(right_reference(clause).map(|(reference, _)| reference))
 }
@@ -276,11 +310,23 @@ impl ReferenceValues<'_> {
         }
     }
 
+    /// Returns true if one side may hold a stored pseudonym, and the other a text that a client has chosen.
+    fn may_compare_pseudonym_with_text(&self, field: &ItemField, reference: RuleReference<'_>) -> bool {
+        let RuleReference::ViewedItem(name) = reference else { return may_hold_pseudonyms(field) };
+        let viewed_field = ItemField::from_name(name);
+        let sides = [field, &viewed_field];
+        sides.into_iter().any(may_hold_pseudonyms)
+            && sides.iter().any(|side| side.value_type(self.item_types) != Some(AttributeType::User))
+    }
+
     /// Returns the texts to compare with those of `field`. Items store user ids as pseudonyms, and users do not.
     fn texts_as_stored_in(&self, field: &ItemField, reference: RuleReference<'_>) -> Result<BTreeSet<String>> {
-        let texts = self.texts(reference);
+        let mut texts = self.texts(reference);
         let holds_pseudonyms = field.value_type(self.item_types) == Some(AttributeType::User);
         if !holds_pseudonyms || !matches!(reference, RuleReference::UserAttribute(_)) {
+            if self.hides_stored_pseudonyms && self.may_compare_pseudonym_with_text(field, reference) {
+                texts.retain(|text| parse_stored(text).is_none());
+            }
             return Ok(texts);
         }
         let mut pseudonyms = BTreeSet::new();
@@ -355,6 +401,7 @@ mod tests {
             attributes: &attributes,
             can_personalize,
             item_types: &item_types,
+            hides_stored_pseudonyms: false,
             pseudonymize: &pseudonymize,
         };
         let rules = CompiledRules::new(&request, &BusinessRules::default(), context).unwrap().resolve(values).unwrap();

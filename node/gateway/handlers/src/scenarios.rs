@@ -103,8 +103,12 @@ impl<'a> ScenarioHandlers<'a> {
 
     fn validate_scenario(self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
         let mut compiled = CompiledRules::new(rules, &BusinessRules::default(), context)?;
+        self.check_origin_pseudonyms(rules)?;
         if is_restore {
             return Ok(());
+        }
+        if self.gateway.collection().is_copy() {
+            compiled.reject_stored_pseudonyms()?;
         }
         compiled.check_owner_attribute(context.attribute_types)?;
         compiled.replace_user_ids(context.attribute_types, |named| {
@@ -113,7 +117,28 @@ impl<'a> ScenarioHandlers<'a> {
                                from `docent export items --pseudonymous`, or send the filter with each request";
                 return Err(Error::invalid("filter", message));
             }
-            self.gateway.id_translator().pseudonymize_compared_owner(named)
+            let mut ids = self.gateway.id_translator();
+            match ids.load_origin_pseudonym(named) {
+                Some(stored) => Ok(stored),
+                None => ids.pseudonymize_owner(named),
+            }
         })
+    }
+
+    /// A copy accepts those pseudonyms of its origin that its scenarios name, so its own keys may add no others.
+    fn check_origin_pseudonyms(self, rules: &BusinessRules) -> Result<()> {
+        if self.gateway.principal().own_collection().is_none() {
+            return Ok(());
+        }
+        let collection = self.gateway.collection();
+        let mut ids = self.gateway.id_translator();
+        for named in rules.named_pseudonyms() {
+            if ids.load_origin_pseudonym(named).is_some() && !collection.has_scenario_naming(named) {
+                let message = "the scenario names a pseudonym of another collection; take this collection's from \
+                               `docent export items --pseudonymous`, or use a key of the cluster";
+                return Err(Error::invalid("filter", message));
+            }
+        }
+        Ok(())
     }
 }

@@ -116,7 +116,11 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
-        self.gateway.id_translator().pseudonymize_compared_owner(named)
+        let mut ids = self.gateway.id_translator();
+        match ids.load_origin_pseudonym(named) {
+            Some(stored) if self.view.collection.has_scenario_naming(named) => Ok(stored),
+            _ => ids.pseudonymize_owner(named),
+        }
     }
 
     fn reveal_user_id(&self, user_id: &UserId) -> Result<String> {

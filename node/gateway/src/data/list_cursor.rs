@@ -3,11 +3,14 @@
 //! A cursor holds a position and a message authentication code, in URL-safe Base64. The code covers the listing and the
 //! collection, and its key is derived from the cluster's placement key. Any node of the cluster therefore accepts the
 //! cursor, whereas a damaged one, or one from elsewhere, is rejected instead of silently skipping entries.
+//!
+//! A restored copy also encrypts the position, which may be a stored pseudonym and thus one of its origin.
 
 use crate::gateway::Gateway;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use docent_api::operations::Operation;
+use docent_security::cursor_key::CursorKey;
 use docent_types::{Error, Result, codec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,10 +19,15 @@ use serde::de::DeserializeOwned;
 const CODE_BYTES: usize = 12;
 /// The maximum length of a cursor that is decoded. A cursor with the longest id has about 510 bytes.
 const MAX_CURSOR_BYTES: usize = 640;
+/// Nodes of earlier formats cannot read an encrypted position.
+const ENCRYPTED_POSITION_FORMAT: u8 = 35;
 
 /// Encodes and decodes the cursors of one listing for one collection.
 pub struct ListCursorCodec {
     key: [u8; 32],
+    /// It is `None` unless the collection is a copy.
+    position_key: Option<CursorKey>,
+    may_encrypt: bool,
     max_cursor_bytes: usize,
 }
 
@@ -31,8 +39,13 @@ impl ListCursorCodec {
         let collection = gateway.collection_id();
         let namespace = if collection.is_default() { codec::NAMESPACE.to_owned() } else { collection.to_string() };
         let key_material = codec::encode(&(placement_key, operation.name(), namespace));
+        let state = gateway.collection();
         ListCursorCodec {
             key: blake3::derive_key("docent list cursor", &key_material),
+            position_key: state
+                .is_copy()
+                .then(|| CursorKey::new(&gateway.data_key().for_copy(&state.name), collection)),
+            may_encrypt: gateway.newest_metadata().format() >= ENCRYPTED_POSITION_FORMAT,
             max_cursor_bytes: MAX_CURSOR_BYTES,
         }
     }
@@ -49,7 +62,12 @@ impl ListCursorCodec {
     }
 
     pub fn encode(&self, position: &impl Serialize) -> String {
-        let payload = codec::encode(position);
+        let mut payload = codec::encode(position);
+        if self.may_encrypt
+            && let Some(key) = &self.position_key
+        {
+            payload = key.seal(&payload).into();
+        }
         let code = blake3::keyed_hash(&self.key, &payload);
         URL_SAFE_NO_PAD.encode([&code.as_bytes()[..CODE_BYTES], &payload].concat())
     }
@@ -76,6 +94,8 @@ impl ListCursorCodec {
         if code != &blake3::keyed_hash(&self.key, payload).as_bytes()[..CODE_BYTES] {
             return None;
         }
-        codec::decode("a cursor", payload).ok()
+        // The code has authenticated the payload, so one that does not open is from before the upgrade was finalized.
+        let decrypted = self.position_key.as_ref().and_then(|key| key.open(payload));
+        codec::decode("a cursor", decrypted.as_deref().unwrap_or(payload)).ok()
     }
 }

@@ -7,6 +7,7 @@
 //! not read personal data therefore learns nothing by storing a pseudonym and reading it back.
 
 use super::principal::Principal;
+use docent_rules::field::split_tags;
 use docent_security::data_key::DataKey;
 use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
 use docent_types::collection::CollectionState;
@@ -33,10 +34,9 @@ pub(crate) struct CollectionPseudonymKeys {
 impl CollectionPseudonymKeys {
     pub(crate) fn new(data_key: &DataKey, collection: &CollectionState) -> CollectionPseudonymKeys {
         let scope_key = data_key.for_collection(&collection.pseudonym_scope);
-        let is_copy = collection.name != collection.pseudonym_scope;
         CollectionPseudonymKeys {
             stored: PseudonymKey::new(&scope_key),
-            exported_by_copy: is_copy.then(|| PseudonymKey::new(&scope_key.for_copy(&collection.name))),
+            exported_by_copy: collection.is_copy().then(|| PseudonymKey::new(&scope_key.for_copy(&collection.name))),
         }
     }
 }
@@ -122,11 +122,13 @@ impl IdTranslator {
         Ok(self.pseudonymize(IdKind::User, shown_owner.as_deref().unwrap_or(named))?.to_owned())
     }
 
-    /// Like [`IdTranslator::pseudonymize_owner`], for a text that a rule only compares. A copy's rules may hold the
-    /// pseudonyms of its origin, because it has inherited the scenarios.
-    pub fn pseudonymize_compared_owner(&mut self, named: &str) -> Result<String> {
-        self.pseudonymize_owner(named)
-            .or_else(|error| self.cipher.pseudonymize(IdKind::User, named).map(str::to_owned).or(Err(error)))
+    /// Returns the stored form of `named` if this collection is a copy, and its origin exports a user under that text.
+    /// Only inherited scenarios may use it, or the copy's team could compare it with owners whose ids they choose.
+    pub fn load_origin_pseudonym(&mut self, named: &str) -> Option<String> {
+        if self.copy_cipher.is_none() || parse_exported(named).is_none() {
+            return None;
+        }
+        self.cipher.pseudonymize(IdKind::User, named).ok().map(str::to_owned)
     }
 
     /// Returns the plain id if `named` is the pseudonym that browsers see for an item's owner.
@@ -151,9 +153,10 @@ impl IdTranslator {
     }
 
     fn pseudonymize_attribute(&mut self, name: &str, value: &mut String, types: &AttributeTypes) -> Result<()> {
-        // Reading such a value back would reveal whom a pseudonym of the copy's origin stands for.
+        // Reading or comparing such a value would reveal whom a pseudonym of the copy's origin stands for.
         if self.copy_cipher.is_some()
-            && (self.cipher.reveal(IdKind::User, value).is_some() || self.reveal_shown_owner(value).is_some())
+            && (split_tags(value).any(|tag| self.cipher.reveal(IdKind::User, tag).is_some())
+                || self.reveal_shown_owner(value).is_some())
         {
             return Err(Error::invalid(format!("attributes.{name}"), "this is a pseudonym of another collection"));
         }

@@ -38,6 +38,7 @@ fn factor(text: &str, can_personalize: bool) -> Option<f32> {
         viewed_item: Some(&viewed),
         histories: &BTreeMap::new(),
         item_types: &item_types(),
+        hides_stored_pseudonyms: false,
         pseudonymize: &pseudonymize,
     };
     let mut rules = compile(text).unwrap();

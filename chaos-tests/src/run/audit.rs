@@ -5,9 +5,11 @@ use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::ClusterTopology;
 use crate::test_cluster::in_collection;
 use crate::workload::WorkloadRunner;
+use crate::workload::call::impression_id;
 use anyhow::{Context, Result, ensure};
 use docent_checker::MemberName;
 use docent_checker::history::{ClientCall, Observation};
+use docent_types::packed_impressions::to_stored_id;
 use serde::Deserialize;
 use std::process::{Command, Output};
 
@@ -40,6 +42,17 @@ struct ExportedEventLine {
     event_id: String,
     user_id: String,
     item_id: String,
+    recommendation_id: Option<String>,
+}
+
+impl ExportedEventLine {
+    /// Returns the id under which the history has recorded the calls that sent this event.
+    fn recorded_id(&self) -> String {
+        match &self.recommendation_id {
+            Some(list) if to_stored_id(&self.event_id).is_some() => impression_id(list, &self.item_id),
+            _ => self.event_id.clone(),
+        }
+    }
 }
 
 /// Exports the cluster's events and records those whose user id starts with the run's `prefix`.
@@ -59,7 +72,7 @@ pub fn record_exported_events(
         if event.user_id.starts_with(prefix) {
             event_count += 1;
             history_writer.record_observation(Observation::Exported {
-                event_id: event.event_id,
+                event_id: event.recorded_id(),
                 user: event.user_id,
                 item: event.item_id,
             });

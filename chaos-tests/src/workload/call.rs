@@ -86,6 +86,30 @@ pub(super) fn send_feedback(client: &NodeClient, calls: &[ClientCall], recommend
     post_events(client, &events)
 }
 
+/// Sends the impressions of the first items of one list as one entry of `impressions`. They share its outcome.
+pub(super) fn send_impressions(
+    client: &NodeClient,
+    calls: &[ClientCall],
+    recommendation_id: &str,
+    should_defer: bool,
+) -> Vec<CallOutcome> {
+    let user_id = calls.first().and_then(ClientCall::user);
+    let item_ids: Vec<Value> = calls.iter().filter_map(event_json).map(|event| event["item_id"].clone()).collect();
+    let list = json!({ "user_id": user_id, "recommendation_id": recommendation_id, "item_ids": item_ids });
+    let outcome = match client.post("/v1/events", &json!({ "impressions": [list], "defer": should_defer })) {
+        Ok((200, body)) => event_outcome(&body["results"][0]),
+        Ok((status, body)) => error_status_outcome(status, &body["error"]),
+        Err(error) => transport_error_outcome(&error),
+    };
+    vec![outcome; calls.len()]
+}
+
+/// Returns the id under which the history knows an item of `impressions`. It is independent of the id that the cluster
+/// derives, so a second copy counts as a duplicate under whichever id it is stored.
+pub(crate) fn impression_id(recommendation_id: &str, item: &str) -> String {
+    format!("seen-{recommendation_id}-{item}")
+}
+
 fn post_events(client: &NodeClient, events: &[Value]) -> Vec<CallOutcome> {
     let mut body = json!({ "events": events });
     // Few requests are deferred, because each stops its client for up to a second.

@@ -1,9 +1,9 @@
 //! Reports impressions and clicks on served lists, so that click rates and trials shape the lists of a run.
 
-use super::{RETRY_PAUSE, RETRY_TIMEOUT, WorkloadRunner, call};
+use super::{RETRY_PAUSE, RETRY_TIMEOUT, WorkloadRunner, call, is_acked};
 use crate::client::{NodeClient, item_ids};
 use anyhow::{Context, Result, ensure};
-use docent_checker::history::{CallOutcome, CallResponse, ClientCall};
+use docent_checker::history::{CallOutcome, CallResponse, ClientCall, RecordedItem};
 use docent_checker::workload::IMPRESSION_TYPE;
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ const COMPARED_USERS: u32 = 30;
 
 impl WorkloadRunner<'_> {
     /// Requests a list, and sends the user's feedback through the same gateway. Three lists in four get impressions,
-    /// and five in seven get a click.
+    /// one as events and two as an entry of `impressions`. Five in seven get a click.
     pub(super) fn query_and_send_feedback(&self, number: usize, user: &str, query: &ClientCall) {
         let mut recommendation_id = None;
         let outcomes = self.send_with(number, std::slice::from_ref(query), None, |client, calls| {
@@ -25,9 +25,12 @@ impl WorkloadRunner<'_> {
         let [CallOutcome::Ok(CallResponse::Recommendations(list))] = outcomes.as_slice() else { return };
         let Some(recommendation_id) = recommendation_id else { return };
 
+        if number % 4 >= 2 && !list.items.is_empty() {
+            self.report_seen_items(number, user, &recommendation_id, &list.items);
+        }
         let mut events = Vec::new();
         for (index, item) in list.items.iter().take(VISIBLE_ITEMS).enumerate() {
-            if !number.is_multiple_of(4) {
+            if number % 4 == 1 {
                 events.push(feedback_event(number, user, &item.id, IMPRESSION_TYPE));
             }
             if index == number % 7 {
@@ -38,6 +41,27 @@ impl WorkloadRunner<'_> {
             self.send_with(number, &events, None, |client, calls| {
                 call::send_feedback(client, calls, &recommendation_id)
             });
+        }
+    }
+
+    /// Reports the visible items of a list in one entry. It is repeated through the next gateway if it has failed, and
+    /// for one list in five anyway.
+    fn report_seen_items(&self, number: usize, user: &str, recommendation_id: &str, items: &[RecordedItem]) {
+        let impressions = Vec::from_iter(items.iter().take(VISIBLE_ITEMS).map(|item| ClientCall::Event {
+            event_id: call::impression_id(recommendation_id, &item.id),
+            user: user.to_owned(),
+            item: item.id.clone(),
+            event_type: IMPRESSION_TYPE.to_owned(),
+        }));
+        // Few reports are deferred, because each stops its client for up to a second.
+        let should_defer = number.is_multiple_of(11);
+        for attempt in 0..2 {
+            let outcomes = self.send_with(number + attempt, &impressions, None, |client, calls| {
+                call::send_impressions(client, calls, recommendation_id, should_defer)
+            });
+            if outcomes.first().is_some_and(is_acked) && !number.is_multiple_of(5) {
+                break;
+            }
         }
     }
 

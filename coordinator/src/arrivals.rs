@@ -35,7 +35,7 @@ pub(crate) fn observe_events(
     let mut commands = Vec::new();
     liveness.observed_event_counts.retain(|id, _| metadata.collections.get(*id).is_some());
     for collection in metadata.collections.active() {
-        let Some(event_count) = liveness.accepted_event_count(collection) else { continue };
+        let Some(event_count) = liveness.total_event_count(collection) else { continue };
         let recorded = collection.event_arrivals.as_ref();
         let recorded_count = recorded.map_or(0, |arrivals| arrivals.event_count);
         let initial = ObservedEventCount { count: recorded_count, growth_day: None };

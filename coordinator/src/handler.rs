@@ -491,6 +491,7 @@ impl CoordinatorHandler {
             liveness.record_undeclared_types(heartbeat.node, undeclared_types);
             liveness.record_node_problems(heartbeat.node, heartbeat.problems);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
+            liveness.record_removed_events(heartbeat.removed_events);
             liveness.record_stored_bytes(heartbeat.stored_bytes);
             if let Some(report) = &heartbeat.serving {
                 liveness.record_serving_report(heartbeat.node, report, self.clock.monotonic());
@@ -698,6 +699,7 @@ fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, 
     }
     if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.splits.len() + heartbeat.shard_sizes.len() > MAX_HEARTBEAT_REPLICAS
+        || heartbeat.removed_events.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.stored_bytes.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.serving.as_ref().is_some_and(|report| report.queried_collections.len() > MAX_HEARTBEAT_REPLICAS)
     {

@@ -46,6 +46,8 @@ pub struct LivenessTracker {
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
+    /// About how many of those events are no longer stored.
+    removed_events: BTreeMap<ShardId, u64>,
     event_loads: BTreeMap<CollectionId, RecentEventCounter>,
     pub(crate) observed_event_counts: BTreeMap<CollectionId, ObservedEventCount>,
     /// The bytes of each shard whose collection has a limit on them.
@@ -254,10 +256,18 @@ impl LivenessTracker {
         self.shard_sizes.get(&shard).copied()
     }
 
-    /// Returns the events that a collection has ever accepted, once heartbeats have covered all its user shards.
-    pub(crate) fn accepted_event_count(&self, collection: &CollectionState) -> Option<u64> {
-        let mut shards = collection.shards_in_keyspace(Keyspace::Users);
-        shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?))
+    pub(crate) fn record_removed_events(&mut self, counts: Vec<(ShardId, u64)>) {
+        self.removed_events.extend(counts);
+    }
+
+    /// Like [`LivenessTracker::shard_size`], but without the events that have expired or were deleted. For a user
+    /// shard, that is unknown until its leader has taken a sample, and before the upgrade to format 35 is finalized.
+    pub(crate) fn stored_size(&self, shard: ShardId) -> Option<u64> {
+        let size = self.shard_size(shard)?;
+        match shard.keyspace {
+            Keyspace::Users => Some(size.saturating_sub(*self.removed_events.get(&shard)?)),
+            Keyspace::Items => Some(size),
+        }
     }
 
     /// Returns about how many events a collection has accepted within [`RECENT_EVENT_LIFETIME`], under this leader.
@@ -344,6 +354,7 @@ impl LivenessTracker {
         self.stale_replicas.retain(|replica| existing.contains(replica));
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
         self.stored_bytes.retain(|shard, _| metadata.shard(*shard).is_some());
+        self.removed_events.retain(|shard, _| metadata.shard(*shard).is_some());
         self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
         for shard in metadata.shards() {
             self.update_lagging_replicas(shard.id, &shard.serving_replicas, now);
@@ -372,7 +383,7 @@ impl LivenessTracker {
     fn observe_event_loads(&mut self, metadata: &ClusterMetadata, now: Duration) {
         self.event_loads.retain(|id, _| metadata.collections.get(*id).is_some());
         for collection in metadata.collections.active() {
-            let Some(total_count) = self.accepted_event_count(collection) else { continue };
+            let Some(total_count) = self.total_event_count(collection) else { continue };
             let first_load = RecentEventCounter { total_count, recent_count: 0.0, observed_at: now };
             let load = self.event_loads.entry(collection.id).or_insert(first_load);
             let elapsed = now.saturating_sub(load.observed_at);
@@ -507,7 +518,8 @@ impl LivenessTracker {
 
     /// Returns the number of events ever accepted, or `None` until every user shard has reported its count.
     pub(crate) fn total_event_count(&self, collection: &CollectionState) -> Option<u64> {
-        collection.shards_in_keyspace(Keyspace::Users).map(|shard| self.shard_sizes.get(&shard.id)).sum()
+        let mut shards = collection.shards_in_keyspace(Keyspace::Users);
+        shards.try_fold(0_u64, |sum, shard| sum.checked_add(self.shard_size(shard.id)?))
     }
 
     /// Returns true if a replica was reported as lost, or has lost acknowledged entries.

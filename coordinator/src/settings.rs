@@ -77,7 +77,7 @@ pub struct CoordinatorSettings {
     /// Whether replicas are moved to balance the load, for example after a join, and not just for drains and repairs.
     /// Without it, no serving replicas are added, and user shards are not split by themselves.
     pub auto_balance: bool,
-    /// User shards are split once they have accepted more events than this on average. `docent status` names a larger one.
+    /// User shards are split once they store more events than this on average. `docent status` names a larger one.
     pub split_advice_events: u64,
     /// `docent status` advises splitting an item shard that has more items than this.
     pub split_advice_items: u64,

@@ -40,7 +40,7 @@ pub(crate) fn automatic_split(
     let shards: Vec<&ShardPlacement> = collection.shards_in_keyspace(Keyspace::Users).collect();
     let mut mean_events = 0;
     for shard in &shards {
-        mean_events += liveness.shard_size(shard.id)? / shards.len() as u64;
+        mean_events += liveness.stored_size(shard.id)? / shards.len() as u64;
     }
     let nodes: Vec<_> = metadata.nodes.values().filter(|node| node.state == NodeState::Active).collect();
     let has_spare_nodes = nodes.len() > usize::from(metadata.cluster.as_ref()?.replication);
@@ -117,7 +117,7 @@ pub(crate) fn split_advice(
         |shard: &&ShardPlacement| halves(shard.slots).is_some() && !collection.shard_splits.contains_key(&shard.id);
     let candidates: Vec<ShardId> =
         collection.shards_in_keyspace(keyspace).filter(can_split).map(|shard| shard.id).collect();
-    let sizes = candidates.iter().filter_map(|shard| Some((liveness.shard_size(*shard)?, *shard)));
+    let sizes = candidates.iter().filter_map(|shard| Some((liveness.stored_size(*shard)?, *shard)));
     let large: Vec<(u64, ShardId)> = sizes.filter(|(size, _)| *size > max_size).collect();
     let (size, largest) = large.iter().copied().max()?;
 

@@ -1014,6 +1014,12 @@ impl NodeDependencies {
             self.platform.threads,
         );
         supervisor.spawn_cancellable("stored bytes", OnExit::Fatal, size_counter);
+        let event_sampler = crate::replicas::removed_events::run(
+            shared.replicas.clone(),
+            self.platform.clock.clone(),
+            self.platform.threads,
+        );
+        supervisor.spawn_cancellable("removed events", OnExit::Fatal, event_sampler);
         let merge_recovery = crate::housekeeping::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
         supervisor.spawn_cancellable("held lists", OnExit::Fatal, {

@@ -27,6 +27,12 @@ fn with_stable_leaders(metadata: &ClusterMetadata) -> LivenessTracker {
     liveness
 }
 
+/// Reports shards that still store all that they have accepted.
+fn report_sizes(liveness: &mut LivenessTracker, sizes: &[(ShardId, u64)]) {
+    liveness.record_split_reports(NodeId(101), Vec::new(), sizes);
+    liveness.record_removed_events(sizes.iter().map(|(shard, _)| (*shard, 0)).collect());
+}
+
 fn startable(log: &MetadataFixture) -> Vec<CoordinatorCommand> {
     splits_to_start(&policy(), log.collection(), &with_stable_leaders(log.state.metadata()))
 }
@@ -104,7 +110,7 @@ fn the_advice_names_one_large_shard_or_the_whole_keyspace() {
     let log = MetadataFixture::with_nodes(3);
     let advice = |sizes: &[(ShardId, u64)]| {
         let mut liveness = LivenessTracker::default();
-        liveness.record_split_reports(NodeId(101), Vec::new(), sizes);
+        report_sizes(&mut liveness, sizes);
         split_advice(&policy(), log.collection(), &liveness, Keyspace::Users).map(|problem| problem.message)
     };
     assert_eq!(advice(&[(PARENT, 1_000)]), None);
@@ -122,7 +128,7 @@ fn user_shards_split_by_themselves_when_they_are_large_or_too_few_for_the_nodes(
         let mut log = MetadataFixture::with_nodes(node_count);
         let sizes: Vec<_> = log.collection().shards.keys().map(|shard| (*shard, events)).collect();
         let mut liveness = LivenessTracker::default();
-        liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
+        report_sizes(&mut liveness, &sizes);
         assert_eq!(automatic_split(&manual, log.state.metadata(), log.collection(), &liveness), None);
 
         let command = automatic_split(&automatic, log.state.metadata(), log.collection(), &liveness);
@@ -144,10 +150,24 @@ fn few_user_shards_split_early_under_load_and_otherwise_only_for_training() {
         let mut liveness = LivenessTracker::default();
         for hour in 0..=hours {
             let sizes: Vec<_> = log.collection().shards.keys().map(|shard| (*shard, events * hour / hours)).collect();
-            liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
+            report_sizes(&mut liveness, &sizes);
             liveness.observe_metadata(log.state.metadata(), Duration::from_secs(3_600 * hour));
         }
         let command = automatic_split(&policy, log.state.metadata(), log.collection(), &liveness);
         assert_eq!(command.is_some(), is_due, "{events} events in {hours} hours");
+    }
+}
+
+#[test]
+fn events_that_are_no_longer_stored_cause_neither_a_split_nor_advice() {
+    let log = MetadataFixture::with_nodes(3);
+    let for_each_shard = |count: u64| Vec::from_iter(log.collection().shards.keys().map(|shard| (*shard, count)));
+    for (removed_count, is_due) in [(None, false), (Some(4_500), false), (Some(3_500), true)] {
+        let mut liveness = LivenessTracker::default();
+        liveness.record_split_reports(NodeId(101), Vec::new(), &for_each_shard(5_000));
+        liveness.record_removed_events(removed_count.map(for_each_shard).unwrap_or_default());
+        let command = automatic_split(&policy(), log.state.metadata(), log.collection(), &liveness);
+        let advice = split_advice(&policy(), log.collection(), &liveness, Keyspace::Users);
+        assert_eq!([command.is_some(), advice.is_some()], [is_due; 2], "{removed_count:?}");
     }
 }

@@ -553,7 +553,7 @@ impl HeartbeatSender {
         for (id, types) in self.gateway.undeclared_types() {
             reports.entry(id).or_default().undeclared_types = types;
         }
-        let may_send_forecast = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
+        let may_send_estimates = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
         let may_send_time = self.gateway.newest_metadata().format() >= CLUSTER_TIME_FORMAT;
         Heartbeat {
             node: self.node,
@@ -564,11 +564,16 @@ impl HeartbeatSender {
             replicas: self.replicas.replica_reports(),
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
-            days_until_disk_full: self.recent_alerts.days_until_disk_full().filter(|_| may_send_forecast),
+            days_until_disk_full: self.recent_alerts.days_until_disk_full().filter(|_| may_send_estimates),
             key_uses: self.gateway.unrecorded_key_uses(),
             problems: self.local_problems(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
+            removed_events: if may_send_estimates {
+                crate::replicas::removed_events::report(&self.replicas)
+            } else {
+                Vec::new()
+            },
             stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
             collection_reports: reports,
             serving: Some(ServingReport {

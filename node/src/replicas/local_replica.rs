@@ -135,6 +135,8 @@ pub struct UserReplicaState {
     pub(crate) services: ServiceStates,
     /// The number of events that the shard has ever accepted.
     pub(crate) event_count: CachedShardRecord<u64>,
+    /// It is `None` on a follower, and until a new leader has taken its first sample.
+    pub(crate) removed_events: Mutex<Option<RemovedEventEstimate>>,
     /// The users whose merge or erasure has begun and not ended.
     pub(crate) pending_merges: CachedShardRecord<Vec<UserId>>,
 }
@@ -639,4 +641,13 @@ fn voters(status: &GroupStatus) -> Vec<ReplicaPlacement> {
         .filter(|member| status.voters.contains(&member.replica))
         .map(|member| ReplicaPlacement { id: ReplicaId(member.replica), node: NodeId(member.node) })
         .collect()
+}
+
+/// The result of a leader's latest sample of its stored events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemovedEventEstimate {
+    pub(super) count: u64,
+    pub(super) applied_index: u64,
+    /// The monotonic time from which the next sample may be taken.
+    pub(super) next_sample_at: Duration,
 }

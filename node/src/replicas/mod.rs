@@ -17,6 +17,7 @@
 //! | `digest` | computes digests and compares replicas periodically |
 //! | `backup` | streams a shard's state for a backup, and reports the status of a restore |
 //! | `user_snapshots` | pins a user shard's state for backups and exports |
+//! | `removed_events` | estimates how many accepted events a user shard no longer stores |
 //! | `stored_bytes` | counts the bytes of shards whose collection has a limit |
 
 pub mod backup;
@@ -27,6 +28,7 @@ pub(crate) mod long_reads;
 pub mod membership_reconciler;
 pub mod recovery_check;
 pub mod released_stubs;
+pub(crate) mod removed_events;
 pub mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;

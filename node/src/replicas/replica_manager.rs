@@ -560,6 +560,7 @@ impl ReplicaManager {
             services,
             event_count: Default::default(),
             pending_merges: Default::default(),
+            removed_events: Default::default(),
         }
     }
 

@@ -259,6 +259,9 @@ pub struct Heartbeat {
     /// The member's wall clock, in milliseconds since 1970.
     #[serde(with = "FieldSince35::<18>")]
     pub now_ms: Option<i64>,
+    /// About how many of the events in `shard_sizes` are no longer stored. A new leader leaves its shard out at first.
+    #[serde(with = "FieldSince35::<19>")]
+    pub removed_events: Vec<(ShardId, u64)>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.

@@ -25,6 +25,7 @@ pub struct MemoryParts {
     pub held_lists: u64,
     pub users: u64,
     pub changed_users: u64,
+    pub uncounted_users: u64,
     pub item_records: u64,
     pub searches: u64,
     pub filters: u64,
@@ -50,6 +51,7 @@ impl MemoryParts {
             held_lists: share(20, 2 * held_lists::MAX_BYTES as u64),
             users: share(70, serving.user_cache_bytes),
             changed_users: share(10, 64 * MIB),
+            uncounted_users: share(20, 128 * MIB),
             item_records: share(20, serving.item_cache_bytes),
             searches: share(10, 32 * MIB),
             filters: share(10, 256 * MIB),
@@ -59,7 +61,7 @@ impl MemoryParts {
     }
 
     /// Returns each part with its label in the metrics.
-    pub fn by_name(&self) -> [(&'static str, u64); 15] {
+    pub fn by_name(&self) -> [(&'static str, u64); 16] {
         [
             ("memtables", self.memtables),
             ("blocks", self.blocks),
@@ -71,6 +73,7 @@ impl MemoryParts {
             ("held_lists", self.held_lists),
             ("users", self.users),
             ("changed_users", self.changed_users),
+            ("uncounted_users", self.uncounted_users),
             ("item_records", self.item_records),
             ("searches", self.searches),
             ("filters", self.filters),

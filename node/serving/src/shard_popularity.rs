@@ -45,6 +45,8 @@ const UPDATE_COST_FACTOR: u64 = 3;
 const MIN_UPDATED_USERS: u64 = 1_000;
 /// The number of changed users that are remembered. With more, the next count is a full scan.
 const MAX_CHANGED_USERS: usize = 100_000;
+/// The memory of a changed user's pseudonym and of its entry in a map.
+pub const BYTES_PER_CHANGED_USER: u64 = 112;
 /// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
 /// baseline to the current state at this age.
 const BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(1);
@@ -289,6 +291,18 @@ impl ShardPopularity {
         let mut changed = self.changed_users.lock();
         changed.forget();
         changed.incomplete_through = changed.incomplete_through.max(log_index);
+    }
+
+    /// Estimates the memory of the users who have changed since the last count.
+    pub fn uncounted_bytes(&self) -> u64 {
+        self.changed_users.lock().by_user.len() as u64 * BYTES_PER_CHANGED_USER
+    }
+
+    /// Forgets those users if they take more than `max_bytes`. The next count is then a full scan.
+    pub fn forget_uncounted_above(&self, max_bytes: u64) {
+        if self.uncounted_bytes() > max_bytes {
+            self.changed_users.lock().forget();
+        }
     }
 
     /// Drops the baseline if this replica is not the one that counts, or has not counted for long. `now` is monotonic.

@@ -1,5 +1,6 @@
 //! Reports the limit and the usage of each part of the node's memory budget.
 
+use crate::live_counts::uncounted_users;
 use crate::memory_budget::MemoryParts;
 use crate::replicas::local_replica::LocalReplicas;
 use crate::training::item_cache::TrainingItemCache;
@@ -58,6 +59,7 @@ impl MemoryGauges {
             held_lists: self.gateway.pools().iter().map(|pool| pool.held_lists.used_bytes() as u64).sum(),
             users: self.active_users.used_bytes(),
             changed_users: self.replicas.all().iter().map(|replica| replica.state.changes().used_bytes()).sum(),
+            uncounted_users: uncounted_users::sizes(&self.replicas).into_iter().sum(),
             item_records: self.item_records.used_bytes(),
             searches: tables.iter().map(|table| table.search_cache_bytes()).sum(),
             filters: tables.iter().map(|table| table.filter_cache_bytes()).sum(),

@@ -4,6 +4,7 @@
 //! were reported twice in a row with the same revisions, and its local replicas have not changed either. An idle
 //! collection therefore costs a few bytes in each response, and any doubt makes its tasks poll their shards again.
 
+use crate::live_counts::uncounted_users;
 use crate::memory_budget::{MemoryParts, fair_limit};
 use crate::models::huge_pages;
 use crate::models::scratch_space::DiskScratchSpace;
@@ -121,6 +122,9 @@ impl CollectionMonitor {
         for replica in &replicas {
             replica.state.changes().clear_if_above(tracker_bytes);
         }
+
+        let uncounted_bytes = fair_limit(limits.uncounted_users, uncounted_users::sizes(&self.replicas));
+        uncounted_users::forget_above(&self.replicas, uncounted_bytes);
     }
 
     /// Returns the revisions of the shards whose leaders respond.

@@ -15,6 +15,7 @@ use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::active_users::{ActiveUsers, PositionedView};
 use docent_serving::products::ProductDirectory;
+use docent_serving::shard_popularity::BYTES_PER_CHANGED_USER;
 use docent_shard::{ApplyEffects, UserShard};
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
@@ -129,6 +130,20 @@ impl ServiceState for LiveResults {
 }
 
 impl LiveResults {
+    /// Estimates the memory of the users who have changed since the last count.
+    pub(crate) fn uncounted_bytes(&self) -> u64 {
+        self.changes.lock().users.len() as u64 * BYTES_PER_CHANGED_USER
+    }
+
+    /// Forgets those users if they take more than `max_bytes`. The whole shard is then counted again.
+    pub(crate) fn forget_uncounted_above(&self, max_bytes: u64) {
+        if self.uncounted_bytes() > max_bytes {
+            let mut changes = self.changes.lock();
+            let last_index = changes.users.values().map(|user| user.log_index).fold(changes.unknown_until, u64::max);
+            changes.forget(last_index);
+        }
+    }
+
     /// Returns the shard's results at its leader.
     ///
     /// # Errors

@@ -205,6 +205,17 @@ fn updates_give_the_counts_of_a_full_scan() {
 }
 
 #[test]
+fn changed_users_beyond_their_memory_are_forgotten_and_still_counted() {
+    let mut shard = TestShard::counted();
+    for (max_bytes, method) in [(BYTES_PER_CHANGED_USER, CountMethod::Update), (0, CountMethod::FullScan)] {
+        shard.like(user(0));
+        shard.popularity.forget_uncounted_above(max_bytes);
+        assert_eq!(shard.popularity.uncounted_bytes(), max_bytes);
+        assert_eq!(shard.count(), method);
+    }
+}
+
+#[test]
 fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
     let mut shard = TestShard::counted();
     shard.like(user(0));

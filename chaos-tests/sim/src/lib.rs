@@ -25,10 +25,12 @@
 //! | [`collections`] | implements the clients of idle and temporary collections |
 //! | [`recorder`], [`audit`], [`result_slot`], [`run`] | execute one run and record its history |
 //! | [`report`] | checks the history and reports the verdicts |
+//! | [`calendar`] | moves the wall clocks through more than a year, and checks models, health and retention |
 //! | [`batch`] | runs many seeds in separate processes, and shrinks schedules |
 
 pub mod audit;
 pub mod batch;
+pub mod calendar;
 pub mod cluster;
 pub mod collections;
 pub mod determinism;

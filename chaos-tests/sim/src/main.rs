@@ -2,14 +2,16 @@
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
+use docent_checker::check::CheckerKind;
 use docent_checker::{ChaosScenario, FaultSchedule};
 use docent_sim::report::SimReport;
 use docent_sim::run::{self, SimPlan};
 use docent_sim::topology::SimTopology;
-use docent_sim::{batch, determinism, fault_space, theme};
+use docent_sim::{batch, calendar, determinism, fault_space, theme};
 use docent_types::sabotage;
+use serde_json::json;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 /// Simulate a Docent cluster in one process, with simulated time, network and disks. The same seed gives the same run
 #[derive(Parser)]
@@ -47,6 +49,8 @@ enum SimCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Run 400 days with wrong clocks, outages, failing jobs, experiments and rollbacks
+    Calendar(CalendarArgs),
     /// Run one seed twice and compare the traces
     Twice {
         /// Seed of the run to repeat
@@ -101,12 +105,33 @@ struct SimRunArgs {
     report: bool,
 }
 
+#[derive(clap::Args)]
+struct CalendarArgs {
+    /// Seed that determines the whole run
+    #[arg(long)]
+    seed: u64,
+    /// Run this many seeds from --seed on, each in its own process
+    #[arg(long, value_name = "N", conflicts_with_all = ["quiet_weeks", "log", "report"])]
+    count: Option<usize>,
+    /// Inject no faults and allow no problems. This many weeks pass day by day, without events at weekends
+    #[arg(long, value_name = "N")]
+    quiet_weeks: Option<u8>,
+    /// Print the members' logs at this level: warn, info or debug
+    #[arg(long, value_name = "LEVEL")]
+    log: Option<tracing::Level>,
+    /// Print the violations as one line of JSON, and succeed even if there are any
+    #[arg(long)]
+    report: bool,
+}
+
 fn main() -> Result<ExitCode> {
     match SimArgs::parse().command {
         SimCommand::Run(args) => run_one(&args),
         SimCommand::Batch { seeds, splits, disasters, collections, regressions, jobs, json } => {
             run_batch(&seeds, splits, disasters, collections, regressions.as_deref(), jobs, json)
         }
+        SimCommand::Calendar(CalendarArgs { seed, count: Some(count), .. }) => run_calendars(seed, count),
+        SimCommand::Calendar(args) => run_calendar(&args),
         SimCommand::Twice { seed } => {
             let report = batch::check_determinism(&program()?, seed)?;
             println!("seed {seed}: {} lines, trace {}, twice", report.trace_lines, report.trace);
@@ -132,6 +157,47 @@ fn read_scenario(path: &Path) -> Result<ChaosScenario> {
     Ok(scenario)
 }
 
+/// Makes this process deterministic, and activates the planted bug that the environment names.
+fn prepare_process(seed: u64) -> Result<()> {
+    if !determinism::is_active(seed) {
+        determinism::reexec_with_shim(seed)?;
+    }
+    if let Some(bug) = std::env::var("DOCENT_SABOTAGE").ok().filter(|bug| !bug.is_empty()) {
+        sabotage::choose(&bug).map_err(anyhow::Error::msg)?;
+    }
+    Ok(())
+}
+
+fn run_calendar(args: &CalendarArgs) -> Result<ExitCode> {
+    prepare_process(args.seed)?;
+    let outcome = calendar::run(args.seed, args.quiet_weeks, args.log);
+    if args.report {
+        let violation = outcome.err().map(|error| {
+            let checker =
+                if error.is::<calendar::EarlyDeletion>() { CheckerKind::Events } else { CheckerKind::Liveness };
+            json!({ "checker": checker, "message": format!("{error:#}") })
+        });
+        println!("{}", serde_json::to_string(violation.as_slice())?);
+    } else {
+        outcome.with_context(|| format!("seed {}: FAIL", args.seed))?;
+        eprintln!("seed {}: pass", args.seed);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_calendars(first_seed: u64, count: usize) -> Result<ExitCode> {
+    let mut failed = Vec::new();
+    for seed in (first_seed..=u64::MAX).take(count) {
+        if !Command::new(program()?).args(["calendar", "--seed", &seed.to_string()]).status()?.success() {
+            failed.push(seed);
+        }
+    }
+    if !failed.is_empty() {
+        bail!("seeds {failed:?} failed; reproduce one with: docent-sim calendar --seed N --log info");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
     let seed = match args.theme {
         Some(theme) => theme::nth_seed(theme, args.seed),
@@ -149,12 +215,7 @@ fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
         print!("{schedule}");
         return Ok(ExitCode::SUCCESS);
     }
-    if !determinism::is_active(seed) {
-        determinism::reexec_with_shim(seed)?;
-    }
-    if let Some(bug) = std::env::var("DOCENT_SABOTAGE").ok().filter(|bug| !bug.is_empty()) {
-        sabotage::choose(&bug).map_err(anyhow::Error::msg)?;
-    }
+    prepare_process(seed)?;
     let result = run::run(&SimPlan { seed, topology, schedule, trace: args.trace.clone(), verbose: args.log })?;
     if let Some(path) = &args.history {
         let file = std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?;

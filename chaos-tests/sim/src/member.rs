@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The start of the simulated wall clock, 2026-01-01T00:00:00Z. The shim's frozen clock shows the same time.
-const EPOCH_MS: i64 = 1_767_225_600_000;
+pub(crate) const EPOCH_MS: i64 = 1_767_225_600_000;
 /// Sampling interval for the status of a member's Raft groups.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The range of a sync's latency without faults, in microseconds.

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod calendar;
 mod serving_groups;
 
 use docent_sim::batch::{check_determinism, run_batch, run_seed};

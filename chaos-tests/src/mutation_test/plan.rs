@@ -15,6 +15,8 @@ pub enum DetectionMethod {
     Theme(&'static str),
     /// The simulation with several collections.
     Collections,
+    /// The simulation of more than a year.
+    Calendar,
     /// A chaos scenario on a local test cluster.
     Scenario(&'static str),
     /// One of the [`super::PROBES`] on a local test cluster.
@@ -27,6 +29,7 @@ impl fmt::Display for DetectionMethod {
             DetectionMethod::Sim => formatter.write_str("sim"),
             DetectionMethod::Theme(name) => write!(formatter, "sim, theme {name}"),
             DetectionMethod::Collections => formatter.write_str("sim, collections"),
+            DetectionMethod::Calendar => formatter.write_str("sim, calendar"),
             DetectionMethod::Scenario(name) => write!(formatter, "local, scenario {name}"),
             DetectionMethod::Probe(name) => write!(formatter, "local, probe {name}"),
         }
@@ -70,6 +73,10 @@ const fn theme(name: &'static str, max_seeds: u64) -> DetectionAttempt {
 
 const fn collections(max_seeds: u64) -> DetectionAttempt {
     DetectionAttempt { method: DetectionMethod::Collections, max_seeds }
+}
+
+const fn calendar(max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Calendar, max_seeds }
 }
 
 /// One plan per planted bug.
@@ -124,6 +131,8 @@ pub const PLANS: &[DetectionPlan] = {
         plan("node-forgets-metadata", &[theme("disasters", 22)], &[Metadata]),
         plan("write-to-other-collection", &[collections(3)], &[Events]),
         plan("cache-shared-by-collections", &[collections(3)], &[Collections, Consent, Linearizability]),
+        plan("daily-job-never-activates", &[calendar(1)], &[Liveness]),
+        plan("one-clock-deletes", &[calendar(1)], &[Events]),
     ]
 };
 

@@ -232,7 +232,7 @@ fn run_without_bug(
 fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
     let seed = seed.to_string();
     let mut command = match method {
-        DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections => {
+        DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections | DetectionMethod::Calendar => {
             Command::new(binary.with_file_name("docent-sim"))
         }
         DetectionMethod::Scenario(_) => Command::new(binary.with_file_name("docent-chaos")),
@@ -242,6 +242,7 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
         DetectionMethod::Sim => command.args(["run", "--report", "--seed", &seed]),
         DetectionMethod::Theme(name) => command.args(["run", "--report", "--theme", name, "--seed", &seed]),
         DetectionMethod::Collections => command.args(["run", "--report", "--collections", "--seed", &seed]),
+        DetectionMethod::Calendar => command.args(["calendar", "--report", "--seed", &seed]),
         DetectionMethod::Scenario(name) => {
             command.args(["run", "--output", "json", "--scenario", name, "--seed", &seed])
         }
@@ -261,7 +262,9 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
         run_with_timeout(command, RUN_TIMEOUT)?
     };
     let violations = match method {
-        DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
+        DetectionMethod::Probe(_) | DetectionMethod::Calendar => {
+            output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?))
+        }
         DetectionMethod::Sim | DetectionMethod::Theme(_) | DetectionMethod::Collections => {
             let text = String::from_utf8_lossy(&output.stdout);
             text.lines()

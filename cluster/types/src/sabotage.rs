@@ -76,6 +76,8 @@ bugs! {
     NodeForgetsMetadata "node-forgets-metadata" "a node does not store changes of keys, scenarios, imports and the schema"
     WriteToOtherCollection "write-to-other-collection" "some events of other collections are written to the default collection"
     CacheSharedByCollections "cache-shared-by-collections" "a gateway caches responses without regard to their collection"
+    DailyJobNeverActivates "daily-job-never-activates" "daily jobs inherit --no-activate from a version that was rolled out"
+    OneClockDeletes "one-clock-deletes" "the clock of the leading coordinator alone decides what is old enough to be deleted"
 }
 
 impl fmt::Display for Bug {

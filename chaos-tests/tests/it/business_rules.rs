@@ -561,7 +561,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("pin", &["1 ┆ mug", "┆ pinned"], &[]),
     ("reserve", &["2 ┆ espresso", "is short by 1"], &[]),
     ("cap", &["only 3 of 10"], &[]),
-    ("formula", &["1 ┆ kettle", "┆ factor", "multiplies its odds by 45"], &[]),
+    ("formula", &["┆ kettle", "┆ factor", "multiplies its odds by 45"], &[]),
     ("own", &["┆ sencha"], &["┆ cosy"]),
     ("backfill", &["3 filled in by popularity", "only 0 of 3"], &[]),
     (

@@ -37,7 +37,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
         &[
             "version 1 is live",
             "1 ┆ foundation ┆ Foundation ┆ science fiction",
-            "┆ model ┆ Because of Dune and Solaris",
+            "┆ model ┆ Because of Solaris",
             "4 of 4 item shards",
         ],
     ),
@@ -46,7 +46,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
         &[
             "\"outcome\":\"accepted\"",
             "\"items\":[{\"id\":\"neuromancer\"",
-            "\"title\":\"Solaris\"",
+            "Because of Foundation",
             "\"source\":\"similar\"",
         ],
     ),
@@ -56,7 +56,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
         &[
             "┆ similar",
             "┆ popular",
-            "┆ live ┆ ials ┆ 8",
+            "┆ live ┆ hybrid ┆ 64",
             "meaning = \"positive\", likes_from = 3.5",
             "┆ succeeded",
             "wrote 17 lines to events.jsonl",
@@ -64,7 +64,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
             "events.jsonl ┆ events ┆ 0 ┆ 17",
         ],
     ),
-    ("python", &["2 accepted", "foundation 0.", "Because of "]),
+    ("python", &["2 accepted", "foundation ", "Because of "]),
     (
         "protect",
         &[

@@ -31,7 +31,10 @@ pub(crate) fn not_evaluated_message(model: &v1::Model) -> &'static str {
     if is_incremental(model) {
         return "not measured: too few likes have arrived since the version from which it continues";
     }
-    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)"
+    if settings_from_proto(model.settings.as_ref()).is_zero("holdout") {
+        return "not measured: nothing was held out, because of --holdout 0, which daily training repeats";
+    }
+    "not measured: no user has enough likes yet to evaluate a model or to fit a ranker; later jobs will try again"
 }
 
 /// Formats one setting of a job or model. The result is empty if the setting is absent.

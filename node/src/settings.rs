@@ -163,8 +163,8 @@ pub struct NodeTrainSettings {
     /// who changed; 0 disables the cache.
     pub history_cache_bytes_max: u64,
     /// Memory that a training job may add to this node, to train and then to index its model. A job that is estimated
-    /// to need more fails before it trains. 0 means the memory that is available on the machine, in the cgroup and
-    /// within `memory_budget_bytes`, less a reserve for serving.
+    /// to need more leaves out the longest-inactive users. 0 means the memory that is available on the machine, in the
+    /// cgroup and within `memory_budget_bytes`, less a reserve for serving.
     pub memory_bytes_max: u64,
 }
 

@@ -379,8 +379,8 @@ fn duplicating_every_training_request_does_not_change_the_model() {
 }
 
 #[test]
-fn a_job_that_exceeds_the_memory_budget_fails_at_once_and_a_smaller_one_succeeds() {
-    let node_settings = format!("[train]\nmemory_bytes_max = {}\n", 4 << 20);
+fn a_job_that_exceeds_the_memory_budget_leaves_out_users_and_fails_only_if_that_does_not_help() {
+    let node_settings = format!("[train]\nmemory_bytes_max = {}\n", 1 << 20);
     let options = TestClusterOptions { nodes: 1, coordinators: 1, replication: 1, ..TestClusterOptions::default() };
     let cluster = TestCluster::start(&TestClusterOptions { node_settings, ..options }).unwrap();
     import_generated(&cluster);
@@ -390,10 +390,17 @@ fn a_job_that_exceeds_the_memory_budget_fails_at_once_and_a_smaller_one_succeeds
     let failed = jobs::wait_until(&client, large, "failed", WAIT_TIMEOUT, |job| job["state"] == "failed").unwrap();
     assert_eq!(failed["attempt"], 1, "another attempt would fail too: {failed}");
     let error = failed["error"].as_str().unwrap();
-    assert!(error.contains("train.memory_bytes_max allows 4.0 MiB") && error.contains("--dim"), "{error}");
+    assert!(error.contains("train.memory_bytes_max allows 1.0 MiB") && error.contains("--dim"), "{error}");
 
-    let small = jobs::start(&client, &json!({ "algorithm": "ials", "dim": 8, "epochs": 1 })).unwrap();
-    jobs::wait_for_success(&client, small, WAIT_TIMEOUT).unwrap();
+    let old_like = json!({ "user_id": "inactive", "item_id": "i374", "timestamp": 1_000_000_000_000_i64 });
+    assert_eq!(client.ingest(&[old_like]).unwrap(), ["accepted"]);
+    let printed = cluster.run_cli(&["train", "--dim", "8", "--epochs", "1", "--holdout", "0", "--wait"]).unwrap();
+    assert!(printed.contains("version 1 is live") && printed.contains("training left out"), "{printed}");
+    assert_eq!(client.recommend("inactive", 3).unwrap()["items"][0]["source"], "model");
+    let advice = client.get("/v1/data-quality").unwrap().1["advice"].to_string();
+    for part in ["users_left_out", "outgrown_settings", "--holdout 0", "--dim 8"] {
+        assert!(advice.contains(part), "no {part:?}: {advice}");
+    }
 }
 
 /// An item with very few likes is excluded from the model, and is served like a new item.

@@ -11,8 +11,8 @@ pub struct DataQualityReport {
     pub sample: DataSampleSize,
     /// The problems that were found.
     pub warnings: Vec<DataQualityWarning>,
-    /// What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items` or
-    /// `no_expiry`.
+    /// What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items`,
+    /// `no_expiry`, `outgrown_settings` or `users_left_out`.
     pub advice: Vec<DataQualityWarning>,
     /// Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report.
     pub exposure_days: Vec<ExposureDay>,

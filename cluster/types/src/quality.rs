@@ -10,6 +10,7 @@ pub mod exposure;
 pub mod headline;
 pub mod imported_ranker;
 pub mod imported_vectors;
+pub mod left_out_users;
 pub mod promotion;
 pub mod replay;
 pub mod scoring;
@@ -309,6 +310,7 @@ impl CollectionState {
         let descriptions = [
             model.describe_quality(),
             self.describe_goal(model),
+            left_out_users::describe(&model.metrics),
             model.describe_increment(),
             imported_vectors::describe(&model.metrics),
             self.compare_with_live(model).map(QualityVerdict::into_text),

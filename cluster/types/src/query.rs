@@ -497,7 +497,7 @@ impl HidingEvent {
     }
 }
 
-fn format_date(time_ms: i64) -> String {
+pub(crate) fn format_date(time_ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(time_ms) {
         Ok(time) => time.strftime("%Y-%m-%d").to_string(),
         Err(_) => format!("{time_ms} ms"),

@@ -15,7 +15,7 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, JobReport, JobUpda
 use docent_rpc::PeerClient;
 use docent_runtime::{Clock, Deadline, OnExit, Supervisor};
 use docent_train::algorithm::TrainableAlgorithms;
-use docent_train::driver::TrainingDriver;
+use docent_train::driver::{MemoryBoundedJob, TrainingDriver};
 use docent_train::plan::{DatasetCounts, TrainingPhase};
 use docent_train::{
     CheckpointPlan, EvaluationSettings, HoldoutStrategy, ImportedFiles, ImportedInput, ImportedInputs, JobPlan,
@@ -89,7 +89,7 @@ pub struct JobRunner {
     pub worker: Arc<TrainingWorker>,
     /// The minimum time between two checkpoints.
     pub checkpoint_interval: Duration,
-    /// Times progress reports and checkpoints. It does not influence the model.
+    /// Times progress reports and checkpoints, and tells a job that leaves out users which likes are in the future.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -278,10 +278,11 @@ impl JobRunner {
         }
 
         let view = CollectionView::new(gateway.newest_metadata(), attempt.collection)?;
-        let mut plan = JobPlan {
+        let plan = JobPlan {
             job: job.id,
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
+            activity_cutoff: None,
             cluster_format: view.cluster.format(),
             parent: parent_version(&view, &job.settings.algorithm)?,
             imports: ImportedInputs {
@@ -300,25 +301,22 @@ impl JobRunner {
             page_timeout: PAGE_TIMEOUT,
         };
 
+        // One clock that is behind must not make the newest likes look like the future.
+        let now_ms = self.clock.now_ms().max(job.created_ms);
+        let mut training = MemoryBoundedJob::new(driver, plan, transport, Box::new(on_progress), cancel, now_ms);
         if job.settings.algorithm.is_unresolved() {
-            let mut counts = driver
-                .count_dataset(&plan, transport.clone(), on_progress.clone(), &cancel)
-                .await
-                .map_err(train_error)?;
+            let mut counts = training.count_dataset().await.map_err(train_error)?;
             let settings =
                 self.algorithm_registry().resolve_algorithm(job.settings.clone(), !counts.has_side_information)?;
             if settings.algorithm.name != job.settings.algorithm.name {
                 // Each algorithm holds out data in its own way, so the counts differ.
-                plan.settings = job_settings(&settings);
-                counts = driver
-                    .count_dataset(&plan, transport.clone(), on_progress.clone(), &cancel)
-                    .await
-                    .map_err(train_error)?;
+                training.plan.settings = job_settings(&settings);
+                counts = training.count_dataset().await.map_err(train_error)?;
             }
-            plan.settings = job_settings(&self.resolve_settings(attempt, settings, counts).await?);
+            training.plan.settings = job_settings(&self.resolve_settings(attempt, settings, counts).await?);
         }
 
-        let result = driver.run(plan, transport, on_progress, cancel).await.map_err(train_error)?;
+        let result = training.run().await.map_err(train_error)?;
         let global_hash = self.part_store.put(&result.global)?;
         let mut model = to_trained_model(self.node, input.snapshot_positions, &result, global_hash)?;
         if may_have_seen_holdout(&job.settings, &model.metrics) {

@@ -95,13 +95,16 @@ impl MemoryMonitor {
     async fn watch_job(&self, job: u64, cluster_metadata: &watch::Receiver<Arc<ClusterMetadata>>) -> Option<()> {
         let root = Path::new("/");
         let initial_bytes = read_resident_bytes(root)?;
-        let mut is_stopped = false;
+        // A stopped job restarts with fewer users. Its memory returns slowly, which must not stop the restart too.
+        let mut growth_at_last_stop_bytes = 0;
         while running_job(&cluster_metadata.borrow()).is_some_and(|running| running.id == job) {
             let headroom = read_node_headroom(self.node_budget_bytes)?;
             let growth_bytes = read_resident_bytes(root)?.saturating_sub(initial_bytes);
-            if !is_stopped && should_stop_job(headroom, growth_bytes) {
+            if !should_stop_job(headroom, growth_bytes) {
+                growth_at_last_stop_bytes = 0;
+            } else if growth_bytes > growth_at_last_stop_bytes {
                 self.stop_job(job, headroom, growth_bytes);
-                is_stopped = true;
+                growth_at_last_stop_bytes = growth_bytes;
             }
             tokio::time::sleep(CHECK_INTERVAL).await; // No event signals that memory is running low.
         }

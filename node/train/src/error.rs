@@ -61,7 +61,7 @@ pub enum TrainError {
     /// A bug in Docent.
     #[error("internal training error: {0}")]
     Internal(String),
-    /// The job does not fit in a node's memory. Another attempt would fail too.
+    /// The job does not fit in a node's memory. It would fail again with the same users.
     #[error("not enough memory on node {node}: {reason}")]
     OutOfMemory {
         node: u64,

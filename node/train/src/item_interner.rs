@@ -50,6 +50,13 @@ impl ItemInterner {
         self.numbers_by_id.insert(id, number);
         Ok(number)
     }
+
+    /// Interns the item that has `number` in `other`, which must not have cached items.
+    pub(crate) fn intern_from(&mut self, other: &ItemInterner, number: u32) -> Result<u32, TrainError> {
+        let key = other.keys.get(number as usize);
+        let (slot, id) = key.ok_or_else(|| TrainError::Input("a positive's item was not interned".into()))?;
+        self.intern(id, || *slot)
+    }
 }
 
 /// Merges the interners of all threads.

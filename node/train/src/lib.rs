@@ -41,6 +41,7 @@
 //! | [`message`] | the requests and responses between driver and workers |
 //! | [`blob`] | resumable byte streams between workers |
 //! | [`memory`] | the estimate of a job's memory, and its check against a node's budget (pure) |
+//! | [`activity_cutoff`] | the choice of the users that are left out of a job that does not fit (pure) |
 //! | [`user_side`] | a worker's user-item matrix and its holdout split (pure) |
 //! | [`item_interner`] | interning of item ids while users are loaded (pure) |
 //! | `bursts` | leaves out implausibly many new ids on one item (pure) |
@@ -50,6 +51,7 @@
 //! | [`wire`], [`packed`] | binary encoding of numbers and zero-copy decoding of byte fields (pure) |
 //! | [`error`] | the error type |
 
+pub mod activity_cutoff;
 pub mod algorithm;
 pub mod blob;
 mod bursts;

@@ -4,7 +4,9 @@
 //! any time during a phase. A blob is streamed ([`WorkerTransport::read`]) in pages of at most [`MAX_PAGE_BYTES`] and
 //! from any offset, so a reader can resume a broken stream. Model rows are sent as little-endian `f32` values.
 use crate::{
-    PublishedPart, TrainError, WorkerAssignment, packed,
+    PublishedPart, TrainError, WorkerAssignment,
+    activity_cutoff::{ActivityCutoff, ActivitySample},
+    packed,
     plan::{DatasetCounts, HoldoutStrategy, ImportedInputs, LiveBaseline, ParentVersion},
     time_split::{TimeCut, TimeSample},
     wire,
@@ -27,6 +29,8 @@ pub struct SessionKey {
     pub job: u64,
     /// The attempt number, which fences off the drivers of earlier attempts.
     pub job_epoch: u64,
+    /// How often the attempt has started over with fewer users. It fences off what is left of the earlier tries.
+    pub restart: u8,
     /// The run within the attempt. With one model, 0 is the evaluation run and 1 the final run. With two models, 0 and
     /// 1 are evaluation runs and 2 and 3 are final runs.
     pub run: u8,
@@ -151,6 +155,8 @@ pub struct OpenSessionRequest {
     pub assignment: WorkerAssignment,
     /// See [`crate::JobSettings::history_max`].
     pub history_max: u32,
+    /// See [`crate::JobPlan::activity_cutoff`].
+    pub activity_cutoff: Option<ActivityCutoff>,
     /// The holdout split. It is set only for evaluation runs.
     pub hold_out: Option<HoldoutStrategy>,
     /// The live version to compare with; `None` if nothing is being evaluated or no version is live.
@@ -301,6 +307,14 @@ pub enum TrainRequest {
     },
     /// Asks how far the worker is with the phase that it started last. The response is [`TrainResponse::Progress`].
     GetProgress,
+    /// Reads one virtual worker's users, without a session. The response is [`TrainResponse::ActivitySampled`].
+    SampleActivity {
+        job: u64,
+        job_epoch: u64,
+        virtual_worker: u16,
+        /// A like after this time, in Unix milliseconds, is wrongly dated and does not count as activity.
+        latest_time_ms: i64,
+    },
 }
 
 /// A worker's response to a [`TrainRequest`].
@@ -355,6 +369,8 @@ pub enum TrainResponse {
     Checkpoints(Vec<CheckpointInfo>),
     /// The response to [`TrainRequest::GetProgress`]: the finished share of the phase, from 0 to 1.
     Progress(f64),
+    /// The response to [`TrainRequest::SampleActivity`].
+    ActivitySampled(ActivitySample),
 }
 
 /// Data that can be read from a worker. Repeated reads within a phase return the same bytes.

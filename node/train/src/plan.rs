@@ -1,5 +1,9 @@
 //! A job's plan, progress and result.
-use crate::{TrainError, VIRTUAL_WORKERS, message::MatrixSide};
+use crate::{
+    TrainError, VIRTUAL_WORKERS,
+    activity_cutoff::ActivityCutoff,
+    message::{MatrixSide, SessionKey},
+};
 use bytes::Bytes;
 use docent_model::evaluation::EvaluationReport;
 use docent_types::model_import::ModelImport;
@@ -348,6 +352,8 @@ pub struct JobPlan {
     /// The attempt number. It increases whenever the job restarts, and workers reject requests from older attempts.
     pub job_epoch: u64,
     pub settings: JobSettings,
+    /// Set by [`crate::driver::MemoryBoundedJob`] once the job has not fitted with all of its users.
+    pub activity_cutoff: Option<ActivityCutoff>,
     /// The cluster's format when the attempt started. Every binary that supports it must be able to read the model.
     pub cluster_format: u8,
     /// The version from which the final run continues, or every run of an incremental job. Any other evaluation run
@@ -366,6 +372,15 @@ pub struct JobPlan {
 }
 
 impl JobPlan {
+    /// See [`SessionKey::restart`].
+    pub(crate) fn restart_count(&self) -> u8 {
+        self.activity_cutoff.map_or(0, |cutoff| cutoff.restart)
+    }
+
+    pub(crate) fn session_key(&self, run: u8) -> SessionKey {
+        SessionKey { job: self.job, job_epoch: self.job_epoch, restart: self.restart_count(), run }
+    }
+
     /// Checks the settings, the worker assignment, the live version and the warm start.
     pub(crate) fn validate(&self) -> Result<(), TrainError> {
         self.settings.validate()?;
@@ -410,13 +425,13 @@ impl JobPlan {
 pub struct TrainingProgress {
     /// The phase that has just started, advanced or completed.
     pub phase: TrainingPhase,
-    /// The step of the job that the phase belongs to, counted from 1. It never decreases within an attempt.
+    /// The step of the job that the phase belongs to, counted from 1. It decreases only if the job restarts.
     pub step: u32,
     /// The number of steps in the job, or 0 while its algorithm has not been chosen.
     pub steps: u32,
     /// Describes the step to a user, such as "counting item pairs".
     pub activity: String,
-    /// The estimated share of the job's work that is done, from 0 to 1. It never decreases within an attempt.
+    /// The estimated share of the job's work that is done, from 0 to 1. It decreases only if the job restarts.
     pub share: f64,
     /// The estimated time until the job has finished, or `None` while `share` is 0.
     pub remaining_seconds: Option<f64>,

@@ -39,7 +39,7 @@ fn event_times(user: &UserHistory) -> impl Iterator<Item = i64> + Clone {
 }
 
 /// Returns up to [`SAMPLE_SIZE`] values, each from the middle of an equal part of the sorted `values`.
-fn quantiles<T: Copy + Ord>(mut values: Vec<T>) -> Vec<T> {
+pub(crate) fn quantiles<T: Copy + Ord>(mut values: Vec<T>) -> Vec<T> {
     values.sort_unstable();
     let count = values.len().min(SAMPLE_SIZE);
     (0..count).map(|part| values[(2 * part + 1) * values.len() / (2 * count)]).collect()

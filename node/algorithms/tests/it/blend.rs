@@ -143,7 +143,7 @@ async fn blend_phases_out_of_order_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     let items = open_and_shuffle(worker, key, &blend_plan(WorkerAssignment::single_node(1))).await;
     let load = CompositeRequest::LoadVersion { item_counts: items.clone(), keeps_parts: false };
     let replay = CompositeRequest::Replay { item_counts: items };

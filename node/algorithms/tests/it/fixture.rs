@@ -700,7 +700,7 @@ pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-fn trainable_algorithms() -> TrainableAlgorithms {
+pub(crate) fn trainable_algorithms() -> TrainableAlgorithms {
     let extended: &dyn docent_algorithms::Algorithm = &*crate::released_models::EXTENDED_HYBRID;
     ALGORITHMS.iter().chain([&extended]).map(|algorithm| *algorithm as _).collect()
 }

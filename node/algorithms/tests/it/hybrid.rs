@@ -154,7 +154,7 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {
                 let request = blob(
-                    SessionKey { job: 5, job_epoch: 1, run: HYBRID.model_count() - 1 },
+                    SessionKey { job: 5, job_epoch: 1, restart: 0, run: HYBRID.model_count() - 1 },
                     CompositeBlob::Examples(virtual_worker),
                     0,
                 );

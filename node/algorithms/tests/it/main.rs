@@ -256,7 +256,7 @@ async fn a_driver_of_an_older_epoch_is_rejected() {
     cluster.run(JobPlan { job_epoch: 3, ..plan(WorkerAssignment::single_node(1)) }).await.unwrap();
     let failed = cluster.run(JobPlan { job_epoch: 2, ..plan(WorkerAssignment::single_node(1)) }).await;
     assert_eq!(failed.unwrap_err(), TrainError::Stale { job: 5, epoch: 3, run: 1 });
-    let old = SessionKey { job: 5, job_epoch: 2, run: 1 };
+    let old = SessionKey { job: 5, job_epoch: 2, restart: 0, run: 1 };
     let table = blob(old, ials::IalsBlob::Table { version: 0 }, 0);
     assert!(matches!(cluster.worker(1).read(table).await, Err(TrainError::Stale { .. })));
     let closed = TrainRequest::Load(SessionKey { job_epoch: 3, ..old });
@@ -268,7 +268,7 @@ async fn requests_out_of_order_or_out_of_range_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     let plan = plan(WorkerAssignment::single_node(1));
     let open = open(key, &plan);
     let mut short = open.clone();
@@ -313,7 +313,7 @@ async fn counting_out_of_order_is_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     let items = open_and_shuffle(worker, key, &graph_plan(WorkerAssignment::single_node(1))).await;
     let count = |items: &[u32]| counting::GraphRequest::Count { items: items.to_vec(), round: 0 }.to_request(key);
     assert!(
@@ -342,7 +342,7 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     let items = open_and_shuffle(worker, key, &softmax_plan(WorkerAssignment::single_node(1))).await;
     let position = |step| StepPosition { epoch: 0, step, steps: 2 };
     let gradients = |position| gradient::GradientRequest::ComputeGradients { position }.to_request(key);
@@ -412,7 +412,7 @@ async fn a_cancelled_job_stops_and_frees_its_sessions() {
         *seen.lock().unwrap(),
         [(TrainingPhase::Load, 0), (TrainingPhase::Shuffle, 0), (TrainingPhase::Epoch, 1), (TrainingPhase::Epoch, 2)]
     );
-    let key = SessionKey { job: 5, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 5, job_epoch: 1, restart: 0, run: 1 };
     for node in [1, 2] {
         assert_eq!(cluster.worker(node).handle(TrainRequest::Load(key)).await, Err(TrainError::NotOpen { job: 5 }));
     }

@@ -1,12 +1,80 @@
-//! A job that does not fit in a node's memory fails with a clear error, and the node goes on to train other jobs.
+//! A job that does not fit in a node's memory leaves out users or fails with a clear error, and the node goes on to
+//! train other jobs.
 use crate::fixture::{
-    PLANS, TestDataset, TrainingFixture, graph_plan, hybrid_plan, plan, random_assignment, with_settings,
+    PLANS, TestDataset, TrainingFixture, graph_plan, hybrid_plan, plan, random_assignment, train_on_one_node,
+    trainable_algorithms, with_checkpoints, with_settings,
 };
-use docent_train::{JobPlan, TrainError, TrainRequest, WorkerAssignment, plan::ItemSelection};
-use std::sync::Arc;
+use docent_train::driver::{MemoryBoundedJob, TrainingDriver};
+use docent_train::{JobPlan, TrainError, TrainRequest, TrainingProgress, WorkerAssignment, plan::ItemSelection};
+use docent_types::quality::left_out_users::{INACTIVE_SINCE_METRIC, LEFT_OUT_USERS_METRIC};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+fn bounded_job(
+    cluster: &TrainingFixture,
+    plan: JobPlan,
+    progress: impl Fn(TrainingProgress) + Send + Sync + 'static,
+) -> MemoryBoundedJob {
+    let driver = TrainingDriver::new(trainable_algorithms(), Arc::new(|| Duration::ZERO));
+    MemoryBoundedJob::new(driver, plan, cluster.network.clone(), Box::new(progress), CancellationToken::new(), 0)
+}
+
+/// Returns a dataset without its first `skipped` users, in which user n was last active at time n.
+fn users_by_activity(count: u32, skipped: usize) -> Arc<TestDataset> {
+    let mut data = Arc::unwrap_or_clone(TestDataset::planted(count, 120));
+    for (number, user) in (0..).zip(&mut data.users) {
+        for (_, _, time_ms) in &mut user.positives {
+            *time_ms = number;
+        }
+    }
+    data.users.drain(..skipped);
+    Arc::new(data)
+}
+
+#[tokio::test]
+async fn a_job_that_does_not_fit_trains_the_model_of_the_most_recently_active_users() {
+    let cluster = TrainingFixture::healthy(2, &users_by_activity(2_000, 0));
+    cluster.limit_memory(2, 200_000);
+    let mut job = bounded_job(&cluster, plan(random_assignment(2, 1)), |_| ());
+    assert!(job.count_dataset().await.unwrap().users < 2_000);
+    let result = job.run().await.unwrap();
+    let left_out = result.metrics[LEFT_OUT_USERS_METRIC] as usize;
+    assert_eq!(result.metrics[INACTIVE_SINCE_METRIC] as usize, left_out);
+    let expected = train_on_one_node(&users_by_activity(2_000, left_out), plan).await;
+    assert_eq!(crate::hashes(&result), crate::hashes(&expected));
+}
+
+#[tokio::test]
+async fn a_stopped_job_restarts_with_fewer_users_and_the_next_job_has_all_of_them() {
+    let cluster = TrainingFixture::healthy(2, &users_by_activity(200, 0));
+    let first = with_checkpoints(plan(random_assignment(2, 1)), 2);
+    let job_id = first.job;
+    let network = cluster.network.clone();
+    let once = Once::new();
+    let stop_in_second_epoch = move |progress: TrainingProgress| {
+        if progress.epoch == 2 {
+            let reason = TrainError::OutOfMemory { node: 2, reason: "the job was stopped".into() };
+            once.call_once(|| network.worker(2).abort_job(job_id, reason));
+        }
+    };
+    let result = bounded_job(&cluster, first.clone(), stop_in_second_epoch).run().await.unwrap();
+    let expected = train_on_one_node(&users_by_activity(200, 40), plan).await;
+    assert_eq!(crate::hashes(&result), crate::hashes(&expected));
+
+    let next = bounded_job(&cluster, JobPlan { job: job_id + 1, ..first }, |_| ()).run().await.unwrap();
+    assert_eq!(next.counts.users, 200);
+    assert!(!next.metrics.contains_key(LEFT_OUT_USERS_METRIC));
+}
+
+#[tokio::test]
+async fn a_job_fails_if_its_smallest_share_of_users_does_not_fit() {
+    let cluster = TrainingFixture::healthy(1, &users_by_activity(1_000, 0));
+    cluster.limit_memory(1, 1_000);
+    let error = bounded_job(&cluster, plan(WorkerAssignment::single_node(1)), |_| ()).run().await.unwrap_err();
+    assert!(error.to_string().contains("even with only 10 % of the users, the job needs"), "{error}");
+}
 
 #[tokio::test]
 async fn a_job_whose_users_do_not_fit_fails_before_most_of_them_are_read() {
@@ -83,7 +151,7 @@ async fn an_aborted_job_fails_with_the_reason_in_every_attempt_and_the_next_job_
     let cluster = TrainingFixture::healthy(2, &TestDataset::planted(200, 60));
     let plan = plan(random_assignment(2, 1));
     let reason = TrainError::OutOfMemory { node: 2, reason: "the job was stopped".into() };
-    let abort_in_second_epoch = |progress: docent_train::TrainingProgress| {
+    let abort_in_second_epoch = |progress: TrainingProgress| {
         if progress.epoch == 2 {
             cluster.worker(2).abort_job(plan.job, reason.clone());
         }

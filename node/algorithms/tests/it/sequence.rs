@@ -47,7 +47,7 @@ async fn dense_weights_that_are_invalid_or_of_an_earlier_step_are_rejected() {
     let weights = SequenceGlobal::decode(&train_on_one_node(&data, sequence_plan).await.global).unwrap().dense;
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     worker.handle(TrainRequest::Open(open(key, &sequence_plan(WorkerAssignment::single_node(1))))).await.unwrap();
     let set_weights = async |step, weights: &[f32]| {
         let position = StepPosition { epoch: 0, step, steps: 2 };

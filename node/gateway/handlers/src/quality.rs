@@ -6,6 +6,7 @@
 
 pub mod collector;
 mod exposure;
+mod live_model;
 
 use crate::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING, PageReader};
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
@@ -92,6 +93,7 @@ impl<'a> QualityHandlers<'a> {
             let mut advice = Vec::from_iter(exposure::advice(&exposure_report));
             advice.extend(self.ancillary_items());
             advice.extend(no_expiry(&schema));
+            advice.extend(self.gateway.collection().live_model().map(live_model::advice).unwrap_or_default());
             Ok(DataQualityReport {
                 measured_at_ms: sample.now_ms,
                 sample: size,

@@ -4,10 +4,12 @@
 mod checkpoint;
 mod dataset_size;
 mod item_selection;
+mod memory_bounded_job;
 mod progress;
 mod steps;
 
 pub use checkpoint::{ResumePoint, SavedCheckpoint};
+pub use memory_bounded_job::MemoryBoundedJob;
 pub use progress::PhaseProgressRange;
 
 use crate::{
@@ -291,9 +293,10 @@ impl<'a> JobContext<'a> {
         let plan = self.plan;
         let is_evaluation = self.is_evaluation_run(run);
         OpenSessionRequest {
-            key: SessionKey { job: plan.job, job_epoch: plan.job_epoch, run },
+            key: plan.session_key(run),
             algorithm: plan.settings.algorithm.clone(),
             history_max: plan.settings.history_max,
+            activity_cutoff: plan.activity_cutoff,
             cluster_format: plan.cluster_format,
             seed: plan.settings.seed,
             assignment: plan.assignment.clone(),
@@ -609,7 +612,7 @@ impl<'a> JobContext<'a> {
 /// Closes an attempt's sessions, best effort. An unreachable worker drops its session when it needs the memory or
 /// restarts.
 async fn close_sessions(plan: &JobPlan, transport: &dyn WorkerTransport) {
-    let key = SessionKey { job: plan.job, job_epoch: plan.job_epoch, run: u8::MAX };
+    let key = plan.session_key(u8::MAX);
     join_all(plan.nodes().into_iter().map(|node| transport.call(node, TrainRequest::Close(key), CLOSE_TIMEOUT))).await;
 }
 

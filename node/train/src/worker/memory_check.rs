@@ -4,13 +4,15 @@ use crate::{
     TrainError, UserHistory, VIRTUAL_WORKERS,
     memory::{MemoryBudget, MemoryCheck, WorkerShare, max_block_bytes},
     shuffle::ItemSide,
-    user_side::UserSide,
+    user_side::{UserSide, history_bytes},
 };
 use parking_lot::Mutex;
 
 /// The users are extrapolated once one in this many of a worker's virtual workers is loaded. Slots are hashes, so those
 /// are a random sample.
 const SAMPLED_VIRTUAL_WORKER_RATIO: u64 = 8;
+/// The users that are being read, and so are not checked yet, take at most one part in this many of the budget.
+const UNCHECKED_USERS_RATIO: u64 = 4;
 
 /// The budget of the most recent job, as it was before that job allocated anything.
 #[derive(Default)]
@@ -44,6 +46,8 @@ struct LoadedCounts {
     virtual_workers: u64,
     users: u64,
     positives: u64,
+    /// The size of the histories of the largest virtual worker, including those that were then left out.
+    max_read_bytes: u64,
 }
 
 /// Ends the loading of users early if all of them would not fit.
@@ -59,6 +63,21 @@ impl LoadingCheck {
         Self { check, assigned_virtual_workers: assigned_virtual_workers as u64, history_max, loaded: Mutex::default() }
     }
 
+    /// Records the size of all users of a virtual worker, before any are left out.
+    pub(super) fn record_read(&self, users: &[UserHistory]) {
+        let bytes: u64 = users.iter().map(history_bytes).sum();
+        let mut loaded = self.loaded.lock();
+        loaded.max_read_bytes = loaded.max_read_bytes.max(bytes);
+    }
+
+    /// Returns how many of `threads` may each read a virtual worker at the same time, judging by those read so far.
+    pub(super) fn max_threads(&self, threads: usize) -> usize {
+        let Some(check) = &self.check else { return threads };
+        let read_bytes = self.loaded.lock().max_read_bytes.max(1);
+        let fitting_threads = (check.budget.bytes / UNCHECKED_USERS_RATIO / read_bytes).max(1);
+        fitting_threads.min(threads as u64) as usize
+    }
+
     /// Records the users of one more virtual worker, and checks the total that is extrapolated from all so far.
     pub(super) fn record(&self, users: &[UserHistory]) -> Result<(), TrainError> {
         let Some(check) = &self.check else { return Ok(()) };
@@ -67,7 +86,8 @@ impl LoadingCheck {
         loaded.virtual_workers += 1;
         loaded.users += users.len() as u64;
         loaded.positives += positives as u64;
-        if loaded.virtual_workers * SAMPLED_VIRTUAL_WORKER_RATIO < self.assigned_virtual_workers {
+        let is_sample_small = loaded.virtual_workers * SAMPLED_VIRTUAL_WORKER_RATIO < self.assigned_virtual_workers;
+        if is_sample_small && check.check_users(loaded.users, loaded.positives).is_ok() {
             return Ok(());
         }
         check.check_users(

@@ -155,6 +155,11 @@ impl TrainingWorker {
                     Ok(TrainResponse::Checkpoints(self.context.checkpoint_index.list(job)))
                 }
                 TrainRequest::GetProgress => Ok(TrainResponse::Progress(self.context.phase_progress.share())),
+                TrainRequest::SampleActivity { job, job_epoch, virtual_worker, latest_time_ms } => {
+                    let input = self.context.dependencies.inputs.users(job, job_epoch)?;
+                    let work = move || users::sample_activity(&*input, virtual_worker, latest_time_ms);
+                    self.context.compute.run(work).await?.map(TrainResponse::ActivitySampled)
+                }
                 TrainRequest::SampleTimes(key)
                 | TrainRequest::SetTimeCut { key, .. }
                 | TrainRequest::Load(key)
@@ -169,7 +174,7 @@ impl TrainingWorker {
                 | TrainRequest::Publish(key) => {
                     let response = self.session(key)?.run_phase(request).await;
                     // A phase that was in progress when its job was aborted only knows that it was cancelled.
-                    self.registry.lock().check_not_aborted(key.job)?;
+                    self.registry.lock().check_not_aborted(key)?;
                     response
                 }
             }
@@ -188,7 +193,7 @@ impl TrainingWorker {
             let content = match source {
                 ReadSource::Blob { key, blob } => {
                     let content = self.session(key)?.serve_blob(blob).await;
-                    self.registry.lock().check_not_aborted(key.job)?;
+                    self.registry.lock().check_not_aborted(key)?;
                     content?
                 }
                 ReadSource::Checkpoint { job, barrier, side, virtual_worker } => {
@@ -201,7 +206,8 @@ impl TrainingWorker {
         })
     }
 
-    /// Stops a job's computations and frees its memory. Every further request of the job fails with `reason`.
+    /// Stops a job's computations and frees its memory. Its requests fail with `reason` until it restarts with fewer
+    /// users.
     pub fn abort_job(&self, job: u64, reason: TrainError) {
         self.registry.lock().abort(job, reason);
     }

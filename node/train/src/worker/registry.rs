@@ -27,14 +27,21 @@ impl SessionStage {
     }
 }
 
+/// The job that was aborted last.
+struct AbortedJob {
+    job: u64,
+    /// Later restarts have fewer users, and may run.
+    restart: u8,
+    reason: TrainError,
+}
+
 pub(super) struct SessionRegistry {
     sessions_max: usize,
     /// Oldest first.
     sessions: Vec<(SessionKey, SessionHandle)>,
-    /// Per job, the newest (epoch, run) seen.
-    fences: BTreeMap<u64, (u64, u8)>,
-    /// The job that was aborted last, and why.
-    aborted: Option<(u64, TrainError)>,
+    /// Per job, the newest key seen.
+    fences: BTreeMap<u64, SessionKey>,
+    aborted: Option<AbortedJob>,
 }
 
 impl SessionRegistry {
@@ -54,7 +61,7 @@ impl SessionRegistry {
         if self.fences.len() >= MAX_FENCES && !self.fences.contains_key(&key.job) {
             self.fences.pop_first();
         }
-        self.fences.insert(key.job, (key.job_epoch, key.run));
+        self.fences.insert(key.job, key);
         // A delayed duplicate of a counting request must not close the run that followed it.
         let is_open = self
             .sessions
@@ -64,9 +71,8 @@ impl SessionRegistry {
             return Ok(());
         }
 
-        // The runs of one attempt share their job state.
-        let previous_run =
-            self.sessions.iter().find(|(open_key, _)| open_key.job == key.job && open_key.job_epoch == key.job_epoch);
+        // The runs of one attempt share their job state, unless a restart has changed the users.
+        let previous_run = self.sessions.iter().find(|(open_key, _)| SessionKey { run: key.run, ..*open_key } == key);
         let job_state = previous_run.map(|(_, handle)| handle.session.job_state.clone()).unwrap_or_default();
         let opened = create_session(job_state)?;
         self.stop_sessions(|open_key| open_key.job == key.job);
@@ -95,15 +101,16 @@ impl SessionRegistry {
         self.stop_sessions(|open_key| !is_running(open_key.job));
     }
 
-    /// Closes all of the job's sessions, and rejects its further requests with `reason`.
+    /// Closes all of the job's sessions, and rejects its further requests with `reason` until it restarts.
     pub(super) fn abort(&mut self, job: u64, reason: TrainError) {
-        self.aborted = Some((job, reason));
+        let restart = self.fences.get(&job).map_or(0, |newest| newest.restart);
+        self.aborted = Some(AbortedJob { job, restart, reason });
         self.stop_sessions(|open_key| open_key.job == job);
     }
 
-    pub(super) fn check_not_aborted(&self, job: u64) -> Result<(), TrainError> {
+    pub(super) fn check_not_aborted(&self, key: SessionKey) -> Result<(), TrainError> {
         match &self.aborted {
-            Some((aborted_job, reason)) if *aborted_job == job => Err(reason.clone()),
+            Some(aborted) if aborted.job == key.job && key.restart <= aborted.restart => Err(aborted.reason.clone()),
             _ => Ok(()),
         }
     }
@@ -119,10 +126,10 @@ impl SessionRegistry {
     }
 
     fn check_fence(&self, key: SessionKey) -> Result<(), TrainError> {
-        self.check_not_aborted(key.job)?;
+        self.check_not_aborted(key)?;
         match self.fences.get(&key.job) {
-            Some(&(epoch, run)) if (epoch, run) > (key.job_epoch, key.run) => {
-                Err(TrainError::Stale { job: key.job, epoch, run })
+            Some(newest) if *newest > key => {
+                Err(TrainError::Stale { job: key.job, epoch: newest.job_epoch, run: newest.run })
             }
             _ => Ok(()),
         }

@@ -251,6 +251,7 @@ impl TrainingSession {
             TrainRequest::Open(_)
             | TrainRequest::Close(_)
             | TrainRequest::ListCheckpoints { .. }
+            | TrainRequest::SampleActivity { .. }
             | TrainRequest::GetProgress => {
                 Err(TrainError::Internal("a session received a request that is not a training phase".into()))
             }

@@ -1,7 +1,9 @@
 //! Loads a worker's users from its shards, or reuses those of an earlier run of the same attempt.
 use super::{WorkerContext, history_cache, memory_check::LoadingCheck};
 use crate::{
-    ItemInterner, TrainError, algorithm, bursts,
+    ItemInterner, TrainError, UserHistory, UserInput, VIRTUAL_WORKERS,
+    activity_cutoff::{ActivityCutoff, ActivitySample},
+    algorithm, bursts,
     message::OpenSessionRequest,
     plan::WorkerAssignment,
     time_split::{TimeCut, TimeSample},
@@ -80,6 +82,9 @@ pub(super) fn read_users(
 ) -> Result<Vec<LoadedBatch>, TrainError> {
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let assigned = WorkerAssignment::virtual_workers_on(&request.assignment.users, context.options.node);
+    if request.activity_cutoff.is_some() {
+        context.history_cache.clear();
+    }
     let mut cache = context.history_cache.take(&*input);
     let options = split_options(context, request)?;
     let memory_check = context.memory_check(request.key.job, options.needs_event_order);
@@ -91,26 +96,75 @@ pub(super) fn read_users(
         // This cannot fail, because the queue has room for all of them.
         let _ = queue.push((*virtual_worker, cache.users.remove(virtual_worker)));
     }
-    let threads = context.options.threads;
-    let batches = parallel::map(threads, (0..threads).collect(), |_| {
+    let load_batch = |max_virtual_workers: usize| -> Result<LoadedBatch, TrainError> {
         let mut items = ItemInterner::with_cached_items(cache.items.clone());
-        let mut loaded = Vec::new();
+        let mut loaded: Vec<VirtualWorkerUsers> = Vec::new();
         let mut with_bursts = Vec::new();
-        while let Some((virtual_worker, cached_users)) = queue.pop() {
+        while loaded.len() < max_virtual_workers
+            && let Some((virtual_worker, cached_users)) = queue.pop()
+        {
             if stop.load(Ordering::Relaxed) {
                 return Err(TrainError::Cancelled);
             }
-            let mut users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
-            loading_check.record(&users)?;
-            if bursts::remove_burst_users(&mut users) > 0 {
-                with_bursts.push(virtual_worker);
-            }
+            let users = if let Some(cutoff) = request.activity_cutoff {
+                read_active_users(&*input, virtual_worker, cutoff, &mut items, &loading_check)?
+            } else {
+                let mut users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
+                loading_check.record_read(&users);
+                loading_check.record(&users)?;
+                if bursts::remove_burst_users(&mut users) > 0 {
+                    with_bursts.push(virtual_worker);
+                }
+                users
+            };
             context.phase_progress.finish_unit(assigned.len());
             loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
         Ok(LoadedBatch { items, loaded, with_bursts })
-    });
-    batches.into_iter().collect()
+    };
+
+    // The first virtual worker shows how many can be read at once.
+    let mut batches = vec![load_batch(1)?];
+    let threads = loading_check.max_threads(context.options.threads);
+    for batch in parallel::map(threads, vec![usize::MAX; threads], load_batch) {
+        batches.push(batch?);
+    }
+    Ok(batches)
+}
+
+/// Reads the users of a virtual worker that `cutoff` keeps. Only their items are added to `items`.
+fn read_active_users(
+    input: &dyn UserInput,
+    virtual_worker: u16,
+    cutoff: ActivityCutoff,
+    items: &mut ItemInterner,
+    loading_check: &LoadingCheck,
+) -> Result<Vec<UserHistory>, TrainError> {
+    let mut all_items = ItemInterner::default();
+    let mut users = history_cache::refresh_users(input, virtual_worker, None, &mut all_items)?;
+    loading_check.record_read(&users);
+    bursts::remove_burst_users(&mut users);
+    users.retain(|user| cutoff.keeps(user));
+    users.shrink_to_fit();
+    loading_check.record(&users)?;
+    for positive in users.iter_mut().flat_map(|user| &mut user.positives) {
+        positive.item = items.intern_from(&all_items, positive.item)?;
+    }
+    Ok(users)
+}
+
+/// Returns when the users of a virtual worker were last active. A burst must not take the places of real users.
+pub(super) fn sample_activity(
+    input: &dyn UserInput,
+    virtual_worker: u16,
+    latest_time_ms: i64,
+) -> Result<ActivitySample, TrainError> {
+    if virtual_worker >= VIRTUAL_WORKERS {
+        return Err(TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")));
+    }
+    let mut users = input.users(virtual_worker, &mut ItemInterner::default())?;
+    bursts::remove_burst_users(&mut users);
+    Ok(ActivitySample::new(&users, latest_time_ms))
 }
 
 /// Returns when the events of each virtual worker happened.
@@ -130,6 +184,11 @@ fn split_users(
 ) -> Result<UserSide, TrainError> {
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let options = SplitOptions { time_cut, ..split_options(context, request)? };
+    if request.activity_cutoff.is_some() {
+        // The next job may have room for the users who were left out, so it cannot start from these histories.
+        let (side, _) = user_side::build_user_side(context.options.threads, batches, options, 0)?;
+        return Ok(side);
+    }
     let with_bursts: Vec<u16> = batches.iter().flat_map(|batch| &batch.with_bursts).copied().collect();
     let (side, histories) =
         user_side::build_user_side(context.options.threads, batches, options, context.options.history_cache_bytes_max)?;

@@ -491,6 +491,7 @@ impl CoordinatorHandler {
             liveness.record_undeclared_types(heartbeat.node, undeclared_types);
             liveness.record_node_problems(heartbeat.node, heartbeat.problems);
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
+            liveness.record_empty_shards(&heartbeat.shard_sizes, now_ms);
             liveness.record_removed_events(heartbeat.removed_events);
             liveness.record_stored_bytes(heartbeat.stored_bytes);
             if let Some(report) = &heartbeat.serving {

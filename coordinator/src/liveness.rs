@@ -46,7 +46,9 @@ pub struct LivenessTracker {
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
-    /// About how many of those events are no longer stored.
+    /// The wall time of the last heartbeat in which each shard was empty.
+    seen_empty_ms: BTreeMap<ShardId, i64>,
+    /// About how many of the events in `shard_sizes` are no longer stored.
     removed_events: BTreeMap<ShardId, u64>,
     event_loads: BTreeMap<CollectionId, RecentEventCounter>,
     pub(crate) observed_event_counts: BTreeMap<CollectionId, ObservedEventCount>,
@@ -256,6 +258,19 @@ impl LivenessTracker {
         self.shard_sizes.get(&shard).copied()
     }
 
+    pub(crate) fn record_empty_shards(&mut self, sizes: &[(ShardId, u64)], now_ms: i64) {
+        self.seen_empty_ms.extend(sizes.iter().filter(|(_, size)| *size == 0).map(|(shard, _)| (*shard, now_ms)));
+    }
+
+    /// Returns the last time at which this leader knew a collection to have no events.
+    pub(crate) fn last_seen_empty_ms(&self, collection: &CollectionState) -> Option<i64> {
+        collection
+            .shards_in_keyspace(Keyspace::Users)
+            .filter_map(|shard| self.seen_empty_ms.get(&shard.id))
+            .min()
+            .copied()
+    }
+
     pub(crate) fn record_removed_events(&mut self, counts: Vec<(ShardId, u64)>) {
         self.removed_events.extend(counts);
     }
@@ -354,6 +369,7 @@ impl LivenessTracker {
         self.stale_replicas.retain(|replica| existing.contains(replica));
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
         self.stored_bytes.retain(|shard, _| metadata.shard(*shard).is_some());
+        self.seen_empty_ms.retain(|shard, _| metadata.shard(*shard).is_some());
         self.removed_events.retain(|shard, _| metadata.shard(*shard).is_some());
         self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
         for shard in metadata.shards() {

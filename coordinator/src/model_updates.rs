@@ -8,6 +8,7 @@ use docent_types::DAY_MS;
 use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::ClusterMetadata;
+use docent_types::training::TrainSettings;
 
 /// Returns the command that queues a collection's daily job or starts the wait for its first one, if either is due.
 pub(crate) fn due_command(
@@ -25,12 +26,16 @@ pub(crate) fn due_command(
         return is_due.then_some(CoordinatorCommand::QueueDailyJob { now_ms });
     };
     if events > 0 && collection.live.is_none() && collection.model_updates.first_events_ms.is_none() {
+        // The events arrived after the last heartbeat without any, which may be long ago if the machines were suspended.
+        let now_ms = liveness.last_seen_empty_ms(collection).unwrap_or(now_ms);
         return Some(CoordinatorCommand::RecordFirstEvents { now_ms });
     }
     if !status.is_job_due {
         return None;
     }
     let settings = match collection.live_model() {
+        // A trial or an evaluation skips the refit to save time. Repeating that would always omit the newest likes.
+        Some(live) if !live.settings.activate => TrainSettings { refit: true, ..retraining_settings(live) },
         Some(live) => retraining_settings(live),
         None => policy.first_job_settings.clone(),
     };

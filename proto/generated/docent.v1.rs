@@ -1565,11 +1565,7 @@ pub struct Cluster {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthProblem {
-    /// One of `no_writes`, `under_replicated`, `replica_lagging`, `member_down`, `slow_move`, `split_stalled`,
-    /// `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `certificate_overdue`,
-    /// `secret_rotation`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`,
-    /// `upgrade_not_finalized`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`,
-    /// `disk_full_soon`, `coordinators_unreachable` and `coordinators_foreign`.
+    /// A name such as `no_writes` or `model_outdated`. docs/reference/failures.md lists them, and more may be added.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The affected shard. Empty if the problem does not concern a shard.

@@ -1,7 +1,7 @@
 //! The registry of imports, which lets an operator undo an import by its number without having the file. This module
 //! also defines the updates that an import makes to items and users, and their outcomes.
 
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use crate::error::{Error, Result};
 use crate::id::ItemId;
 use crate::item::ItemChange;
@@ -77,6 +77,9 @@ pub struct UserUpdate {
     /// attribute has had a newer one.
     #[serde(with = "FieldSince34::<3>")]
     pub attribute_times_ms: BTreeMap<String, i64>,
+    /// A stored time after this one came from a wrong clock, and does not count as newer.
+    #[serde(with = "FieldSince35::<4>")]
+    pub max_valid_time_ms: Option<i64>,
 }
 
 /// How a batch of updates is applied.

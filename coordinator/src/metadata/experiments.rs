@@ -4,6 +4,7 @@
 
 use super::models::model_state_name;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::experiment::results::{ExperimentCounts, HistoryPoint, push_history_point};
 use docent_types::experiment::{
     ArmDefinition, ArmModel, ArmState, ArmStop, CONTROL_ARM, ExperimentChange, ExperimentDefinition, ExperimentEnd,
@@ -301,9 +302,16 @@ impl CollectionEditor<'_> {
     ) -> ApplyResult {
         let Some(experiment) = self.collection.experiment_by_id(id) else { return UNCHANGED };
         let is_newer = experiment.counts.as_ref().is_none_or(|stored| stored.counted_at_ms < counts.counted_at_ms);
-        let is_wanted = if is_final { !experiment.is_running() } else { is_newer };
+        let corrects_date = self.cluster.format() >= CLUSTER_TIME_FORMAT
+            && experiment.counts.as_ref().is_some_and(|stored| counts.corrects_date_of(stored, experiment.started_ms));
+        let is_wanted = if is_final { !experiment.is_running() } else { is_newer || corrects_date };
         if experiment.is_final || !is_wanted {
             return UNCHANGED;
+        }
+        if corrects_date && let Some(experiment) = self.experiment_mut(id) {
+            for earlier in &mut experiment.history {
+                earlier.counted_at_ms = earlier.counted_at_ms.min(counts.counted_at_ms);
+            }
         }
         self.store_counts(id, counts, point, is_final);
         CHANGED

@@ -82,7 +82,12 @@ impl TryFrom<v1::UserUpdate> for UserUpdate {
     fn try_from(update: v1::UserUpdate) -> Result<UserUpdate, Error> {
         check_removed_attributes(&update.removed_attributes)?;
         let user = update.user.unwrap_or_default().try_into()?;
-        Ok(UserUpdate { user, removed_attributes: update.removed_attributes, attribute_times_ms: Default::default() })
+        Ok(UserUpdate {
+            user,
+            removed_attributes: update.removed_attributes,
+            attribute_times_ms: Default::default(),
+            max_valid_time_ms: None,
+        })
     }
 }
 

@@ -129,6 +129,13 @@ impl ExperimentCounts {
         ExperimentCounts { counted_at_ms, arms, untrusted_event_count: 0, largest_totals: Vec::new() }
     }
 
+    /// Returns true if `stored` is so far ahead of these counts that a wrong clock must have dated it. If these are
+    /// from before the experiment's start, their own date is the wrong one.
+    pub fn corrects_date_of(&self, stored: &ExperimentCounts, started_ms: i64) -> bool {
+        let lead_ms = stored.counted_at_ms.saturating_sub(self.counted_at_ms);
+        self.counted_at_ms >= started_ms && lead_ms > crate::limits::MAX_FUTURE_MS
+    }
+
     /// Adds a user to the arm with this index, which must exist.
     pub fn add_user(&mut self, arm: usize, totals: PerMetric<f64>) {
         self.arms[arm] += ArmCounts::for_user(totals);
@@ -344,6 +351,14 @@ mod tests {
         let decoded: ArmCounts = codec::decode("counts", &released).unwrap();
         assert_eq!(decoded, ArmCounts { total_revenue: MetricSums::default(), ..counts });
         assert_eq!(codec::encode(&decoded), released);
+    }
+
+    #[test]
+    fn counts_from_the_future_are_corrected_but_not_by_a_delay_or_a_slow_clock() {
+        let on_day = |day: i64| ExperimentCounts::new(day * crate::DAY_MS, Vec::new());
+        assert!(on_day(5).corrects_date_of(&on_day(370), 0));
+        assert!(!on_day(5).corrects_date_of(&on_day(6), 0));
+        assert!(!on_day(-360).corrects_date_of(&on_day(5), 0));
     }
 
     #[test]

@@ -381,6 +381,9 @@ fn needs_monitor(collection: &CollectionState) -> bool {
 /// because the history would drop them again.
 fn is_history_point_due(experiment: &ExperimentState, counts: &ExperimentCounts) -> bool {
     let Some(recorded) = &experiment.counts else { return true };
+    if counts.corrects_date_of(recorded, experiment.started_ms) {
+        return true;
+    }
     let min_gap_ms = (counts.counted_at_ms - experiment.started_ms) / MAX_HISTORY_POINTS as i64;
     recorded.arms != counts.arms && counts.counted_at_ms - recorded.counted_at_ms > min_gap_ms
 }

@@ -18,6 +18,7 @@ use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use docent_gateway::data::purges::PurgeAccess;
 use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::repeated_ids;
+use docent_gateway::data::retention::RetentionCheck;
 use docent_gateway::data::users::{EventsPage, UserAccess, no_such_user};
 use docent_gateway::identity::pseudonyms::{IdTranslator, for_field};
 use docent_gateway::routing::batch;
@@ -192,8 +193,9 @@ impl<'a> UserHandlers<'a> {
     pub fn delete_user(self, user_id: UserId) -> BoxFuture<'a, Result<DeleteUserResponse>> {
         let work = async move {
             let user_id = self.gateway.identify_user(&user_id)?;
+            let erased_ms = RetentionCheck::new(self.gateway).time_for_erasure().await;
             let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
-            let was_stored = protocol::erase_person(&shards, &user_id, self.gateway.clock().now_ms()).await?;
+            let was_stored = protocol::erase_person(&shards, &user_id, erased_ms).await?;
             let receipt_id = PurgeAccess::new(self.gateway).issue_receipt(&user_id).await?.to_string();
             Ok(DeleteUserResponse { receipt_id, was_stored })
         };

@@ -7,7 +7,7 @@ use crate::routing::concurrent::join_all;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_types::cluster_time::{ClusterTime, reached_by_majority};
+use docent_types::cluster_time::{ClusterTime, MAX_CLOCK_SKEW_MS, erasure_time_ms, reached_by_majority};
 use docent_types::event::Event;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result};
@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// The time that the coordinators and the nodes get to respond.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// An erasure does not need the coordinators, so it waits for their time only briefly.
+const ERASURE_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause before the time is requested again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -59,8 +61,30 @@ impl<'a> RetentionCheck<'a> {
         })
     }
 
+    /// Returns the time for an erasure mark, which can never be lowered again. It is this node's, unless the leading
+    /// coordinator and the other nodes contradict it.
+    pub fn time_for_erasure(self) -> BoxFuture<'a, i64> {
+        Box::pin(async move {
+            let status = self.read_coordinator_status(Deadline::after(ERASURE_CHECK_TIMEOUT)).await;
+            let own_ms = self.gateway.clock().now_ms();
+            let cluster_ms = status.map_or(own_ms, |status| status.latest_ms.unwrap_or(status.now_ms));
+            if cluster_ms.abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
+                return own_ms;
+            }
+            let (times_ms, node_count) = self.read_node_clocks().await;
+            erasure_time_ms(own_ms, times_ms, node_count)
+        })
+    }
+
     /// Returns the time that a majority of the nodes that are up has reached. Heartbeats lack it before format 35.
     async fn poll_node_clocks(self) -> Result<i64> {
+        let (times_ms, node_count) = self.read_node_clocks().await;
+        reached_by_majority(times_ms, node_count)
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "too few nodes reported their time"))
+    }
+
+    /// Returns the times of the nodes that respond, and the number of those that are up.
+    async fn read_node_clocks(self) -> (Vec<i64>, usize) {
         let metadata = self.gateway.newest_metadata();
         let deadline = Deadline::after(CONFIRMATION_TIMEOUT);
         let mut calls = Vec::new();
@@ -74,8 +98,7 @@ impl<'a> RetentionCheck<'a> {
                 times_ms.push(time_ms);
             }
         }
-        reached_by_majority(times_ms, node_count)
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "too few nodes reported their time"))
+        (times_ms, node_count)
     }
 
     /// Checks with the coordinators that `revision` is still the newest schema.

@@ -38,7 +38,7 @@ impl UserShard {
             }
             let stored = self.record_or_initial(tx, &update.user.user_id)?;
             drop_outdated_changes(&mut update, &stored.attribute_times_ms);
-            let UserUpdate { mut user, removed_attributes, attribute_times_ms } = update;
+            let UserUpdate { mut user, removed_attributes, attribute_times_ms, .. } = update;
             let mut removes_value = false;
             for (name, value) in stored.attributes {
                 bytes_read += name.len() + value.len();
@@ -92,6 +92,9 @@ impl UserShard {
 /// Removes the changes that are older than the stored values.
 fn drop_outdated_changes(update: &mut UserUpdate, stored_times_ms: &BTreeMap<String, i64>) {
     for (name, stored_ms) in stored_times_ms {
+        if update.max_valid_time_ms.is_some_and(|max_ms| *stored_ms > max_ms) {
+            continue;
+        }
         if update.attribute_times_ms.get(name).is_some_and(|changed_ms| changed_ms < stored_ms) {
             update.attribute_times_ms.remove(name);
             update.user.attributes.remove(name);
@@ -116,6 +119,33 @@ impl UserRecord {
         self.attribute_times_ms.extend(times_ms);
         if self.attribute_times_ms.len() > MAX_ATTRIBUTE_TIMES {
             self.attribute_times_ms.retain(|name, _| self.attributes.contains_key(name));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::UserId;
+    use docent_types::user::User;
+
+    #[test]
+    fn a_trait_from_the_future_does_not_outdate_a_change() {
+        for (max_valid_time_ms, is_applied) in [(None, false), (Some(900), false), (Some(899), true)] {
+            let user = User {
+                user_id: UserId::new("ann").unwrap(),
+                attributes: BTreeMap::from([("plan".to_owned(), "free".to_owned())]),
+                consent: Consent::default(),
+                blocks: Vec::new(),
+                events: 0,
+                merged_into: None,
+                merged: Vec::new(),
+                last_erased_ms: None,
+            };
+            let attribute_times_ms = BTreeMap::from([("plan".to_owned(), 10)]);
+            let mut update = UserUpdate { user, removed_attributes: Vec::new(), attribute_times_ms, max_valid_time_ms };
+            drop_outdated_changes(&mut update, &BTreeMap::from([("plan".to_owned(), 900)]));
+            assert_eq!(update.user.attributes.contains_key("plan"), is_applied);
         }
     }
 }

@@ -212,6 +212,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
     let opted_out = Consent { train: false, ..Consent::default() };
     let import = |options, line: &str| {
         let mut update = UserUpdate {
+            max_valid_time_ms: None,
             user: User {
                 user_id: user_id(0),
                 attributes: BTreeMap::new(),

@@ -14,9 +14,10 @@ use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use docent_gateway::data::users::UserAccess;
 use docent_gateway::routing::concurrent::try_join_all;
 use docent_runtime::Deadline;
+use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::import::{UpdateOptions, UserUpdate};
-use docent_types::limits::MAX_ATTRIBUTES;
+use docent_types::limits::{MAX_ATTRIBUTES, MAX_FUTURE_MS};
 use docent_types::user::{Consent, User};
 use docent_types::{ErrorKind, Result, UserId};
 use std::collections::BTreeMap;
@@ -210,6 +211,9 @@ impl CollectorHandlers<'_> {
             return Ok(unapplied);
         };
         add_change_times(&mut user_update, &applied_updates);
+        if self.gateway.newest_metadata().format() >= CLUSTER_TIME_FORMAT {
+            user_update.max_valid_time_ms = Some(self.gateway.clock().now_ms().saturating_add(MAX_FUTURE_MS));
+        }
         if let Some(reason) = self.write_user_update(user_update, deadline).await? {
             unapplied.extend(applied_updates.into_iter().map(|update| UnappliedCall::for_traits(update, reason)));
         }
@@ -309,7 +313,7 @@ fn to_user_update(
         merged: Vec::new(),
         last_erased_ms: stored.last_erased_ms,
     };
-    Some(UserUpdate { user, removed_attributes, attribute_times_ms: BTreeMap::new() })
+    Some(UserUpdate { user, removed_attributes, attribute_times_ms: BTreeMap::new(), max_valid_time_ms: None })
 }
 
 /// Gives each change the time of the last of the sorted `calls` that names its attribute, so that the shard can skip

@@ -95,7 +95,12 @@ async fn no_import_or_conditional_write_sends_a_plain_id() {
     // The fake cluster cannot carry out all of these, so their results are ignored.
     let _ = gateway.imports().import_users(vec![user.clone()], false).await;
     assert_sent_without_plain_id(&fake, "import_users");
-    let update = UserUpdate { user, removed_attributes: Vec::new(), attribute_times_ms: Default::default() };
+    let update = UserUpdate {
+        user,
+        removed_attributes: Vec::new(),
+        attribute_times_ms: Default::default(),
+        max_valid_time_ms: None,
+    };
     let _ = gateway.imports().import_user_updates(vec![update], UpdateOptions::default()).await;
     assert_sent_without_plain_id(&fake, "import_user_updates");
     let _ = gateway.imports().import_items(vec![item], false).await;

@@ -96,7 +96,7 @@ fn overdue_problem(metadata: &ClusterMetadata, now_ms: i64) -> Option<HealthProb
     let activity = &metadata.backups.activity;
     let interval_s = activity.schedule?.interval_s;
     let last_success_ms = activity.last_success.as_ref().map_or(0, |backup| backup.finished_ms);
-    let waited_s = seconds_between(last_success_ms.max(activity.scheduled_since_ms), now_ms);
+    let waited_s = seconds_between(last_success_ms, now_ms).min(seconds_between(activity.scheduled_since_ms, now_ms));
     if waited_s <= interval_s.saturating_mul(2).saturating_add(OVERDUE_MARGIN_S) {
         return None;
     }
@@ -179,5 +179,15 @@ mod tests {
         let backup = CompletedBackup { location: "manual".to_owned(), bytes: 1, finished_ms: 3 * HOUR_MS };
         metadata.backups.activity.apply(BackupActivityChange::RecordBackup(backup));
         assert_eq!(problem_kinds(&metadata, 3 * HOUR_MS), []);
+    }
+
+    #[test]
+    fn a_schedule_that_was_set_in_the_future_makes_no_recent_backup_overdue() {
+        let mut metadata = cluster();
+        plan(&mut metadata, 1_000 * HOUR_MS);
+        let backup = CompletedBackup { location: "recent".to_owned(), bytes: 1, finished_ms: 3 * HOUR_MS };
+        metadata.backups.activity.apply(BackupActivityChange::RecordBackup(backup));
+        assert_eq!(problem_kinds(&metadata, 4 * HOUR_MS), []);
+        assert_eq!(problem_kinds(&metadata, 6 * HOUR_MS), [HealthProblemKind::BackupOverdue]);
     }
 }

@@ -69,11 +69,11 @@ pub(super) fn may_lose_to_baseline(model: &RegisteredModel, live: Option<&Regist
     if !model.metrics.contains_key(RULES_METRIC) {
         return false;
     }
-    match live {
-        Some(live) => has_same_settings(model, live),
-        // Without a version, users get popular items, and not their own favourites.
-        None => replay::beats_popular_items(&model.metrics) && !model.holdout_exposure().is_worse(),
-    }
+    // Nobody is served their own favourites, so losing to those alone is no reason.
+    let beats_popular_items = replay::beats_popular_items(&model.metrics) && !model.holdout_exposure().is_worse();
+    let Some(live) = live else { return beats_popular_items };
+    let resembles_live = !has_collapsed(model, live) && !has_data_changed_much(model, live);
+    has_same_settings(model, live) && (beats_popular_items || resembles_live)
 }
 
 /// Returns the final verdict, given the one that was `measured` in a single comparison.
@@ -151,18 +151,22 @@ fn is_loss_unconfirmed(model: &RegisteredModel, live: &RegisteredModel) -> bool 
     is_comparable && !paired.exposure.is_worse() && own.gain() >= earlier.gain() - earlier.margin
 }
 
+/// Events count too, because expiry or a lack of memory can keep the number of positives level.
+fn has_data_changed_much(model: &RegisteredModel, live: &RegisteredModel) -> bool {
+    ["positives", ACCEPTED_EVENTS_METRIC].into_iter().any(|name| {
+        let counts = model.metric(name).zip(live.metric(name));
+        counts.is_some_and(|(count, earlier)| (count - earlier).abs() > LARGE_DATA_CHANGE * earlier)
+    })
+}
+
 /// Detects many new events that say nothing about their users, such as events with the wrong item ids. Comparing the
 /// two versions cannot, because the live one predicts such events even worse.
 fn broken_data_reason(model: &RegisteredModel, live: &RegisteredModel) -> Option<String> {
-    let has_changed_much = ["positives", ACCEPTED_EVENTS_METRIC].into_iter().any(|name| {
-        let counts = model.metric(name).zip(live.metric(name));
-        counts.is_some_and(|(count, earlier)| (count - earlier).abs() > LARGE_DATA_CHANGE * earlier)
-    });
     let own = PopularityComparison::on_holdout(model)?;
     let earlier = PopularityComparison::on_holdout(live)?;
     let collapsed_gain = f64::min(COLLAPSED_SHARE * earlier.gain(), earlier.gain() - earlier.margin);
     let has_lost_gain = earlier.has_clear_gain() && own.gain() + own.margin < collapsed_gain;
-    if !has_changed_much || !has_lost_gain {
+    if !has_data_changed_much(model, live) || !has_lost_gain {
         return None;
     }
 
@@ -221,6 +225,7 @@ mod tests {
         assert!(!is_held_back(&retrained(0.2, 0.02, 1_010.0)), "a season that only the live version knows");
         assert!(!is_held_back(&retrained(0.04, 0.2, 1_010.0)), "a holdout that no model can predict");
         assert!(is_held_back(&retrained(0.06, 0.06, 1_010.0)));
+        assert!(is_held_back(&with_metric(retrained(0.01, 0.2, 1_100.0), "live_comparison.users", 3.0)));
     }
 
     #[test]

@@ -440,16 +440,17 @@ impl CoordinatorHandler {
         }
 
         let now = self.clock.monotonic();
+        let now_ms = self.cluster_clock.tracker().corrected_ms(self.clock.now_ms());
         let clock_problems = self.cluster_clock.tracker().problems();
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
-            problems.extend(problems::client_problems(state.metadata(), self.clock.now_ms()));
-            problems.extend(crate::model_updates::problems(state.metadata(), liveness, self.clock.now_ms()));
+            problems.extend(problems::client_problems(state.metadata(), now_ms));
+            problems.extend(crate::model_updates::problems(state.metadata(), liveness, now_ms));
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(clock_problems);
-            problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
+            problems.extend(crate::purges::problems(state.metadata(), now_ms));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));
-            problems.extend(crate::backups::problems(state.metadata(), self.clock.now_ms()));
+            problems.extend(crate::backups::problems(state.metadata(), now_ms));
             problems.sort();
             HealthReport {
                 problems,

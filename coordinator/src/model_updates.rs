@@ -75,7 +75,7 @@ fn describe_outdated_model(collection: &CollectionState, now_ms: i64) -> String 
         Some(trained_ms) => format!("{} days old", now_ms.saturating_sub(trained_ms) / DAY_MS),
         None => "dated in the future".to_owned(),
     };
-    format!("live model version {} is {age} and has not read the newest events", live.version)
+    format!("live model version {} is {age} and is not being replaced", live.version)
 }
 
 #[cfg(test)]

@@ -135,7 +135,8 @@ impl CollectionState {
             && trained_ms.is_some_and(|time_ms| has_elapsed(REFRESH_AGE_MS, time_ms, now_ms));
         let has_waited = last_start_ms.is_some_and(|start_ms| has_elapsed(DAY_MS, start_ms, now_ms))
             || last_job.is_some_and(|job| self.is_retry_due(job, now_ms));
-        let is_job_due = !is_scheduled && delay.is_none() && has_waited && (has_unread_events || needs_refresh);
+        let needs_update = has_unread_events || needs_refresh;
+        let is_job_due = !is_scheduled && delay.is_none() && has_waited && needs_update;
 
         // A live version without a credible date may have any age.
         let is_old = trained_ms.map_or(live.is_some(), |time_ms| has_elapsed(OUTDATED_AGE_MS, time_ms, now_ms));
@@ -150,7 +151,7 @@ impl CollectionState {
             (None, None) => None,
         };
         let mode = if is_scheduled { ModelUpdateMode::Scheduled } else { ModelUpdateMode::Daily };
-        Some(ModelUpdateStatus { mode, reason, is_job_due, is_outdated: is_old && has_unread_events && has_obstacle })
+        Some(ModelUpdateStatus { mode, reason, is_job_due, is_outdated: is_old && needs_update && has_obstacle })
     }
 
     /// Returns when a version was trained. If a wrong clock has dated it in the future, the last credible time before

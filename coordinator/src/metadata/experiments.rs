@@ -109,9 +109,12 @@ impl CollectionEditor<'_> {
         // The version goes live before the end, after which it may no longer count as loaded.
         if let Some(version) = experiment.arms[arm].version {
             self.check_version_is_loaded(version)?;
+            let was_live = self.collection.live.is_some_and(|live| live.version == version);
             self.activate_manually(version)?;
             // The winner may be older than the live version, but its settings are to be trained from now on.
-            self.set_rolled_back(false);
+            if !was_live {
+                self.set_rolled_back(false);
+            }
         }
         if experiment.is_running() {
             self.end_experiment(id, now_ms, format!("arm {} was rolled out", chosen.name));

@@ -16,6 +16,8 @@ use tokio::sync::watch;
 
 /// How often memory is measured while a job runs. A job can allocate a few hundred megabytes in this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Serving alone moves the memory by less than this, which must not stop a restarted job.
+const MIN_REGROWTH_BYTES: u64 = 8 << 20;
 /// The most memory that the default budget leaves for serving.
 const MAX_RESERVE_BYTES: u64 = 2 << 30;
 
@@ -102,7 +104,7 @@ impl MemoryMonitor {
             let growth_bytes = read_resident_bytes(root)?.saturating_sub(initial_bytes);
             if !should_stop_job(headroom, growth_bytes) {
                 growth_at_last_stop_bytes = 0;
-            } else if growth_bytes > growth_at_last_stop_bytes {
+            } else if growth_bytes > growth_at_last_stop_bytes + MIN_REGROWTH_BYTES {
                 self.stop_job(job, headroom, growth_bytes);
                 growth_at_last_stop_bytes = growth_bytes;
             }

@@ -6,7 +6,8 @@ With `--calls plain`, which 0.2.0 understands too, the list waits for the view's
 
 Each row has a fixed number of page views and users of its own, so a faster build gets the same data. It ends when the
 background work that it caused has ended. Figures are for one page view, summed over all members, without the idle cost.
-Times vary between runs, so compare builds in turns. The run fails unless every impression and click is counted.
+The run fails unless every impression and click is counted. Times vary, so `--against OLD` measures two builds in turns,
+on clusters that run side by side, and prints the medians of three rounds.
 
     busy                     new users, from 16 clients
     steady                   new users, 20 a second
@@ -49,6 +50,8 @@ HISTORIES = {
     "views-20000": ("view", 20_000),
 }
 ROWS = ["busy", "steady", "long-lists", "reasons", *HISTORIES, "neighbour", "disk"]
+COMPARED_ROWS = ["busy", "steady", *HISTORIES, "neighbour"]
+COMPARISON_ROUNDS = 3
 COUNTERS = {
     "log entries": "docent_raft_proposals_total",
     "syncs": "docent_journal_sync_seconds_count",
@@ -58,6 +61,8 @@ CLIENT_COUNT = 16
 REGULAR_COUNT = 8
 # The page views a second of all regular users together.
 REGULARS_RATE = 4
+# A snapshot follows a burst of writes within this time, and would cost more than a whole row of slow page views.
+SNAPSHOT_DELAY_SECONDS = 70
 CLICKED_SHARE = 0.1
 MAX_ATTEMPTS = 20
 DAY_MS = 86_400_000
@@ -231,6 +236,12 @@ class CostMeter:
         self.cluster = shop.cluster
         self.idle_cores = min(self.used_cores(seconds=4) for _ in range(3))
         self.regulars_by_row: dict[str, list[str]] = {}
+        self.milliseconds: dict[str, list[float]] = defaultdict(list)
+
+    def record(self, name: str, milliseconds: float, description: str) -> None:
+        label = f"{name}, {'advised' if self.shop.is_advised else 'plain'} calls"
+        self.milliseconds[label].append(milliseconds)
+        print(f"{label}: {milliseconds:.1f} {description}")
 
     def used_cores(self, seconds: float) -> float:
         before = self.cluster.cpu_seconds()
@@ -262,21 +273,21 @@ class CostMeter:
         self.settle()
         idle_seconds = self.idle_cores * (time.monotonic() - started)
         cpu_seconds = self.cluster.cpu_seconds() - cpu_before - idle_seconds
-        figures = [f"{cpu_seconds * 1_000 / len(users):.1f} CPU-ms"]
+        figures = ["CPU-ms"]
         for label, count in self.read_counters().items():
             figures.append(f"{(count - counters_before[label]) / len(users):.2f} {label}")
-        print(f"{name}: {', '.join(figures)}, at {reached_rate:.1f}/s")
+        self.record(name, cpu_seconds * 1_000 / len(users), f"{', '.join(figures)}, at {reached_rate:.1f}/s")
 
-    async def regulars(self, row: str) -> list[str]:
-        """Returns the users of a row of `HISTORIES`, and stores their histories on the first call."""
-        if row not in self.regulars_by_row:
+    async def add_regulars(self, rows: list[str]) -> None:
+        """Chooses new users for the rows of `HISTORIES` that `rows` need, and stores their histories."""
+        needed = [row for row in HISTORIES if row in rows or "neighbour" in rows]
+        for row in needed:
             self.regulars_by_row[row] = self.shop.take_users(REGULAR_COUNT)
             for user in self.regulars_by_row[row]:
                 await self.shop.add_history(user, *HISTORIES[row])
-            # Counts have a CPU budget, so they may pause for a while after so many events.
-            time.sleep(0 if row == "slow" else 10)
+        if needed:
+            time.sleep(SNAPSHOT_DELAY_SECONDS)
             self.settle()
-        return self.regulars_by_row[row]
 
     async def median_latency_ms(self, user: str) -> float:
         """Returns how long a user waits for a page's list, in ten seconds of page views."""
@@ -293,12 +304,12 @@ class CostMeter:
         (user,) = self.shop.take_users(1)
         await self.shop.add_history(user, "impression", 1_100)
         self.settle()
-        print(f"neighbour alone: median {await self.median_latency_ms(user):.1f} ms")
+        self.record("neighbour alone", await self.median_latency_ms(user), "ms in the median")
         for row in ["impressions-20000", "views-20000"]:
             # Each opens a page a second. Without pauses, any users would fill a small machine's cores.
-            load = self.shop.play(self.shop.view_page, await self.regulars(row) * 10, rate=REGULAR_COUNT)
+            load = self.shop.play(self.shop.view_page, self.regulars_by_row[row] * 10, rate=REGULAR_COUNT)
             latency_ms, _ = await asyncio.gather(self.median_latency_ms(user), load)
-            print(f"neighbour beside {row}: median {latency_ms:.1f} ms")
+            self.record(f"neighbour beside {row}", latency_ms, "ms in the median")
             await asyncio.gather(*self.shop.pending_reports)
             self.settle()
 
@@ -316,7 +327,7 @@ class CostMeter:
         elif row == "neighbour":
             await self.measure_neighbour()
         else:
-            await self.measure(row, shop.view_page, await self.regulars(row) * 10, REGULARS_RATE)
+            await self.measure(row, shop.view_page, self.regulars_by_row[row] * 10, REGULARS_RATE)
 
 
 async def warm_up(shop: Shop) -> None:
@@ -329,8 +340,43 @@ async def measure_costs(shop: Shop, rows: list[str]) -> None:
     await warm_up(shop)
     meter = CostMeter(shop)
     print(f"idle: {meter.idle_cores:.3f} cores")
+    await meter.add_regulars(rows)
     for row in rows:
         await meter.measure_row(row)
+
+
+async def compare_costs(shop: Shop, old_shop: Shop) -> None:
+    await warm_up(shop)
+    await warm_up(old_shop)
+    meter = CostMeter(shop)
+    old_meter = CostMeter(old_shop)
+    await meter.add_regulars(COMPARED_ROWS)
+    await old_meter.add_regulars(["impressions-20000"])
+    for _ in range(COMPARISON_ROUNDS):
+        meter.regulars_by_row["slow"] = shop.take_users(REGULAR_COUNT)
+        for row in COMPARED_ROWS:
+            shop.is_advised = True
+            await meter.measure_row(row)
+            if row in ("busy", "steady"):
+                shop.is_advised = False
+                await meter.measure_row(row)
+            if row in ("busy", "steady", "impressions-20000"):
+                print("the old build: ", end="")
+                await old_meter.measure_row(row)
+    for build, measured in {"this build": meter, "the old build": old_meter}.items():
+        for label, milliseconds in measured.milliseconds.items():
+            print(f"median of {build}, {label}: {statistics.median(milliseconds):.1f} ms")
+
+
+def compare_builds(binary: Path, old_binary: Path, node_count: int) -> bool:
+    with (
+        trained_cluster(binary, node_count, item_count=30_000, settings={}) as cluster,
+        trained_cluster(old_binary, node_count, item_count=30_000, settings={}) as old_cluster,
+    ):
+        shop = Shop(cluster, is_advised=True)
+        old_shop = Shop(old_cluster, is_advised=False)
+        asyncio.run(compare_costs(shop, old_shop))
+        return shop.check() and old_shop.check()
 
 
 def stored_bytes(shop: Shop) -> Counter[str]:
@@ -390,8 +436,11 @@ def main() -> None:
     parser.add_argument("--calls", choices=["advised", "plain"], default="advised")
     parser.add_argument("--rows", type=rows_argument, default=ROWS, help="separated by commas; default: all")
     parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--against", type=Path, metavar="OLD", help="compare with this binary, in fixed rows and calls")
     arguments = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
+    if arguments.against:
+        sys.exit(0 if compare_builds(arguments.binary, arguments.against, arguments.nodes) else 1)
 
     is_advised = arguments.calls == "advised"
     is_correct = True

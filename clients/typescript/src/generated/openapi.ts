@@ -2552,6 +2552,10 @@ export interface components {
        * @description Log index of the cluster metadata that the node has seen. It never decreases.
        */
       metadata_index: number;
+      /** @description What replaces the live model: `daily`, `scheduled` or `paused`. Absent until an upgrade from 0.2.0 is finalized. */
+      model_updates?: string | null;
+      /** @description Why model updates are paused, or what the next one waits for. */
+      model_updates_reason?: string | null;
       /**
        * Format: int64
        * @description Id of the responding node.
@@ -3055,8 +3059,8 @@ export interface components {
     /** @description What a sample of the stored data shows. */
     DataQualityReport: {
       /**
-       * @description What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items` or
-       *     `no_expiry`.
+       * @description What would improve recommendations although the data has no fault: `no_exposure`, `ancillary_items`,
+       *     `no_expiry`, `outgrown_settings` or `users_left_out`.
        */
       advice: components["schemas"]["DataQualityWarning"][];
       /** @description Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report. */
@@ -3214,6 +3218,8 @@ export interface components {
       erased_at: components["schemas"]["Timestamp"];
       /** @description Whether every member has purged the person's data. See also `removed_nodes` and `model_versions`. */
       is_purged: boolean;
+      /** @description The names of the scheduled backups from before the erasure that are kept past their retention period. */
+      kept_backups?: string[];
       /** @description The model versions that were trained before the erasure, or that descend from one that was. */
       model_versions: number[];
       /**
@@ -3766,6 +3772,8 @@ export interface components {
     };
     /** @description A problem that needs an operator's attention. */
     HealthProblem: {
+      /** @description Name of the problem's alert rule and of its runbook. */
+      alert?: string | null;
       /** @description The affected collection. Absent for a problem of the cluster, and while `default` is the only collection. */
       collection?: string | null;
       /** @description What to do about it. Commands are in backticks. */
@@ -3779,16 +3787,19 @@ export interface components {
       member?: number | null;
       /** @description Description of the problem and its consequences. */
       message: string;
+      severity?: null | components["schemas"]["ProblemSeverity"];
       /** @description The affected shard, such as `users/3`. */
       shard?: string | null;
+      /** @description Heading for all problems of this kind. A node of 0.2.0 sends neither this, `severity` nor `alert`. */
+      title?: string | null;
     };
     /**
      * @description Kind of a problem.
      *
-     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`, `disk_full_soon`.
+     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`, `disk_full_soon`, `model_outdated`, `clock_skew`, `events_stopped`, `connector_failing`, `key_expiring`, `certificate_expiring`, `maintenance_failing`.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished" | "disk_full_soon";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished" | "disk_full_soon" | "model_outdated" | "clock_skew" | "events_stopped" | "connector_failing" | "key_expiring" | "certificate_expiring" | "maintenance_failing";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -4798,6 +4809,13 @@ export interface components {
        */
       version?: number | null;
     };
+    /**
+     * @description Severity of a problem: something has failed, something needs attention, or it is advice.
+     *
+     *     Values: `error`, `warning`, `info`.
+     * @enum {string}
+     */
+    ProblemSeverity: "error" | "warning" | "info";
     /** @description The attributes of one user in a batch. Consent, blocks and events stay unchanged. */
     Profile: {
       /** @description Attributes, which replace all previous ones: at most 64 names of 1 to 64 bytes. */
@@ -6707,6 +6725,7 @@ export type PreviewColumn = components['schemas']['PreviewColumn'];
 export type PreviewEventType = components['schemas']['PreviewEventType'];
 export type PreviewField = components['schemas']['PreviewField'];
 export type PreviewRequest = components['schemas']['PreviewRequest'];
+export type ProblemSeverity = components['schemas']['ProblemSeverity'];
 export type Profile = components['schemas']['Profile'];
 export type ProgressSample = components['schemas']['ProgressSample'];
 export type PurgeStatus = components['schemas']['PurgeStatus'];

@@ -12,7 +12,7 @@ use docent_backup::manifest::{BackupManifest, StoredBackup};
 use docent_backup::{collections, restore};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
-use docent_runtime::entropy;
+use docent_runtime::{Deadline, entropy};
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -24,6 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const SAMPLE_SIZE: u32 = 20;
 /// The timeout of each of those requests. The first ones find every cache empty.
 const QUERY_DEADLINE_MS: u32 = 10_000;
+const QUERY_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Base ports are drawn from below the range that Linux uses for outgoing connections.
 const BASE_PORTS: Range<u16> = 10_000..20_000;
 const MAX_PORT_ATTEMPTS: u32 = 100;
@@ -120,7 +121,17 @@ async fn restore_and_query(
     let cluster = layout.client(1, TIMEOUT)?;
     let work = async {
         restore::restore_backup(&cluster, &TerminalObserver, backup, &lists.options(), true).await?;
-        query_sample(&collections::client_for(&cluster, &backup.manifest.collection.name), &backup.manifest).await
+        let collection = collections::client_for(&cluster, &backup.manifest.collection.name);
+        // A collection that the restore has just created may not serve yet.
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            match query_sample(&collection, &backup.manifest).await {
+                Err(failure) if is_transient(&failure.error) && !deadline.has_passed() => {
+                    tokio::time::sleep(QUERY_RETRY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
     };
     work.await.map_err(|failure| classify_failure(&backup.location.to_string(), failure))
 }

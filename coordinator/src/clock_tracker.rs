@@ -72,7 +72,8 @@ impl ClockTracker {
         }
     }
 
-    /// Takes in this coordinator's monotonic and wall clock. `voters` are the nodes that should report their time.
+    /// Updates the accepted time from this coordinator's monotonic time `now` and its wall time `own_ms`. `voters` are
+    /// the nodes whose majority can confirm a jump.
     pub(crate) fn advance(&mut self, now: Duration, own_ms: i64, voters: Vec<NodeId>) {
         let elapsed_ms = now.as_millis().saturating_sub(self.now.as_millis()) as i64;
         self.now = now;

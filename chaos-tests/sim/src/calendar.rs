@@ -8,12 +8,12 @@ mod machines;
 mod plan;
 mod retention;
 
-pub use retention::EarlyDeletion;
+pub use retention::EarlyDeletionError;
 
 use crate::rng::SimRng;
 use anyhow::{Context, Result, bail, ensure};
 use docent_checker::{GroupName, MemberName};
-use machines::{CalendarMachines, MACHINES, elements, has_element, members_on};
+use machines::{CalendarCluster, MACHINES, elements, has_element, members_on};
 use plan::{CalendarEpisode, between, generate_episodes};
 use retention::RetentionAudit;
 use serde_json::{Value, json};
@@ -42,10 +42,10 @@ const JOBS_PATH: &str = "/v1/jobs";
 /// events at weekends, and the rest in long steps.
 ///
 /// # Errors
-/// Returns the first violation, which may be an [`EarlyDeletion`].
+/// Returns the first violation, which may be an [`EarlyDeletionError`].
 pub fn run(seed: u64, quiet_weeks: Option<u8>, verbose: Option<tracing::Level>) -> Result<()> {
     let mut run = CalendarRun {
-        machines: CalendarMachines::new(seed, verbose)?,
+        machines: CalendarCluster::new(seed, verbose)?,
         rng: SimRng::for_purpose(seed, "calendar"),
         retention: RetentionAudit::default(),
         is_quiet: false,
@@ -59,7 +59,7 @@ pub fn run(seed: u64, quiet_weeks: Option<u8>, verbose: Option<tracing::Level>) 
 }
 
 struct CalendarRun {
-    machines: CalendarMachines,
+    machines: CalendarCluster,
     rng: SimRng,
     retention: RetentionAudit,
     /// Whether even a brief problem is a violation.

@@ -174,7 +174,7 @@ fn run_calendar(args: &CalendarArgs) -> Result<ExitCode> {
     if args.report {
         let violation = outcome.err().map(|error| {
             let checker =
-                if error.is::<calendar::EarlyDeletion>() { CheckerKind::Events } else { CheckerKind::Liveness };
+                if error.is::<calendar::EarlyDeletionError>() { CheckerKind::Events } else { CheckerKind::Liveness };
             json!({ "checker": checker, "message": format!("{error:#}") })
         });
         println!("{}", serde_json::to_string(violation.as_slice())?);

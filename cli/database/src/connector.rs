@@ -10,7 +10,7 @@ use docent_commands::database_flags::ConnectDatabaseArgs;
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::change_filter::ChangeFilter;
-use docent_commands::import::connector_health::{self, HealthReporter};
+use docent_commands::import::connector_health::{self, ConnectorHealthReporter};
 use docent_commands::import::pipeline::PipelineOptions;
 use docent_commands::import::registry::{self, CONNECTOR_SOURCE_PREFIX};
 use docent_commands::import::report::ImportReport;
@@ -126,7 +126,7 @@ impl DatabaseConnector<'_> {
     async fn follow(&mut self) -> CliError {
         tracing::info!("polling {} every {} s", self.reader.identity(), self.args.interval);
         let interval = Duration::from_secs(self.args.interval);
-        let mut health = HealthReporter::new(self.name(), interval);
+        let mut health = ConnectorHealthReporter::new(self.name(), interval);
         loop {
             let result = self.poll().await;
             health.record_attempt(&self.cluster, result.is_ok()).await;

@@ -36,7 +36,7 @@ use docent_commands::cli::CommandFuture;
 use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
-use docent_commands::import::connector_health::{self, HealthReporter};
+use docent_commands::import::connector_health::{self, ConnectorHealthReporter};
 use docent_commands::import::sender::{BatchSender, ImportTarget};
 use docent_commands::metrics_server;
 use docent_commands::signals::ShutdownSignals;
@@ -236,7 +236,7 @@ async fn follow_schema(
 
 /// Keeps telling the cluster whether the group makes progress.
 async fn report_health(cluster: &ClusterClient, name: &str, report: &ConnectorReport) -> Infallible {
-    let mut health = HealthReporter::new(name.to_owned(), HEALTH_INTERVAL);
+    let mut health = ConnectorHealthReporter::new(name.to_owned(), HEALTH_INTERVAL);
     loop {
         health.record_attempt(cluster, !report.is_stalled()).await;
         tokio::time::sleep(HEALTH_INTERVAL).await;

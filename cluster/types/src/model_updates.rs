@@ -221,7 +221,7 @@ impl CollectionState {
         !job.state.is_finished() || job.version.is_some_and(|version| self.version_going_live() == Some(version))
     }
 
-    /// Says why one of the replacement attempts has not replaced the live version, unless it still may.
+    /// Returns why a job did not replace the live version, or `None` if it is unfinished or about to do so.
     fn unsuccessful_job_reason(&self, job: &TrainingJob) -> Option<String> {
         if self.is_job_under_way(job) {
             return None;

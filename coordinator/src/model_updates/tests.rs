@@ -15,21 +15,21 @@ use docent_types::{ClusterId, Keyspace, NodeId};
 const HOUR_MS: i64 = 3_600_000;
 const YEAR: i64 = 365 * 24;
 
-struct UpdateFixture {
+struct ModelUpdateFixture {
     log: MetadataFixture,
     event_count: u64,
 }
 
-impl UpdateFixture {
-    fn with_format(format: u8) -> UpdateFixture {
+impl ModelUpdateFixture {
+    fn with_format(format: u8) -> ModelUpdateFixture {
         let mut log = MetadataFixture::with_nodes(2);
         log.expect_ok(CoordinatorCommand::InitializeFormat(format));
-        UpdateFixture { log, event_count: 0 }
+        ModelUpdateFixture { log, event_count: 0 }
     }
 
     /// Version 1 went live at hour 0, and an event has arrived since.
-    fn with_live_version() -> UpdateFixture {
-        let mut fixture = UpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+    fn with_live_version() -> ModelUpdateFixture {
+        let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
         fixture.train(true, 0);
         fixture.event_count += 1;
         fixture
@@ -108,7 +108,7 @@ impl UpdateFixture {
 
 #[test]
 fn the_first_job_starts_a_day_after_the_first_events_and_is_retried_with_back_off() {
-    let mut fixture = UpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+    let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
     assert_eq!(fixture.due(50), None);
     fixture.event_count = 1;
     assert!(!fixture.plan(100));
@@ -125,7 +125,7 @@ fn the_first_job_starts_a_day_after_the_first_events_and_is_retried_with_back_of
 
 #[test]
 fn the_daily_job_waits_for_an_import_but_not_for_ever() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     for hour in [20, 44, 67] {
         fixture.record_import(hour, false);
     }
@@ -143,7 +143,7 @@ fn the_daily_job_waits_for_an_import_but_not_for_ever() {
 #[test]
 fn updates_go_on_during_an_experiment_and_after_the_roll_out_of_an_older_version() {
     for version in [1, 2] {
-        let mut fixture = UpdateFixture::with_live_version();
+        let mut fixture = ModelUpdateFixture::with_live_version();
         fixture.train(false, 23);
         fixture.log.expect_ok(start_experiment(ArmModel::Version(version)));
         fixture.expect_update(24);
@@ -161,7 +161,7 @@ fn updates_go_on_during_an_experiment_and_after_the_roll_out_of_an_older_version
 
 #[test]
 fn a_schedule_that_does_not_activate_pauses_updates_unless_it_has_served_an_experiment() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     let name = "other".to_owned();
     let settings = TrainSettings { activate: false, ..TrainSettings::default() };
     let schedule = TrainingSchedule { name: name.clone(), settings, every_ms: Some(1_000), after_events: None };
@@ -186,7 +186,7 @@ fn a_schedule_that_does_not_activate_pauses_updates_unless_it_has_served_an_expe
 
 #[test]
 fn only_a_rollback_pauses_updates_and_it_survives_a_restore() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     fixture.train(false, 0);
     fixture.train(true, 0);
     fixture.log.expect_ok(CoordinatorCommand::ActivateManually(2));
@@ -200,7 +200,7 @@ fn only_a_rollback_pauses_updates_and_it_survives_a_restore() {
     assert_eq!((fixture.due(YEAR), fixture.problem(YEAR)), (None, None));
 
     let records = fixture.log.collection().serving_records(fixture.log.state.metadata(), 0);
-    let mut restored = UpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+    let mut restored = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
     let report = BackupReport::restoring(ClusterLineage::new(ClusterId(7)));
     restored.log.expect_ok(CoordinatorCommand::RecordBackupReport(report));
     restored.log.expect_ok(CoordinatorCommand::RestoreServingRecord(records[0].clone()));
@@ -214,7 +214,7 @@ fn only_a_rollback_pauses_updates_and_it_survives_a_restore() {
 
 #[test]
 fn a_job_after_quiet_days_is_a_problem_only_if_it_is_stuck_or_cancelled() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     assert_eq!(fixture.problem(100), None);
     assert!(fixture.plan(100));
     assert_eq!(fixture.problem(101), None);
@@ -227,7 +227,7 @@ fn a_job_after_quiet_days_is_a_problem_only_if_it_is_stuck_or_cancelled() {
 
 #[test]
 fn a_model_is_replaced_within_a_week_even_without_new_events() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     fixture.expect_update(24);
     assert!(!fixture.plan(7 * 24 - 1));
     fixture.expect_update(7 * 24);
@@ -235,7 +235,7 @@ fn a_model_is_replaced_within_a_week_even_without_new_events() {
 
 #[test]
 fn a_job_under_a_wrong_clock_neither_stops_updates_nor_leaves_a_wrong_age() {
-    let mut fixture = UpdateFixture::with_live_version();
+    let mut fixture = ModelUpdateFixture::with_live_version();
     fixture.expect_update(YEAR);
     let collection = fixture.log.collection();
     assert_eq!(collection.trained_ms(collection.live_model().unwrap(), HOUR_MS), Some(0));
@@ -250,7 +250,7 @@ fn a_job_under_a_wrong_clock_neither_stops_updates_nor_leaves_a_wrong_age() {
 
 #[test]
 fn the_former_rules_hold_until_the_upgrade_is_finalized() {
-    let mut fixture = UpdateFixture::with_format(MODEL_UPDATES_FORMAT - 1);
+    let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT - 1);
     fixture.event_count = 1;
     assert_eq!(fixture.due(0), None);
     fixture.train(false, 0);

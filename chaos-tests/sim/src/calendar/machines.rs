@@ -36,7 +36,7 @@ struct PendingRequest {
 }
 
 /// The cluster of a calendar run. Its simulated time advances only within these methods.
-pub(super) struct CalendarMachines {
+pub(super) struct CalendarCluster {
     cluster: SimCluster,
     /// The true number of days since the start.
     day: i64,
@@ -46,8 +46,8 @@ pub(super) struct CalendarMachines {
     response: ResultSlot<HttpResult>,
 }
 
-impl CalendarMachines {
-    pub(super) fn new(seed: u64, verbose: Option<tracing::Level>) -> Result<CalendarMachines> {
+impl CalendarCluster {
+    pub(super) fn new(seed: u64, verbose: Option<tracing::Level>) -> Result<CalendarCluster> {
         let trace = RunTrace::new(None);
         let log = LogCapture::default();
         log.install(trace.clone(), verbose);
@@ -57,7 +57,7 @@ impl CalendarMachines {
         let response = ResultSlot::default();
         let client = cluster.http_client(CLIENT_HOST, DEFAULT_COLLECTION);
         cluster.add_client(CLIENT_HOST, send_requests(client, request.clone(), response.clone()));
-        Ok(CalendarMachines { cluster, day: 0, gateway: 1, request, response })
+        Ok(CalendarCluster { cluster, day: 0, gateway: 1, request, response })
     }
 
     pub(super) fn day(&self) -> i64 {

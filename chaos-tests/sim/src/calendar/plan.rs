@@ -11,7 +11,7 @@ pub(super) enum CalendarEpisode {
         group: GroupName,
         offset_days: i64,
     },
-    /// That clock is wrong for some days.
+    /// The clock of the machine that leads `group` is wrong for some days.
     LastingSkew {
         group: GroupName,
         offset_days: i64,

@@ -1,6 +1,6 @@
 //! Writes data that is deleted by age, and compares what the cluster keeps with the true age of each record.
 
-use super::machines::{CalendarMachines, has_element};
+use super::machines::{CalendarCluster, has_element};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -36,9 +36,9 @@ impl RetainedKind {
 
 /// The error for a record that was deleted before the end of its period.
 #[derive(Debug)]
-pub struct EarlyDeletion(String);
+pub struct EarlyDeletionError(String);
 
-impl fmt::Display for EarlyDeletion {
+impl fmt::Display for EarlyDeletionError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "deleted early: {}", self.0)
     }
@@ -49,7 +49,7 @@ impl fmt::Display for EarlyDeletion {
 pub(super) struct RetentionAudit(BTreeMap<RetainedKind, BTreeMap<String, i64>>);
 
 impl RetentionAudit {
-    pub(super) fn declare_periods(machines: &mut CalendarMachines) -> Result<()> {
+    pub(super) fn declare_periods(machines: &mut CalendarCluster) -> Result<()> {
         let mut schema = machines.get("/v1/schema")?;
         schema["types"]["view"]["keep_days"] = json!(EVENTS.keep_days);
         schema["recommendations"] = json!({ "keep_days": STORED_LISTS.keep_days });
@@ -61,14 +61,14 @@ impl RetentionAudit {
     }
 
     /// Returns an event that expires, which the caller must send.
-    pub(super) fn new_event(&mut self, machines: &CalendarMachines) -> Value {
+    pub(super) fn new_event(&mut self, machines: &CalendarCluster) -> Value {
         let now_ms = machines.now_ms();
         let id = format!("view-{now_ms}");
         self.record(EVENTS, &id, machines.day());
         json!({ "event_id": id, "user_id": USER, "item_id": "i0", "type": "view", "timestamp": now_ms })
     }
 
-    pub(super) fn store_list(&mut self, machines: &mut CalendarMachines) -> Result<()> {
+    pub(super) fn store_list(&mut self, machines: &mut CalendarCluster) -> Result<()> {
         let list = machines.post("/v1/recommend", json!({ "user_id": USER, "n": 3, "deadline_ms": 10_000 }))?;
         let id = list["recommendation_id"].as_str().with_context(|| format!("a list has no id: {list}"))?;
         machines.wait_until("a list is stored", STORED_LISTS.path, |history| STORED_LISTS.is_listed(history, id))?;
@@ -76,7 +76,7 @@ impl RetentionAudit {
         Ok(())
     }
 
-    pub(super) fn drop_new_collection(&mut self, machines: &mut CalendarMachines) -> Result<()> {
+    pub(super) fn drop_new_collection(&mut self, machines: &mut CalendarCluster) -> Result<()> {
         let name = format!("day{}", machines.day());
         machines.post("/v1/collections", json!({ "name": name, "user_shards": 1, "item_shards": 1 }))?;
         let path = format!("/v1/collections/{name}?confirm={name}&keep={}d", DROPPED_COLLECTIONS.keep_days);
@@ -86,13 +86,13 @@ impl RetentionAudit {
         Ok(())
     }
 
-    pub(super) fn check_nothing_is_deleted_early(&self, machines: &mut CalendarMachines) -> Result<()> {
+    pub(super) fn check_nothing_is_deleted_early(&self, machines: &mut CalendarCluster) -> Result<()> {
         for (kind, end_days) in &self.0 {
             let response = machines.get(kind.path)?;
             for (id, end_day) in end_days {
                 ensure!(
                     machines.day() >= *end_day || kind.is_listed(&response, id),
-                    EarlyDeletion(format!("{} lacks {id}, which must stay until day {end_day}", kind.path))
+                    EarlyDeletionError(format!("{} lacks {id}, which must stay until day {end_day}", kind.path))
                 );
             }
         }
@@ -100,7 +100,7 @@ impl RetentionAudit {
     }
 
     /// Waits for the deletions that were due before `day`. A cluster that never deletes would pass the other check.
-    pub(super) fn wait_for_deletions_before(&self, machines: &mut CalendarMachines, day: i64) -> Result<()> {
+    pub(super) fn wait_for_deletions_before(&self, machines: &mut CalendarCluster, day: i64) -> Result<()> {
         for (kind, end_days) in &self.0 {
             machines.wait_until(&format!("the expired {} are deleted", kind.list_field), kind.path, |response| {
                 end_days.iter().all(|(id, end_day)| *end_day >= day || !kind.is_listed(response, id))

@@ -17,18 +17,18 @@ const MIN_FAILED_ATTEMPTS: u64 = 3;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reports for a connector that runs until it is stopped. It sends no error texts, which may quote a user's data.
-pub struct HealthReporter {
+pub struct ConnectorHealthReporter {
     name: String,
     interval_s: u32,
     failure_count: u64,
     reported_ms: i64,
 }
 
-impl HealthReporter {
+impl ConnectorHealthReporter {
     /// Creates the reporter of a connector that makes an attempt after each pause of `interval`.
-    pub fn new(name: String, interval: Duration) -> HealthReporter {
+    pub fn new(name: String, interval: Duration) -> ConnectorHealthReporter {
         let interval_s = u32::try_from(interval.as_secs()).unwrap_or(u32::MAX).max(MIN_REPORT_INTERVAL_S);
-        HealthReporter { name, interval_s, failure_count: 0, reported_ms: 0 }
+        ConnectorHealthReporter { name, interval_s, failure_count: 0, reported_ms: 0 }
     }
 
     /// Counts an attempt, and reports if that is due or the connector's condition has changed.

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 /// The users are extrapolated once one in this many of a worker's virtual workers is loaded. Slots are hashes, so those
 /// are a random sample.
 const SAMPLED_VIRTUAL_WORKER_RATIO: u64 = 8;
-/// The users that are being read, and so are not checked yet, take at most one part in this many of the budget.
+/// Histories are checked against the budget only after they have been read. The number of reading threads is therefore
+/// limited, so that unchecked histories take about the budget divided by this number.
 const UNCHECKED_USERS_RATIO: u64 = 4;
 
 /// The budget of the most recent job, as it was before that job allocated anything.

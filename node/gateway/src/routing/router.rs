@@ -31,11 +31,11 @@ use docent_types::collection::{STORED_BYTES_FIELD, StorageShare};
 use docent_types::command::UserCommand;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FusedFuture};
+use futures::{FutureExt, StreamExt};
 use leader_cache::LeaderCache;
 use peer_health::PeerHealth;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -150,7 +150,8 @@ impl ShardRouter {
                         return queued;
                     }
                     let body = late_writes::add_delay(&body, self.clock.monotonic().saturating_sub(started_at));
-                    self.peer_client.call_shard(node, body, attempt_deadline)
+                    let call_deadline = if retry_policy == RetryPolicy::Read { attempt_deadline } else { deadline };
+                    self.peer_client.call_shard(node, body, call_deadline)
                 };
                 let error = match self.call_with_leader_search(&mut search, deadline, call).await {
                     Err(error) if error.is_shard_retired() => error,
@@ -233,6 +234,9 @@ impl ShardRouter {
     }
 
     /// Runs `call` against the presumed leader, and then against other replicas, until one of them is the leader.
+    ///
+    /// A write that outlasts its attempt stays open, and a later attempt at the same node waits for it again. Sending it
+    /// again would add a log entry each time, so that a slow shard fell further behind and never confirmed any write.
     async fn call_with_leader_search<T>(
         &self,
         search: &mut LeaderSearch,
@@ -245,6 +249,7 @@ impl ShardRouter {
         }
         let mut lookup_permit = None;
         let mut discovery_count = self.leaders.leader_discovery_count(shard);
+        let mut open_writes = BTreeMap::new();
         let mut attempts = 0;
         while attempts < MAX_LEADER_ATTEMPTS && !deadline.has_passed() {
             attempts += 1;
@@ -263,9 +268,14 @@ impl ShardRouter {
             // One attempt gets a third of the remaining time, so that a hanging node leaves time to try the others.
             let attempt_deadline = deadline.at_most((deadline.remaining() / 3).max(MIN_ATTEMPT_TIMEOUT));
             let in_flight = self.peer_health.start_call(target);
-            let result =
-                attempt_deadline.run_with_timeout("the call to the shard", call(target, attempt_deadline)).await;
+            let mut response = open_writes.remove(&target).unwrap_or_else(|| call(target, attempt_deadline).fuse());
+            let result = attempt_deadline.run_with_timeout("the call to the shard", &mut response).await;
             drop(in_flight);
+            if search.retry_policy == RetryPolicy::Read || response.is_terminated() {
+                drop(response);
+            } else {
+                open_writes.insert(target, response);
+            }
             let error = match result {
                 Ok(response) => {
                     self.peer_health.clear_suspicion(target);

@@ -105,6 +105,16 @@ async fn a_write_to_a_hanging_leader_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn a_slow_leader_receives_a_write_only_once() {
+    let fake = FakeCluster::new();
+    let leader = fake.state().leaders[&anns_shard()];
+    fake.state().hanging.insert(leader);
+    fake.gateway().users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let recipients = fake.recipients(|request| matches!(request, ShardRequest::WriteUsers { .. }));
+    assert_eq!(recipients.iter().filter(|node| **node == leader).count(), 1, "{recipients:?}");
+}
+
+#[tokio::test]
 async fn back_pressure_reaches_the_client_with_a_hint() {
     let fake = FakeCluster::new();
     fake.state().write_errors.insert(anns_shard(), Error::overloaded("the queue is full", 150));

@@ -37,6 +37,7 @@ pub(crate) fn add_to(schemas: &mut Value) {
 /// rules in `docent_types::list_kind::SubjectFields`.
 fn fields_of_each_list() -> Value {
     let has_user = any_of([has("user_id"), has("session_id")]);
+    let has_only_page_item = all_of([has("item_id"), lacks(&["item_ids"])]);
     let user_or_basket = any_of([
         all_of([any_of([has_user.clone(), has("user_vector"), has("scenario")]), lacks(&["item_ids", "events"])]),
         all_of([has("item_ids"), lacks(&["events"])]),
@@ -55,12 +56,15 @@ fn fields_of_each_list() -> Value {
         ]),
         all_of([
             equals("list", "bought_together"),
-            has_matching("item_ids", json!({"type": "array", "minItems": 1})),
+            any_of([has_matching("item_ids", json!({"type": "array", "minItems": 1})), has_only_page_item.clone()]),
             lacks(&["events", "event_types", "category", "window", "user_vector"]),
         ]),
         all_of([
             equals("list", "similar"),
-            has_matching("item_ids", json!({"type": "array", "minItems": 1, "maxItems": 1})),
+            any_of([
+                has_matching("item_ids", json!({"type": "array", "minItems": 1, "maxItems": 1})),
+                has_only_page_item,
+            ]),
             lacks(&["events", "event_types", "category", "window", "user_vector"]),
         ]),
         all_of([

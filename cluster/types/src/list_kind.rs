@@ -95,6 +95,8 @@ pub struct SubjectFields {
     pub has_scenario: bool,
     pub user_id: Option<UserId>,
     pub user_vector: Option<UserVector>,
+    /// The item of the page, which a list that needs items takes if `item_ids` is absent.
+    pub item_id: Option<ItemId>,
     pub item_ids: Option<Vec<ItemId>>,
     pub events: Option<Vec<BasketEvent>>,
     pub event_types: Option<Vec<String>>,
@@ -108,7 +110,17 @@ impl SubjectFields {
     /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
     pub fn into_request(self) -> Result<RecommendRequest> {
         self.reject_fields_of_other_lists()?;
-        let SubjectFields { list, has_scenario, user_id, user_vector, item_ids, events, event_types, category } = self;
+        let SubjectFields {
+            list,
+            has_scenario,
+            user_id,
+            user_vector,
+            item_id,
+            item_ids,
+            events,
+            event_types,
+            category,
+        } = self;
         let subject = match list {
             ListKind::Recommendations => {
                 if let Some(vector) = &user_vector {
@@ -126,10 +138,15 @@ impl SubjectFields {
                 let user_id = user_id.ok_or_else(|| Error::invalid("user_id", "the list buy_again needs a user_id"))?;
                 return QuerySubject::buy_again(user_id, event_types).map(RecommendRequest::new);
             }
-            ListKind::BoughtTogether => bought_together_subject(item_ids.unwrap_or_default())?,
-            ListKind::Similar => match item_ids.as_deref() {
-                Some([item_id]) => QuerySubject::Similar(item_id.clone()),
-                _ => return Err(Error::invalid("item_ids", "the list similar needs exactly one id in item_ids")),
+            ListKind::BoughtTogether => bought_together_subject(item_ids.unwrap_or_else(|| Vec::from_iter(item_id)))?,
+            ListKind::Similar => match item_ids.as_deref().unwrap_or(item_id.as_slice()) {
+                [item_id] => QuerySubject::Similar(item_id.clone()),
+                _ => {
+                    return Err(Error::invalid(
+                        "item_ids",
+                        "the list similar needs exactly one id in item_ids, or item_id",
+                    ));
+                }
             },
             ListKind::Popular => QuerySubject::Popular(PopularityScope { category, is_trending: false }),
             ListKind::Trending => QuerySubject::Popular(PopularityScope { category, is_trending: true }),
@@ -188,7 +205,7 @@ impl QuerySubject {
 
 fn bought_together_subject(item_ids: Vec<ItemId>) -> Result<QuerySubject> {
     if !(1..=MAX_BASKET_SIZE).contains(&item_ids.len()) {
-        let message = format!("the list bought_together needs 1 to {MAX_BASKET_SIZE} ids in item_ids");
+        let message = format!("the list bought_together needs 1 to {MAX_BASKET_SIZE} ids in item_ids, or item_id");
         return Err(Error::invalid("item_ids", message));
     }
     Ok(QuerySubject::BoughtTogether(item_ids))

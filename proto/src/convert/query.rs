@@ -101,11 +101,13 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             return Err(reserved_field_error("min_coverage"));
         }
 
+        let page_item_id = absent_if_empty(request.item_id).map(ItemId::new).transpose()?;
         let subject_fields = SubjectFields {
             list: if request.list.is_empty() { ListKind::default() } else { request.list.parse()? },
             has_scenario: !request.scenario.is_empty(),
             events: non_empty(basket_events_from_proto("events", request.events)?),
             user_id: parse_user_or_visitor(request.user_id, request.session_id)?,
+            item_id: page_item_id.clone(),
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
             user_vector: non_empty(request.user_vector).map(Into::into),
             event_types: non_empty(request.event_types),
@@ -116,7 +118,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             subject,
             viewer,
             pending_events: basket_events_from_proto("pending_events", request.pending_events)?,
-            page_item_id: absent_if_empty(request.item_id).map(ItemId::new).transpose()?,
+            page_item_id,
             user_vector,
             at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),

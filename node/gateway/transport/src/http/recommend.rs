@@ -51,10 +51,12 @@ fn to_request_with_draft(
         return Err(query::reserved_field_error(field));
     }
     let rules = body.take_rules();
+    let page_item_id = body.item_id.map(ItemId::new).transpose()?;
     let subject_fields = SubjectFields {
         list: body.list.unwrap_or_default(),
         has_scenario: body.scenario.is_some() || draft.is_some(),
         user_id: parse_user_or_visitor(body.user_id, body.session_id.as_deref())?,
+        item_id: page_item_id.clone(),
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
         user_vector: body.user_vector.map(Into::into),
@@ -67,7 +69,7 @@ fn to_request_with_draft(
         subject,
         viewer,
         pending_events: body.pending_events.into_iter().flatten().map(Into::into).collect(),
-        page_item_id: body.item_id.map(ItemId::new).transpose()?,
+        page_item_id,
         user_vector,
         at_ms: body.at.map(|time| time.0),
         scenario: if draft.is_some() { None } else { body.scenario },

@@ -47,6 +47,7 @@ describe("a row in a page of another origin", () => {
     ]);
     const pins = ITEM_IDS.map((item_id, index) => ({ item_id, position: index + 1 }));
     await backend.scenarios.put("home", { list: "popular", pins });
+    await backend.scenarios.put("one-item", { list: "popular", pins: pins.slice(0, 1), n: 1 });
     await backend.scenarios.put("no-row", { list: "none" });
     const attributes = [...Object.keys(lamp), "docent.reason"];
     key = (await backend.keys.create({ kind: "publishable", origins: [shopOrigin], attributes })).secret;
@@ -115,7 +116,7 @@ describe("a row in a page of another origin", () => {
       await page.getByText("Lamp").click();
       assert.deepEqual(await page.context().cookies(), []);
       assert.equal(await page.evaluate("localStorage.length + sessionStorage.length"), 0);
-      assert.deepEqual(posts.at(-1), { scenario: "home", explain: false });
+      assert.deepEqual(posts.at(-1), { rows: [{ scenario: "home", explain: false }] });
     }
     await expectAnonymousClick();
     assert.equal(posts.length, 1);
@@ -147,13 +148,37 @@ describe("a row in a page of another origin", () => {
     await eventually(async () => assert.ok((await storedEvents(page)).includes("click 4")));
   });
 
+  it("fills the rows of a page in one request without an item twice, and reports one view after consent", async () => {
+    const tag = scriptTag('data-item="vase"');
+    const { page, posts } = await openShop(`<div hidden>${tag}</div>${tag.replace('"home"', '"one-item"')}${tag}`);
+    async function expectRows(requestCount) {
+      await page.locator('docent-row[data-state="ready"]').nth(1).waitFor();
+      const paths = await page.getByRole("link").evaluateAll((links) => links.map((link) => link.pathname));
+      assert.deepEqual(paths.sort(), ["/lamp", "/products/..%2F%22%3F%23", "/products/rug"]);
+      assert.equal(posts.filter((post) => post.rows).length, requestCount);
+    }
+    await expectRows(1);
+    assert.equal(posts.length, 1);
+    await page.evaluate(() => (document.documentElement.dataset.docentConsent = "granted"));
+    await expectRows(2);
+    await page.locator('docent-row[data-scenario="one-item"]').evaluate((row) => (row.dataset.cart = "vase"));
+    await expectRows(3);
+
+    assert.equal(posts.flatMap((post) => post.events ?? []).filter((event) => event.type === "view").length, 1);
+    const [cookie] = await page.context().cookies(shopOrigin);
+    await eventually(async () => {
+      const { events } = await backend.users.events(`publishable:${cookie.value}`);
+      assert.equal(events.find((event) => event.type === "view")?.item_id, "vase");
+    });
+  });
+
   it("shows the page's fallback if Docent cannot answer, but not for a scenario without a row", async () => {
     const element = `<docent-row data-key="${key}" data-scenario="no-row"><p>Our offers</p></docent-row>`;
     const { page } = await openShop(`<script src="${cluster.url}/row.js"></script>${element}`);
     await waitForState(page, "empty");
     assert.ok(await page.getByText("Our offers").isHidden());
 
-    await page.route("**/v1/recommend", (route) => route.abort());
+    await page.route("**/v1/recommend:rows", (route) => route.abort());
     const row = page.locator("docent-row");
     await row.evaluate((host) => (host.dataset.scenario = "home"));
     await page.getByText("Our offers").waitFor();

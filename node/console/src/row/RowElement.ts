@@ -2,28 +2,30 @@
 
 import type { RecommendResponse } from "@docent/client";
 import { RecommendationTracker } from "@docent/client/tracker";
-import { EventReporter, post, type RowConnection, warn } from "./api";
+import { EventReporter, type RowConnection, warn } from "./api";
+import type { RowQuery } from "./lists";
+import { type PageRow, pageRows, scheduleLoad } from "./page";
 import { renderRow } from "./render";
 import styles from "./row.css?inline";
 import { consentListeners, readVisitorId } from "./visitor";
 
 const OPTIONS = ["key", "scenario", "item", "cart", "store", "user", "heading", "link", "currency", "reasons"];
-/** A request may have no more items in its cart. */
-const MAX_CART_ITEMS = 200;
 
 /** The values of the element's `data-state`, by which the page can style it. */
 type RowState = "loading" | "ready" | "empty" | "failed";
 
-export class RowElement extends HTMLElement {
+export class RowElement extends HTMLElement implements PageRow {
   static readonly observedAttributes = OPTIONS.map((name) => `data-${name}`);
   /** The address from which `row.js` was loaded. */
   static scriptUrl = "";
 
+  itemIds: string[] = [];
   readonly #root = this.attachShadow({ mode: "open" });
   #tracker: RecommendationTracker | undefined;
   /** The options and the visitor of the latest request. Each list counts as served, so none is requested needlessly. */
   #requestedInputs = "";
   #requestCount = 0;
+  #waitingQuery: RowQuery | undefined;
 
   constructor() {
     super();
@@ -34,22 +36,34 @@ export class RowElement extends HTMLElement {
   }
 
   connectedCallback(): void {
+    pageRows.add(this);
     consentListeners.add(this.#scheduleUpdate);
     this.#scheduleUpdate();
   }
 
   disconnectedCallback(): void {
+    pageRows.delete(this);
     consentListeners.delete(this.#scheduleUpdate);
+    // No load will take the query now, so the row must ask again if it comes back.
+    if (this.takeQuery() !== undefined) {
+      this.#requestedInputs = "";
+    }
   }
 
   attributeChangedCallback(): void {
     this.#scheduleUpdate();
   }
 
+  takeQuery(): RowQuery | undefined {
+    const query = this.#waitingQuery;
+    this.#waitingQuery = undefined;
+    return query;
+  }
+
   /** Waits until the page has set all the attributes that it changes together. */
   readonly #scheduleUpdate = (): void => queueMicrotask(() => this.#update());
 
-  async #update(): Promise<void> {
+  #update(): void {
     const options = { ...this.dataset };
     const visitorId = readVisitorId();
     const inputs = JSON.stringify([visitorId, OPTIONS.map((name) => options[name])]);
@@ -59,23 +73,30 @@ export class RowElement extends HTMLElement {
     this.#requestedInputs = inputs;
     const requestNumber = ++this.#requestCount;
     this.#tracker?.stop();
+    this.itemIds = [];
     // An earlier list stays until the new one arrives, so that the page does not jump.
     this.dataset.state = "loading";
 
     const connection = { scriptUrl: RowElement.scriptUrl, key: options.key ?? "", visitorId };
     const userId = visitorId === undefined ? undefined : options.user || visitorId;
-    try {
-      const list = (await post(connection, "recommend", buildRequest(options, userId))) as RecommendResponse;
-      if (requestNumber === this.#requestCount) {
-        this.#showList(list, connection, userId);
-      }
-    } catch (error) {
-      if (requestNumber === this.#requestCount) {
-        warn(`scenario ${options.scenario} is not shown: ${error}`);
-        // The slot shows the element's children, which are the page's own fallback.
-        this.#show("failed", document.createElement("slot"));
-      }
-    }
+    this.#waitingQuery = {
+      options,
+      connection,
+      userId,
+      onList: (list) => {
+        if (requestNumber === this.#requestCount) {
+          this.#showList(list, connection, userId);
+        }
+      },
+      onError: (error) => {
+        if (requestNumber === this.#requestCount) {
+          warn(`scenario ${options.scenario} is not shown: ${error}`);
+          // The slot shows the element's children, which are the page's own fallback.
+          this.#show("failed", document.createElement("slot"));
+        }
+      },
+    };
+    scheduleLoad();
   }
 
   #showList(list: RecommendResponse, connection: RowConnection, userId: string | undefined): void {
@@ -84,6 +105,7 @@ export class RowElement extends HTMLElement {
       this.#show("empty");
       return;
     }
+    this.itemIds = list.items.map((item) => item.id);
     this.#show("ready", renderRow(list.items, this));
     if (userId !== undefined) {
       this.#tracker = new RecommendationTracker({ events: new EventReporter(connection) }, { user_id: userId });
@@ -95,29 +117,4 @@ export class RowElement extends HTMLElement {
     this.#root.replaceChildren(...content);
     this.dataset.state = state;
   }
-}
-
-/** Says what the page knows, and leaves the kind of list to the scenario. Throws if a required option is missing. */
-function buildRequest(options: DOMStringMap, userId: string | undefined): object {
-  if (!options.key || !options.scenario) {
-    throw new Error("a row needs data-key and data-scenario");
-  }
-  const cart = parseCart(options.cart ?? "").slice(-MAX_CART_ITEMS);
-  return {
-    scenario: options.scenario,
-    user_id: userId,
-    item_id: options.item || undefined,
-    item_ids: cart.length > 0 ? cart : undefined,
-    store: options.store || undefined,
-    explain: options.reasons !== undefined && options.reasons !== "false",
-  };
-}
-
-/** Reads ids that are separated by commas, or a JSON array for ids that contain commas. */
-function parseCart(text: string): string[] {
-  if (text.startsWith("[")) {
-    return JSON.parse(text);
-  }
-  const ids = text.split(",").map((id) => id.trim());
-  return ids.filter((id) => id !== "");
 }

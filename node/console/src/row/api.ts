@@ -31,7 +31,11 @@ export function warn(message: string): void {
  * load balancer can send to another node. Throws an error if the consent has changed, or one with the node's message
  * and the status as its `cause`.
  */
-export async function post(connection: RowConnection, path: "recommend" | "events", body: object): Promise<unknown> {
+export async function post(
+  connection: RowConnection,
+  path: "recommend:rows" | "events",
+  body: object,
+): Promise<unknown> {
   const signal = AbortSignal.timeout(CALL_TIMEOUT_MS);
   async function send(): Promise<Response> {
     if (connection.visitorId !== readVisitorId()) {

@@ -295,7 +295,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
     let curl = |arguments: String| shell.run(&bash, &format!("curl -sS {arguments}")).unwrap();
     let product_url = format!("http://127.0.0.1:{base}/products/pop-up-tent");
     let api_url = format!("http://127.0.0.1:{}/v1", base + 1);
-    let page = curl(product_url.clone());
+    let page = curl(product_url);
     let key = page.split('"').find(|text| text.starts_with("docent_pk_")).unwrap();
     let request = r#"{"scenario": "similar", "item_id": "pop-up-tent", "explain": true}"#;
     crate::support::eventually("the page's key gets a row with pictures", || {
@@ -303,8 +303,12 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
         let row = curl(format!("{api_url}/recommend {headers} -d '{request}'"));
         row.contains("/pictures/two-person-tent")
     });
-    curl(format!("{product_url} -X POST -H 'X-Order: 1' -b docent_visitor=abc"));
-    assert!(curl(format!("{api_url}/users/publishable:abc/events")).contains("pop-up-tent"));
+    let basket =
+        format!("http://127.0.0.1:{base}/basket -b 'docent_visitor=abc; demo_basket=pop-up-tent|two-person-tent'");
+    assert!(curl(basket.clone()).contains(r#"data-cart="pop-up-tent,two-person-tent""#));
+    curl(format!("{basket} -X POST -H 'X-Order: 1'"));
+    let ordered = curl(format!("{api_url}/users/publishable:abc/events"));
+    assert!(ordered.contains("pop-up-tent") && ordered.contains("two-person-tent"), "{ordered}");
     crate::support::eventually("an invented visitor sees rows", || {
         curl(format!("{api_url}/users/visitor-1/events")).contains("impression")
     });

@@ -28,11 +28,11 @@ impl ShopRow {
 const FOR_YOU: ShopRow = ShopRow { scenario: "for-you", heading: "For you", list: "recommendations" };
 pub(super) const HOME_ROWS: &[ShopRow] =
     &[FOR_YOU, ShopRow { scenario: "best-sellers", heading: "Best sellers", list: "popular" }];
-pub(super) const PRODUCT_ROWS: &[ShopRow] = &[
-    ShopRow { scenario: "bought-together", heading: "Goes well with this", list: "bought_together" },
-    ShopRow { scenario: "similar", heading: "Similar products", list: "similar" },
-    FOR_YOU,
-];
+const BOUGHT_TOGETHER: ShopRow =
+    ShopRow { scenario: "bought-together", heading: "Goes well with this", list: "bought_together" };
+pub(super) const PRODUCT_ROWS: &[ShopRow] =
+    &[BOUGHT_TOGETHER, ShopRow { scenario: "similar", heading: "Similar products", list: "similar" }, FOR_YOU];
+pub(super) const BASKET_ROWS: &[ShopRow] = &[BOUGHT_TOGETHER];
 
 /// Creates the scenarios of the rows, and returns a new publishable key for the pages at `origins`.
 pub(super) async fn set_up_rows(cluster: &ClusterClient, origins: Vec<String>) -> Result<String> {
@@ -56,13 +56,15 @@ pub(super) async fn set_up_rows(cluster: &ClusterClient, origins: Vec<String>) -
     Ok(cluster.call_at_most_once(GrpcClient::create_key, request).await?.secret)
 }
 
-/// Reports an order. It names no list, because Docent finds the clicks that led to it.
+/// Reports an order. It names no list, because Docent finds the clicks that led to it. With an empty `user_id`, it
+/// is that of a guest who is known only by the order.
 pub(super) async fn report_order(cluster: &ClusterClient, user_id: &str, products: &[Product]) -> Result<()> {
     let order_id = SystemClock::default().now_ms().to_string();
     let mut events = Vec::new();
     for product in products {
         events.push(v1::Event {
             user_id: user_id.to_owned(),
+            session_id: order_id.clone(),
             item_id: product_id(product.title),
             r#type: "purchase".to_owned(),
             value: Some(product.price()),

@@ -3,7 +3,7 @@
 
 use super::catalog::{DEPARTMENTS, Product};
 use super::shop::{find_product, product_id};
-use super::shop_backend::{self, HOME_ROWS, PRODUCT_ROWS, ShopRow};
+use super::shop_backend::{self, BASKET_ROWS, HOME_ROWS, PRODUCT_ROWS, ShopRow};
 use super::{CALL_TIMEOUT, visitors};
 use crate::error::{CliError, Result};
 use crate::local::access;
@@ -12,7 +12,7 @@ use docent_client::ClusterClient;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, COOKIE, HeaderMap, HeaderValue};
+use hyper::header::{CONTENT_TYPE, COOKIE, HeaderMap, HeaderValue, SET_COOKIE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
@@ -29,6 +29,7 @@ const MAX_CONNECTIONS: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// An order must have this header, which a browser does not let the pages of other origins send.
 const ORDER_HEADER: &str = "x-order";
+const MAX_BASKET_PRODUCTS: usize = 50;
 
 /// The shop's web server.
 pub(super) struct Storefront {
@@ -88,21 +89,29 @@ impl Storefront {
         let is_order = head.method == Method::POST && head.headers.contains_key(ORDER_HEADER);
         match (folder, find_product(id)) {
             ("", _) if id.is_empty() => self.page("<h1>Something for every hobby</h1>", HOME_ROWS, ""),
-            ("/products", Some(product)) if is_order => self.order(product, &head.headers).await,
-            ("/products", Some(product)) => self.page(&product_html(product), PRODUCT_ROWS, &product_id(product.title)),
+            ("", _) if id == "basket" && is_order => self.order(&head.headers).await,
+            ("", _) if id == "basket" => {
+                let basket = read_basket(&head.headers);
+                let ids: Vec<String> = basket.iter().map(|product| product_id(product.title)).collect();
+                self.page(&basket_html(&basket), BASKET_ROWS, &format!(r#"data-cart="{}""#, ids.join(",")))
+            }
+            ("/products", Some(product)) => {
+                let item_option = format!(r#"data-item="{}""#, product_id(product.title));
+                self.page(&product_html(product), PRODUCT_ROWS, &item_option)
+            }
             ("/pictures", Some(product)) => response(StatusCode::OK, "image/svg+xml", picture_svg(product)),
             _ => response(StatusCode::NOT_FOUND, PLAIN_TEXT, "The shop has no such page.".to_owned()),
         }
     }
 
-    /// Returns a page with `rows` below `top_html`. `item_id` is empty on the home page.
-    fn page(&self, top_html: &str, rows: &[ShopRow], item_id: &str) -> Response<String> {
+    /// Returns a page with `rows` below `top_html`. `page_option` tells them the page's product or basket.
+    fn page(&self, top_html: &str, rows: &[ShopRow], page_option: &str) -> Response<String> {
         let mut content = top_html.to_owned();
         for row in rows {
             content += &format!(
                 r#"
 <script async src="{}row.js" data-key="{}" data-scenario="{}" data-heading="{}"
-  data-item="{item_id}" data-link="/products/{{id}}" data-currency="EUR" data-reasons="{}"></script>"#,
+  {page_option} data-link="/products/{{id}}" data-currency="EUR" data-reasons="{}"></script>"#,
                 self.node_url,
                 self.publishable_key,
                 row.scenario,
@@ -122,13 +131,23 @@ impl Storefront {
         response(StatusCode::OK, HTML, html)
     }
 
-    async fn order(&self, product: Product, headers: &HeaderMap) -> Response<String> {
-        let (user_id, receipt) = match visitor_id(headers) {
-            Some(id) => (format!("publishable:{id}"), "Ordered. If you found this in a row, it counts for that row."),
-            None => ("guest".to_owned(), "Ordered. Without the cookie, it counts for no row."),
+    /// Orders the basket for the visitor whose id the rows have put into a cookie, and empties it.
+    async fn order(&self, headers: &HeaderMap) -> Response<String> {
+        let basket = read_basket(headers);
+        if basket.is_empty() {
+            return response(StatusCode::CONFLICT, PLAIN_TEXT, "Your basket is empty.".to_owned());
+        }
+        let (user_id, receipt) = match read_cookie(headers, "docent_visitor") {
+            Some(id) => (format!("publishable:{id}"), "Ordered. What you found in a row counts for that row."),
+            None => (String::new(), "Ordered. Without the cookie, it counts for no row."),
         };
-        match shop_backend::report_order(&self.cluster, &user_id, &[product]).await {
-            Ok(()) => response(StatusCode::OK, PLAIN_TEXT, receipt.to_owned()),
+        match shop_backend::report_order(&self.cluster, &user_id, &basket).await {
+            Ok(()) => {
+                let mut confirmation = response(StatusCode::OK, PLAIN_TEXT, receipt.to_owned());
+                let empty_basket = HeaderValue::from_static("demo_basket=; Max-Age=0; Path=/");
+                confirmation.headers_mut().insert(SET_COOKIE, empty_basket);
+                confirmation
+            }
             Err(failure) => {
                 response(StatusCode::BAD_GATEWAY, PLAIN_TEXT, format!("The order failed: {}", failure.error.message))
             }
@@ -136,16 +155,37 @@ impl Storefront {
     }
 }
 
-/// Returns the id from the cookie that the rows set after consent.
-fn visitor_id(headers: &HeaderMap) -> Option<&str> {
+fn read_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let cookies = headers.get(COOKIE)?.to_str().ok()?;
-    cookies.split("; ").find_map(|cookie| cookie.strip_prefix("docent_visitor="))
+    cookies.split("; ").find_map(|cookie| cookie.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Returns the products in the basket, whose ids the pages keep in a cookie.
+fn read_basket(headers: &HeaderMap) -> Vec<Product> {
+    let ids = read_cookie(headers, "demo_basket").unwrap_or_default();
+    ids.split('|').take(MAX_BASKET_PRODUCTS).filter_map(find_product).collect()
+}
+
+fn basket_html(basket: &[Product]) -> String {
+    if basket.is_empty() {
+        return "<h1>Your basket is empty</h1>".to_owned();
+    }
+    let mut lines = String::new();
+    let mut total = 0.0_f32;
+    for product in basket {
+        lines += &format!("<li>{}, €{:.2}</li>", product.title, product.price());
+        total += product.price();
+    }
+    format!(
+        r#"<h1>Your basket</h1><ul>{lines}</ul>
+<button id="order">Order for €{total:.2}</button><p id="receipt" role="status"></p>"#
+    )
 }
 
 fn product_html(product: Product) -> String {
     format!(
         r#"<div class="product"><img src="/pictures/{}" alt="" width="240" height="240">
-<div><h1>{}</h1><p>€{:.2}</p><button id="buy">Buy</button><p id="receipt" role="status"></p></div></div>"#,
+<div><h1>{}</h1><p>€{:.2}</p><button id="add">Add to basket</button></div></div>"#,
         product_id(product.title),
         product.title,
         product.price()

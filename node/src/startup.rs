@@ -521,6 +521,7 @@ impl NodeDependencies {
         );
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
         gateway.set_local_items(&shared.replicas);
+        gateway.set_local_products(&shared.collections);
         gateway.deferred_writes().set_max_bytes(self.memory_limits.deferred_writes as usize);
         for pool in gateway.pools() {
             pool.held_lists.set_max_bytes(self.memory_limits.held_lists as usize / 2);

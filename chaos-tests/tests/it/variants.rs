@@ -148,6 +148,34 @@ fn check_popularity(client: &NodeClient) {
     });
 }
 
+fn check_product_ids_in_lists(client: &NodeClient) {
+    for list in ["similar", "bought_together"] {
+        let for_product = recommend(client, json!({ "list": list, "item_id": "p7" }));
+        let for_variant = recommend(client, json!({ "list": list, "item_ids": ["p7-M"] }));
+        assert_eq!(distinct_products(&for_product), distinct_products(&for_variant));
+    }
+    must(client.put("/v1/users/flo/blocks", &json!({ "item_ids": ["p0"] })));
+    let request = json!({
+        "user_id": "flo", "item_id": "p1", "exclude_ids": ["p2"], "filter": "id != \"p3\" and size == \"S\"",
+        "pins": [{ "item_id": "p9", "position": 2 }], "n": 100,
+    });
+    let ids = recommend(client, request);
+    assert_eq!(distinct_products(&ids), product_names(4..PRODUCT_COUNT));
+    assert_eq!(ids[1], "p9-S");
+    let ranked = recommend(client, json!({ "user_id": "flo", "candidates": ["p4", "p5"] }));
+    assert_eq!(distinct_products(&ranked), product_names([4, 5]));
+}
+
+fn check_product_ids_in_events(client: &NodeClient) {
+    // An item shares its id with the product p26. It has expired, so that it stays out of all lists.
+    let namesake = json!({ "item_id": "p26", "title": "Hat", "expires_at": "2020-01-01T00:00:00Z" });
+    must(client.put("/v1/items", &json!({ "items": [namesake] })));
+    for (user, named, stored) in [("gus", "p25", "p25-L"), ("hal", "p26", "p26")] {
+        client.ingest(&[event(user, named, "view")]).unwrap();
+        assert_eq!(must(client.get(&format!("/v1/users/{user}/events")))["events"][0]["item_id"], stored);
+    }
+}
+
 fn train_on_products(cluster: &TestCluster) -> Vec<(u64, String)> {
     cluster.run_cli(&["train", "--algorithm", "hybrid", "--dim", "8", "--seed", "1", "--force", "--wait"]).unwrap();
     part_hashes(cluster).unwrap()
@@ -186,6 +214,8 @@ fn variants_are_one_product_for_display_hiding_and_learning() {
     check_best_variant(&client);
     check_new_size(&client);
     check_popularity(&client);
+    check_product_ids_in_lists(&client);
+    check_product_ids_in_events(&client);
 
     // The blocked item becomes a variant of another product.
     must(client.patch("/v1/items/p2-L", &json!({ "attributes": { "product": "p29" } })));

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 /// The start of every product id. It keeps a product from being mistaken for an item whose id equals its value.
 pub(crate) const PRODUCT_ID_PREFIX: &str = "\u{1}p:";
 
+/// The sorted ids of each product's variants, by the attribute's value, with which clients name the product.
+pub type VariantsByProduct = BTreeMap<ItemId, Vec<ItemId>>;
+
 /// Returns the id under which models know the product with this attribute value, or `None` for an empty value. Only the
 /// first 253 bytes of a value count. Clients never see the id.
 pub fn product_id_for_value(value: &str) -> Option<ItemId> {

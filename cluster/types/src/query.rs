@@ -111,6 +111,24 @@ impl RecommendRequest {
         }
     }
 
+    /// Returns the ids of the items that the list is about: those of the subject, the page and the pending events.
+    pub fn subject_item_ids_mut(&mut self) -> Vec<&mut ItemId> {
+        let mut item_ids: Vec<&mut ItemId> = match &mut self.subject {
+            QuerySubject::Similar(item_id) => vec![item_id],
+            QuerySubject::BoughtTogether(cart) => cart.iter_mut().collect(),
+            QuerySubject::Basket(events, _) => events.iter_mut().map(|event| &mut event.item_id).collect(),
+            QuerySubject::User(_)
+            | QuerySubject::BuyAgain(..)
+            | QuerySubject::Popular(_)
+            | QuerySubject::Onboarding(_) => Vec::new(),
+        };
+        item_ids.extend(self.page_item_id.as_mut());
+        // A request with more is refused, but only later.
+        let pending_events = self.pending_events.iter_mut().take(limits::MAX_PENDING_EVENTS);
+        item_ids.extend(pending_events.map(|event| &mut event.item_id));
+        item_ids
+    }
+
     /// Returns the same id as [`Self::user_id`], so that it can be replaced.
     pub fn user_id_mut(&mut self) -> Option<&mut UserId> {
         match &mut self.subject {

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `events`, `warnings` | ingestion of events, and warnings about those that carry no signal |
 //! | `users`, `items` | the records of users and items |
+//! | `products` | finds the variants for which a product's id stands |
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
 //! | `recommendation_store` | stored recommendations |
@@ -29,6 +30,7 @@ pub mod items;
 pub mod list_cursor;
 pub mod merge;
 pub mod model_search;
+pub mod products;
 pub mod purges;
 pub mod recommendation_store;
 pub mod repeated_ids;

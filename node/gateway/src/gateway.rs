@@ -26,6 +26,7 @@ use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, Sampled
 use crate::state::held_lists::HeldLists;
 use crate::state::known_items::{KnownItems, LocalItems};
 use crate::state::list_references::ListReferenceQueue;
+use crate::state::local_products::LocalProducts;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::pauses::PauseDetector;
 use crate::state::public_items::PublicItems;
@@ -128,6 +129,7 @@ struct GatewayInner {
     known_items: KnownItems,
     /// It is weak, so that a handle which outlives its node does not keep the node's store open.
     local_items: OnceLock<Weak<dyn LocalItems>>,
+    local_products: OnceLock<Weak<dyn LocalProducts>>,
     public_items: Mutex<PublicItems>,
     deferred_writes: DeferredWriteQueue,
     list_references: ListReferenceQueue,
@@ -200,6 +202,7 @@ impl Gateway {
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
             local_items: OnceLock::new(),
+            local_products: OnceLock::new(),
             public_items: Mutex::default(),
             deferred_writes: DeferredWriteQueue::default(),
             list_references: ListReferenceQueue::default(),
@@ -287,6 +290,16 @@ impl Gateway {
 
     pub(crate) fn local_items(&self) -> Option<Arc<dyn LocalItems>> {
         self.inner.local_items.get()?.upgrade()
+    }
+
+    /// Connects the gateway to its node's directories of products. Only the first call has an effect.
+    pub fn set_local_products(&self, products: &Arc<impl LocalProducts + 'static>) {
+        let products: Arc<dyn LocalProducts> = products.clone();
+        self.inner.local_products.get_or_init(|| Arc::downgrade(&products));
+    }
+
+    pub(crate) fn local_products(&self) -> Option<Arc<dyn LocalProducts>> {
+        self.inner.local_products.get()?.upgrade()
     }
 
     pub(crate) fn public_items(&self) -> &Mutex<PublicItems> {

@@ -7,6 +7,7 @@ use docent_types::collection::CollectionState;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::product::VariantsByProduct;
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::results::{ListOrigin, OriginId};
@@ -126,6 +127,13 @@ pub trait PipelineBackend: Sync {
         store_code: Option<&str>,
         deadline: Deadline,
     ) -> impl Future<Output = Result<ItemState>> + Send;
+
+    /// Returns those of `ids` that name a product and no item. It uses only a part of the time until `deadline`.
+    fn find_products(
+        &self,
+        ids: &BTreeSet<ItemId>,
+        deadline: Deadline,
+    ) -> impl Future<Output = VariantsByProduct> + Send;
 
     /// Reserves memory for the metadata of items, and reads it. Items whose shard does not respond in time are left
     /// out.

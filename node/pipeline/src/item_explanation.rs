@@ -92,7 +92,7 @@ pub async fn explain_item(
             scored.item.get_or_insert_with(|| state.item.clone());
         }
         finding.message.extend(query.personal_search.as_ref().and_then(|search| search.note(item_id)));
-        finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
+        finding.message.extend(reserve_note(&query, query.rules(context), &state.item, popularity));
         finding.message.extend(rerank_note(context, &query, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice(), &mut report).in_span("reasons").await;
@@ -341,7 +341,9 @@ fn explain_unselected_item(
     rank: Option<u32>,
     report: &QueryReport,
 ) -> Finding {
-    if let Some(pin) = query.rules(context).pins.iter().find(|pin| pin.item_id == item.item_id) {
+    if let Some(pin) =
+        query.rules(context).pins.iter().find(|pin| query.items_named_by(&pin.item_id).contains(&item.item_id))
+    {
         let message = format!("it is pinned to position {}, on a later page", pin.position);
         return Finding::new(ExplainVerdict::Outranked, message);
     }
@@ -409,8 +411,10 @@ fn fatigue_message(query: &PreparedQuery, item_id: &ItemId) -> Option<String> {
 }
 
 /// Returns a note about the positions for which the item competes, if some are reserved.
-fn reserve_note(rules: &CompiledRules, item: &Item, popularity: f32) -> Option<String> {
-    if rules.reserves.is_empty() || rules.pins.iter().any(|pin| pin.item_id == item.item_id) {
+fn reserve_note(query: &PreparedQuery, rules: &CompiledRules, item: &Item, popularity: f32) -> Option<String> {
+    if rules.reserves.is_empty()
+        || rules.pins.iter().any(|pin| query.items_named_by(&pin.item_id).contains(&item.item_id))
+    {
         return None;
     }
     Some(match rules.reserves.iter().find(|(filter, _)| filter.allows(item, popularity)) {
@@ -426,7 +430,7 @@ fn rerank_note(
     item_id: &ItemId,
 ) -> Option<String> {
     let names = rerankers::enabled_names(context.rerank_options());
-    let is_pinned = query.rules(context).pins.iter().any(|pin| pin.item_id == *item_id);
+    let is_pinned = query.rules(context).pins.iter().any(|pin| query.items_named_by(&pin.item_id).contains(item_id));
     if names.is_empty() || is_pinned {
         return None;
     }

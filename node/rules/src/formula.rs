@@ -184,6 +184,13 @@ impl BoostFormula {
         })
     }
 
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = &ItemFilter> {
+        self.steps.iter().filter_map(|step| match step {
+            FormulaStep::If(condition) => Some(condition),
+            _ => None,
+        })
+    }
+
     /// Returns the factor of an item that has this metadata and popularity, or `None` if the result is missing.
     pub fn factor(&self, item: &Item, popularity: f32, request_ms: i64) -> Option<f32> {
         let factors = self.factors(1, request_ms, |field| match field {

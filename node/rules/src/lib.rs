@@ -13,6 +13,7 @@
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
 //! | `conditions` | rules that apply only in a period, or to some requests |
+//! | `products` | rules that name a product instead of its variants |
 //! | [`formula`] | boosts whose factor is computed for each item |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |
@@ -25,6 +26,7 @@ pub mod filter;
 pub mod formula;
 pub mod grammar;
 pub mod page;
+mod products;
 pub mod references;
 pub mod reserve;
 pub mod rules;

@@ -3,14 +3,16 @@
 //! A collection's background tasks work in rounds. While `housekeeping::collection_monitor` finds the collection idle,
 //! they wait without a timer and call no shard, so that its Raft groups can sleep.
 
+use docent_gateway::state::local_products::LocalProducts;
 use docent_serving::models::LoadedModels;
 use docent_serving::products::ProductDirectories;
 use docent_serving::shard_popularity::CountedProducts;
 use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{CollectionId, Error, ErrorKind, Result};
+use docent_types::product::VariantsByProduct;
+use docent_types::{CollectionId, Error, ErrorKind, ItemId, Result};
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -153,5 +155,12 @@ impl LocalCollections {
             }
             exists
         });
+    }
+}
+
+impl LocalProducts for LocalCollections {
+    fn find_variants(&self, collection: CollectionId, attribute: &str, ids: &BTreeSet<ItemId>) -> VariantsByProduct {
+        let directory = self.get(collection).and_then(|collection| collection.product_directories.get(attribute));
+        directory.map(|directory| directory.find_variants(ids)).unwrap_or_default()
     }
 }

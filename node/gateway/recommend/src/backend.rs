@@ -4,6 +4,7 @@ use crate::{RecommendHandlers, hydrate};
 use docent_gateway::Gateway;
 use docent_gateway::admission::memory_budget::MemoryReservation;
 use docent_gateway::data::items::{ItemAccess, no_such_item};
+use docent_gateway::data::products::find_products;
 use docent_gateway::data::recommendation_store::count_dropped;
 use docent_gateway::gateway::metadata::find_scenario;
 use docent_gateway::gateway::pool::ShardWork;
@@ -21,6 +22,7 @@ use docent_types::command::UserCommand;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::product::VariantsByProduct;
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::results::{ListOrigin, OriginId};
@@ -206,6 +208,10 @@ impl PipelineBackend for GatewayBackend<'_> {
             return Err(no_such_item());
         }
         Ok(state)
+    }
+
+    async fn find_products(&self, ids: &BTreeSet<ItemId>, deadline: Deadline) -> VariantsByProduct {
+        Box::pin(find_products(self.gateway, ids, deadline)).await
     }
 
     fn fetch_items(

@@ -27,6 +27,7 @@ use crate::backend::GatewayBackend;
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::counters::count_list;
+use docent_gateway::data::products::replace_with_variants;
 use docent_pipeline::session::SessionToken;
 use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
@@ -82,8 +83,9 @@ impl<'a> RecommendHandlers<'a> {
             self.wait_for_referenced_metadata(&[&request], deadline).await;
             let mut ids = self.gateway.id_translator();
             let work = async {
-                let request = ids.identify_subject(request)?;
+                let mut request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
+                self.replace_product_ids(vec![&mut request], deadline).await;
                 let backend = self.current_backend()?;
                 let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
                 let _permit = self.gateway.acquire_list_permit(context.page_size(), deadline).await?;
@@ -120,7 +122,9 @@ impl<'a> RecommendHandlers<'a> {
             let mut ids = self.gateway.id_translator();
             let work = async {
                 check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
-                let requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
+                let mut requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
+                let valid_requests = requests.iter_mut().flatten().collect();
+                self.replace_product_ids(valid_requests, deadline).await;
                 let backend = self.current_backend()?;
 
                 // A request of a few bytes may name a scenario whose filters take a millisecond to compile.
@@ -160,9 +164,10 @@ impl<'a> RecommendHandlers<'a> {
         Box::pin(async move {
             let mut ids = self.gateway.id_translator();
             let work = async {
-                let request = ids.identify_subject(request)?;
+                let mut request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
+                self.replace_product_ids(vec![&mut request], deadline).await;
                 loop {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
@@ -178,6 +183,16 @@ impl<'a> RecommendHandlers<'a> {
             ids.present_recommended_items(&mut explanation.scored);
             Ok(explanation)
         })
+    }
+
+    /// Makes the lists that are about a product be about one of its variants.
+    async fn replace_product_ids(self, requests: Vec<&mut RecommendRequest>, deadline: Deadline) {
+        if self.gateway.current_schema().product_attribute.is_none() {
+            return;
+        }
+        let item_ids = requests.into_iter().flat_map(RecommendRequest::subject_item_ids_mut).collect();
+        // The future is boxed so that the future of a request without products stays small.
+        Box::pin(replace_with_variants(self.gateway, item_ids, deadline)).await;
     }
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.

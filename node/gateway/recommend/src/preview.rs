@@ -27,9 +27,10 @@ impl<'a> RecommendHandlers<'a> {
                 if request.user_id().is_some() || version.is_some() {
                     self.gateway.principal().authorize(Operation::PreviewUserOrVersion)?;
                 }
-                let request = ids.identify_subject(request)?;
+                let mut request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
+                self.replace_product_ids(vec![&mut request], deadline).await;
                 loop {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = preview_context(&backend, &request, version, deadline)?;
@@ -64,9 +65,10 @@ impl<'a> RecommendHandlers<'a> {
             }
             let mut ids = self.gateway.id_translator();
             let work = async {
-                let request = ids.identify_subject(request)?;
+                let mut request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
+                self.replace_product_ids(vec![&mut request], deadline).await;
                 loop {
                     let backend = self.backend_for_requests(&[&request], deadline).await?;
                     let context = preview_context(&backend, &request, version, deadline)?;

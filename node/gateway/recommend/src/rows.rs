@@ -42,7 +42,9 @@ impl<'a> RecommendHandlers<'a> {
             let mut ids = self.gateway.id_translator();
             let work = async {
                 self.gateway.check_deadline_ms(page.deadline_ms)?;
-                let rows: Vec<_> = rows.into_iter().map(|row| ids.identify_subject(row?)).collect();
+                let mut rows: Vec<_> = rows.into_iter().map(|row| ids.identify_subject(row?)).collect();
+                let identified_rows = rows.iter_mut().flatten().collect();
+                self.replace_product_ids(identified_rows, deadline).await;
                 let valid_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
                 let backend = self.current_backend()?;
 

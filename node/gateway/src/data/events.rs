@@ -12,6 +12,7 @@ mod json;
 use crate::data::deferred_writes::defer_append;
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
+use crate::data::products::replace_with_variants;
 use crate::data::recommendation_store::RecommendationStore;
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
@@ -34,7 +35,7 @@ use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::event_source::{BrowserMark, LATER_IMPORTS_KEY};
-use docent_types::experiment::ORDER_ID_KEY;
+use docent_types::experiment::{DEFAULT_REFUND_TYPES, ORDER_ID_KEY};
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::pseudonym::parse_exported;
@@ -449,6 +450,10 @@ impl<'a> EventIngester<'a> {
             }
         }
 
+        if mode != IngestMode::FromExport {
+            self.replace_product_ids(&mut valid_events, deadline).await;
+        }
+
         let flagged_events = FlaggedEvents::from_events(schema, &valid_events);
         for event_type in flagged_events.undeclared_types() {
             self.gateway.record_undeclared_type(event_type);
@@ -504,6 +509,26 @@ impl<'a> EventIngester<'a> {
         }
         let warnings = flagged_events.to_warnings(schema, &results);
         Ok(IngestResponse { results, warnings })
+    }
+
+    /// Moves the events that name a product to one of its variants. Those of a sale keep their item, because its other
+    /// copies and its refunds must find it whatever has become of the catalog. So do those of a list, which is signed.
+    async fn replace_product_ids(self, events: &mut IndexedEvents, deadline: Deadline) {
+        let schema = self.gateway.current_schema();
+        if schema.product_attribute.is_none() {
+            return;
+        }
+        let mut item_ids = Vec::new();
+        for (_, event) in events {
+            let is_of_sale = event.context.contains_key(ORDER_ID_KEY)
+                || event.is_line_state()
+                || schema.is_purchase(&event.event_type)
+                || DEFAULT_REFUND_TYPES.contains(&&*event.event_type);
+            if !is_of_sale && event.recommendation_id.is_none() {
+                item_ids.push(&mut event.item_id);
+            }
+        }
+        Box::pin(replace_with_variants(self.gateway, item_ids, deadline)).await;
     }
 
     /// Returns the items that are not in this node's cache of known items, keyed by the batch index of their events.

@@ -3,6 +3,7 @@
 
 mod bought_together;
 mod buy_again;
+mod named_products;
 mod personal_search;
 mod personalized_similar;
 mod series;
@@ -23,6 +24,7 @@ use docent_proto::internal::shard::{
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
+use docent_types::product::VariantsByProduct;
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
 use docent_types::{ErrorKind, ItemId, Result, ShardId};
 use personal_search::PersonalSearch;
@@ -41,6 +43,8 @@ pub(crate) struct PreparedQuery {
     pub(crate) user: UserContext,
     /// The rules with the values of the user and the viewed item, if they name any.
     user_rules: Option<Box<CompiledRules>>,
+    /// The products that the rules or the exclusions name by their ids.
+    named_products: VariantsByProduct,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
     /// For a personal list, the search that takes the place of the first channel's source.
@@ -87,6 +91,11 @@ impl PreparedQuery {
     /// Returns the request's rules with the values that they refer to.
     pub(crate) fn rules<'a>(&'a self, context: &'a QueryContext<'_, impl PipelineBackend>) -> &'a CompiledRules {
         self.user_rules.as_deref().unwrap_or(&context.rules)
+    }
+
+    /// Returns the items for which an id in the rules stands: a product's variants, or else the item itself.
+    pub(crate) fn items_named_by<'a>(&'a self, id: &'a ItemId) -> &'a [ItemId] {
+        self.named_products.get(id).map_or(std::slice::from_ref(id), Vec::as_slice)
     }
 
     /// Returns the channel by which Docent itself ranks the items.
@@ -257,6 +266,7 @@ pub(crate) async fn build_query(
     let mut query = PreparedQuery {
         user,
         user_rules,
+        named_products: VariantsByProduct::new(),
         channels,
         click_search,
         personal_search: None,
@@ -264,6 +274,9 @@ pub(crate) async fn build_query(
         subject_filter,
         history_sample,
     };
+    if let Some(attribute) = &context.schema().product_attribute {
+        named_products::apply(context, attribute, &mut query).await?;
+    }
     if let Some(scores) = &request.candidate_scores {
         // The future is boxed so that the future of any other request stays small.
         Box::pin(personal_search::apply(context, &mut query, scores, report)).await;

@@ -35,7 +35,7 @@ pub(crate) async fn fetch_pinned_items(
         return Ok(BTreeMap::new());
     }
 
-    let pinned_ids: Vec<ItemId> = pins.iter().map(|pin| pin.item_id.clone()).collect();
+    let pinned_ids: Vec<ItemId> = pins.iter().flat_map(|pin| query.items_named_by(&pin.item_id)).cloned().collect();
     let hits = scan_listed_items(context, query, &pinned_ids, ItemFilter::default(), report).await;
 
     // If the other items report the probability with which they were chosen, a pinned item reports 1.
@@ -50,8 +50,8 @@ pub(crate) async fn fetch_pinned_items(
     let mut items_by_position = BTreeMap::new();
     for pin in pins {
         let position = pin.position as usize;
-        if let Some(index) = items.iter().position(|item| item.item_id == pin.item_id) {
-            items_by_position.insert(position, items.swap_remove(index));
+        if let Some(index) = items.iter().position(|item| query.items_named_by(&pin.item_id).contains(&item.item_id)) {
+            items_by_position.insert(position, items.remove(index));
         } else if position > context.page_offset() {
             report.warn(format!("the pinned item {} was left out; `docent explain` tells why", pin.item_id));
         }

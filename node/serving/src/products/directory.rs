@@ -4,8 +4,9 @@
 use super::ShardProductAssignments;
 use docent_placement::hash::fingerprint;
 use docent_runtime::Deadline;
+use docent_types::product::{VariantsByProduct, product_id_for_value};
 use docent_types::{Error, ErrorKind, ItemId, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -37,6 +38,24 @@ impl ProductDirectory {
     pub fn variant_ids(&self, product_id: &ItemId) -> Vec<ItemId> {
         let product = fingerprint(product_id.as_str());
         self.shards.iter().flat_map(|shard| shard.variant_ids(product)).collect()
+    }
+
+    /// Returns those of `ids` that are a value of the attribute, and not the id of a variant.
+    pub fn find_variants(&self, ids: &BTreeSet<ItemId>) -> VariantsByProduct {
+        let mut products = VariantsByProduct::new();
+        for id in ids {
+            let is_variant = self.product_id(id) != *id;
+            if is_variant {
+                continue;
+            }
+            let Some(product_id) = product_id_for_value(id.as_str()) else { continue };
+            let mut variant_ids = self.variant_ids(&product_id);
+            if !variant_ids.is_empty() {
+                variant_ids.sort_unstable();
+                products.insert(id.clone(), variant_ids);
+            }
+        }
+        products
     }
 
     /// Returns the distinct fingerprints of the products of the items with these fingerprints.

@@ -80,6 +80,7 @@ impl EventIngester<'_> {
     ) -> Result<IndexedResults> {
         let deadline = self.gateway.write_deadline();
         let mut permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
+        self.replace_product_ids(&mut events, deadline).await;
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
         if let Some(permit) = &mut permit {
             // Otherwise a few deferred requests could hold all permits for a second, with events that fill no round.

@@ -119,6 +119,47 @@ fn a_pages_impression_counts_only_with_the_id_of_a_list_that_showed_the_item_to_
 }
 
 #[test]
+fn a_signed_list_counts_once_and_a_list_of_the_pages_candidates_never() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let [chosen, signed] = [("candidates", "desk"), ("exclude_ids", "lamp")].map(|(field, item)| {
+        let request = with(json!({ "user_id": "visitor", "shown": false }), field, json!([item]));
+        let list = poll_until(|| page.post("/v1/recommend", &request).unwrap().1, |list| list["items"][0].is_object());
+        list["recommendation_id"].as_str().unwrap().to_owned()
+    });
+    // The signature does not cover the first eight digits.
+    let altered = |number: u32| format!("{number:08x}{}", &signed[8..]);
+    let seen = |id: String, item: &str| json!({ "user_id": "visitor", "recommendation_id": id, "item_ids": [item] });
+    let impressions = [seen(chosen, "desk"), seen(altered(1), "sofa"), seen(altered(2), "sofa")];
+    must(page.post("/v1/events", &json!({ "impressions": impressions })));
+    let event = json!({ "user_id": "visitor", "item_id": "sofa", "recommendation_id": altered(3) });
+    let click = with(with(event.clone(), "type", "click"), "recommendation_id", altered(1));
+    let other_click = with(click.clone(), "recommendation_id", altered(2));
+    assert_eq!(send_events(&page, json!([with(event, "type", "impression"), click, other_click])).0, 200);
+
+    let read_day = || must(shop.admin.get("/v1/data-quality"))["exposure_days"][0].clone();
+    let day = poll_until(read_day, |day| day["clicks"].as_u64() > Some(0));
+    assert!(day["showings"] == 1 && day["clicks"] == 1, "{day}");
+}
+
+#[test]
+fn visitors_lead_the_popular_items_only_until_a_job_finds_reported_orders() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    for item in ["desk", "lamp"] {
+        let order = |user: &String| json!({ "user_id": user, "item_id": item, "type": "purchase" });
+        send(&shop.admin, users("customer", 30).iter().map(order));
+    }
+    let click = |user: &String| json!({ "user_id": user, "item_id": "sofa", "type": "click" });
+    assert_eq!(send_events(&page, users("v", 100).iter().map(click).collect()).0, 200);
+    let popular = || must(shop.admin.get("/v1/popular"));
+    poll_until(popular, |list| list["items"][0]["id"] == "sofa");
+
+    shop.cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    poll_until(popular, |list| list["items"][2]["id"] == "sofa");
+}
+
+#[test]
 fn neither_dates_nor_decoys_make_a_pages_visitors_established() {
     const DAY_MS: i64 = 86_400_000;
     let shop = BrowserTestCluster::start();

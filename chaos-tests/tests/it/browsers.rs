@@ -16,7 +16,7 @@ const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
 /// A cluster with three items, whose user `ann` has blocked the item `lamp`.
 pub(crate) struct BrowserTestCluster {
-    cluster: TestCluster,
+    pub(crate) cluster: TestCluster,
     pub(crate) admin: NodeClient,
 }
 

@@ -31,5 +31,5 @@ pub mod split;
 
 pub use experiment_hash::ExperimentHasher;
 pub use hash::SlotHasher;
-pub use list_signature::{ListSigner, list_holder, set_list_holder};
+pub use list_signature::{ListSigner, list_holder, list_nonce, set_list_holder};
 pub use origin_tag::OriginTag;

@@ -87,6 +87,11 @@ impl ListSigner {
     }
 }
 
+/// Returns the part of a signed id that identifies its list. A client can change other parts and keep a valid id.
+pub fn list_nonce(recommendation_id: &str) -> Option<&str> {
+    recommendation_id.get(NONCE)
+}
+
 /// Writes the node that holds a list into a new id of 32 hexadecimal digits, before it is signed.
 pub fn set_list_holder(placement: &SlotHasher, new_id: &mut String, holder: NodeId) {
     if let Some(mask) = holder_mask(placement, new_id) {

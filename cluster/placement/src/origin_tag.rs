@@ -19,7 +19,7 @@ const ORIGIN_DIGITS: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OriginTag {
     pub origin: OriginId,
-    /// False for a list that was requested without a user, whose id proves no items.
+    /// False for a list that was requested without a user, or with items that a page chose. Its id proves no items.
     pub is_signed: bool,
 }
 

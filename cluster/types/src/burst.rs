@@ -29,6 +29,9 @@ pub enum HistoryDepth {
     OneVisit,
     /// Feedback on one item at most.
     OneItem,
+    /// Any history that only pages have claimed, on a site whose backend
+    /// [reports orders](crate::goal::EventTypeRoles::has_reported_orders). Since format 35.
+    Unnamed,
 }
 
 /// What the [`HistoryDepth`] of an id follows from.
@@ -62,7 +65,7 @@ impl HistoryExtent {
 
 /// Numbers of likes, or of dislikes, by the [`HistoryDepth`] of their users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CountsByDepth([i64; 3]);
+pub struct CountsByDepth([i64; 4]);
 
 impl CountsByDepth {
     pub fn add(&mut self, depth: HistoryDepth, count: i64) {
@@ -94,7 +97,7 @@ impl BurstRule {
     pub fn fit(days: &[CountsByDepth], min_other_likes: i64) -> Vec<BurstRule> {
         let recent_days = &days[days.len().saturating_sub(RECENT_DAYS)..];
         let mut rules = Vec::new();
-        for depth in [HistoryDepth::OneItem, HistoryDepth::OneVisit] {
+        for depth in [HistoryDepth::Unnamed, HistoryDepth::OneItem, HistoryDepth::OneVisit] {
             let other_likes: i64 = days.iter().map(|day| day.deeper_than(depth)).sum();
             if other_likes >= min_other_likes {
                 let odds = median_odds(days, depth).max(median_odds(recent_days, depth));
@@ -156,6 +159,7 @@ mod tests {
 
     /// Judges an item's likes on a site that has had nine usual days and then a day with only those likes.
     fn is_burst(usual_day: [i64; 3], item: [i64; 3]) -> bool {
+        let [usual_day, item] = [usual_day, item].map(|likes| [likes[0], likes[1], likes[2], 0]);
         let mut days = vec![CountsByDepth(usual_day); 9];
         days.push(CountsByDepth(item));
         BurstRule::fit(&days, 200).iter().any(|rule| rule.is_burst(&CountsByDepth(item), 4))

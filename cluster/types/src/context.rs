@@ -65,7 +65,9 @@ pub struct UserSideFeatures {
     pub contexts: Vec<EncodedContext>,
     /// All positive events except the newest of each item, sorted by fingerprint and time.
     pub repeated_events: Vec<RepeatedEvent>,
-    /// True for a newcomer whose likes are all the claims of pages. Anybody can make up such users.
+    /// True if the user's likes are all the claims of pages. Anybody can make up such users.
+    pub is_unnamed: bool,
+    /// True for an unnamed user who is also a newcomer.
     pub is_unproven: bool,
 }
 

@@ -15,6 +15,11 @@ use std::ops::Bound;
 pub const ATTRIBUTION_WINDOW_MS: i64 = 7 * 86_400_000;
 /// Followed by an event type, it names the metric with that type's number of recent likes.
 pub const RECENT_LIKES_METRIC_PREFIX: &str = "recent_likes.";
+/// The metric with the number of recent purchases that a backend has reported. A version has it only if they are enough
+/// to bound the weight of unnamed visitors (decision 0179).
+pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
+/// The cluster format from which jobs report that metric. Older nodes cannot decode the counts of unnamed visitors.
+pub const REPORTED_PURCHASES_FORMAT: u8 = 35;
 /// After the event type in [`Schema::goal`], it makes the events' values the goal.
 const VALUE_SUFFIX: &str = ".value";
 /// Likes come in useful numbers if there are this many, or if they are the next percentage of all.
@@ -86,6 +91,8 @@ impl Schema {
 pub struct EventTypeRoles {
     /// Likes of this level or a higher one reach the goal.
     pub goal_level: OutcomeLevel,
+    /// True if the live version has [`REPORTED_PURCHASES_METRIC`].
+    pub has_reported_orders: bool,
     /// The types on whose trends the model was fitted, or `None` if all count.
     trend_types: Option<BTreeSet<String>>,
 }
@@ -93,7 +100,7 @@ pub struct EventTypeRoles {
 impl Default for EventTypeRoles {
     /// Until a job has counted the likes, purchases are the goal and every event type makes trends.
     fn default() -> EventTypeRoles {
-        EventTypeRoles { goal_level: OutcomeLevel::Purchase, trend_types: None }
+        EventTypeRoles { goal_level: OutcomeLevel::Purchase, has_reported_orders: false, trend_types: None }
     }
 }
 
@@ -141,7 +148,11 @@ impl RegisteredModel {
 impl CollectionState {
     /// Returns the roles of the event types under the live version.
     pub fn event_roles(&self) -> EventTypeRoles {
-        EventTypeRoles::new(&self.schema, &self.live_model().map(RegisteredModel::recent_likes).unwrap_or_default())
+        let model = self.live_model();
+        let mut roles =
+            EventTypeRoles::new(&self.schema, &model.map(RegisteredModel::recent_likes).unwrap_or_default());
+        roles.has_reported_orders = model.is_some_and(|model| model.metrics.contains_key(REPORTED_PURCHASES_METRIC));
+        roles
     }
 
     /// Names the goal at which lists aim while a version is live, or returns `None` if its job counted no likes.

@@ -20,7 +20,7 @@ mod user_summary;
 pub use conversions::GoalEvent;
 pub use counts::{
     Additive, COUNT_UNIT, CatalogExposure, ClickSums, DailyExposure, ExposureCell, ExposureCounts, ExposureGroup,
-    POSITION_BUCKETS, SparseSums, UserExposureCounts, VersionOutcomes,
+    POSITION_BUCKETS, SparseSums, UserExposureCounts, UserTrust, VersionOutcomes,
 };
 pub use regression::RegressionSums;
 pub(crate) use showings::MAX_IMPRESSIONS;

@@ -1,6 +1,7 @@
 //! Classifies a stored event. Every reader in this crate starts here, so that none has a rule of its own.
 
 use docent_placement::hash::fingerprint;
+use docent_placement::list_nonce;
 use docent_shard::layout::record::EventRecord;
 use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
 use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
@@ -108,6 +109,14 @@ impl<'a> ClassifiedEvent<'a> {
     pub(crate) fn clicked_list(&self) -> Option<u64> {
         let is_click = self.is_purchase() || (self.is_like() && self.order_role.is_none());
         self.record.recommendation_id.filter(|_| is_click).map(fingerprint)
+    }
+
+    /// Returns a hash of the signed list that proves a browser's event. It is 0 for any other event.
+    pub(crate) fn signed_list(&self) -> u32 {
+        if !self.record.is_from_browser() || !self.record.counts_for_rates() {
+            return 0;
+        }
+        self.record.recommendation_id.and_then(list_nonce).map_or(0, |nonce| (fingerprint(nonce) as u32).max(1))
     }
 
     /// Returns a hash of the session id, which is 0 only if there is none.

@@ -56,6 +56,8 @@ pub struct TrainingUser {
     pub side_features: UserSideFeatures,
     /// How much history the user's likes make up.
     pub depth: HistoryDepth,
+    /// True if one of the likes is a purchase that a backend has reported.
+    pub is_customer: bool,
 }
 
 /// How the items of events are identified in training input.
@@ -304,7 +306,9 @@ impl TrainingUserBuilder {
         }
         events.sort_by_key(|event| event.fields.item);
         let depth = history_depth(events, depth_evidence);
-        let is_unproven = depth != HistoryDepth::Established && events.iter().all(|like| like.fields.is_from_browser);
+        let is_customer = events.iter().any(|like| like.fields.is_purchase && !like.fields.is_from_browser);
+        let is_unnamed = events.iter().all(|like| like.fields.is_from_browser);
+        let is_unproven = is_unnamed && depth != HistoryDepth::Established;
         let mut positives = Vec::with_capacity(events.len());
         let mut repeated_events = Vec::new();
         for item_events in events.chunk_by(|a, b| a.fields.item == b.fields.item) {
@@ -331,13 +335,14 @@ impl TrainingUserBuilder {
 
         let (user_id, _) = key::split_id(&self.user_key)?;
         let attribute_features = std::mem::take(&mut self.attributes);
-        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events, is_unproven };
+        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events, is_unnamed, is_unproven };
         Ok(Some(TrainingUser {
             slot: self.slot,
             user_id: check_stored_id(UserId::new(user_id))?,
             positives,
             side_features,
             depth,
+            is_customer,
         }))
     }
 }

@@ -1,4 +1,5 @@
-//! Takes bursts of newcomers out of an item's counts; see [`docent_types::burst`].
+//! Takes bursts of newcomers out of an item's counts, and bounds the weight of unnamed visitors; see
+//! [`docent_types::burst`].
 
 use crate::window_score::at_least_threshold;
 use docent_feedback::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PERIODS_PER_HOUR};
@@ -24,6 +25,8 @@ enum CountKind {
 }
 
 impl CountKind {
+    const ALL: [CountKind; 4] = [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes, CountKind::OrganicLikes];
+
     fn get_mut(self, bucket: &mut BucketCounts) -> &mut i32 {
         match self {
             CountKind::Likes => &mut bucket.likes,
@@ -68,8 +71,44 @@ pub(crate) fn may_have_burst(buckets: &[BucketCounts]) -> bool {
     newcomers.map(|bucket| i64::from(bucket.likes) + i64::from(bucket.dislikes)).sum::<i64>() > NEWCOMER_ALLOWANCE
 }
 
-/// Returns the same buckets with each burst cut down to the usual number of newcomers, or `None` if there is no burst.
+/// Returns the same buckets without bursts, and with the unnamed visitors bounded on each day and over all time.
+/// Returns `None` if that changes nothing.
 pub(crate) fn discount(buckets: &[BucketCounts], rules: &[BurstRule]) -> Option<Box<[BucketCounts]>> {
+    let discounted = discount_bursts(buckets, rules);
+    if buckets.iter().all(|bucket| bucket.depth != HistoryDepth::Unnamed) {
+        return discounted;
+    }
+    let mut bounded = discounted.unwrap_or_else(|| buckets.into());
+    for day in bounded.chunk_by_mut(|a, b| is_same_span(a, b, PERIODS_PER_DAY)) {
+        bound_unnamed(day);
+    }
+    bound_unnamed(&mut bounded);
+    (*bounded != *buckets).then_some(bounded)
+}
+
+/// Scales the counts of unnamed visitors down to those of all other users plus the allowance (decision 0179). Unlike a
+/// burst rule, this does not depend on what is usual, which a patient attacker can change.
+fn bound_unnamed(span: &mut [BucketCounts]) {
+    for kind in CountKind::ALL {
+        let counts = kind.sum(span);
+        let total = counts.at_most(HistoryDepth::Unnamed);
+        let limit = NEWCOMER_ALLOWANCE + counts.deeper_than(HistoryDepth::Unnamed).max(0);
+        if total <= limit {
+            continue;
+        }
+        // Most buckets have a count of 1, so each passes its remainder on to the next.
+        let mut remainder = 0;
+        for bucket in span.iter_mut().filter(|bucket| bucket.depth == HistoryDepth::Unnamed) {
+            let count = kind.get_mut(bucket);
+            let scaled = i64::from(*count) * limit + remainder;
+            *count = (scaled / total) as i32;
+            remainder = scaled % total;
+        }
+    }
+}
+
+/// Returns the same buckets with each burst cut down to the usual number of newcomers, or `None` if there is no burst.
+fn discount_bursts(buckets: &[BucketCounts], rules: &[BurstRule]) -> Option<Box<[BucketCounts]>> {
     if rules.is_empty() || !may_have_burst(buckets) {
         return None;
     }
@@ -85,7 +124,7 @@ pub(crate) fn discount(buckets: &[BucketCounts], rules: &[BurstRule]) -> Option<
 }
 
 fn discount_span(span: &mut [BucketCounts], rule: &BurstRule) {
-    for kind in [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes, CountKind::OrganicLikes] {
+    for kind in CountKind::ALL {
         let counts = kind.sum(span);
         if !rule.is_burst(&counts, NEWCOMER_ALLOWANCE) {
             continue;
@@ -99,17 +138,19 @@ fn discount_span(span: &mut [BucketCounts], rule: &BurstRule) {
     }
 }
 
-/// Describes what [`discount`] has taken out of an item's buckets in the week before the period `now`.
+/// Describes the bursts in an item's buckets in the week before the period `now`.
 pub(crate) fn describe(
     item_id: &ItemId,
     buckets: &[BucketCounts],
-    discounted: &[BucketCounts],
+    rules: &[BurstRule],
     now: i32,
     anonymity_threshold: u32,
 ) -> Vec<SuspectedBurst> {
+    let Some(discounted) = discount_bursts(buckets, rules) else { return Vec::new() };
     let mut bursts = Vec::new();
     for kind in [CountKind::Likes, CountKind::Dislikes] {
-        let mut recent = buckets.iter().zip(discounted).filter(|(bucket, _)| bucket.start >= now - REPORTED_PERIODS);
+        let mut recent =
+            buckets.iter().zip(discounted.iter()).filter(|(bucket, _)| bucket.start >= now - REPORTED_PERIODS);
         let Some((first, _)) = recent.find(|(bucket, kept)| kind.get(**bucket) != kind.get(**kept)) else { continue };
         let since_first = buckets.iter().copied().filter(|bucket| bucket.start >= first.start);
         let newcomers = since_first.clone().filter(is_of_newcomers).map(|bucket| kind.get(bucket));
@@ -124,4 +165,30 @@ pub(crate) fn describe(
     }
     bursts.retain(|burst| burst.newcomers > 0);
     bursts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(day: i32, depth: HistoryDepth, likes: i32) -> BucketCounts {
+        BucketCounts { start: day * PERIODS_PER_DAY, likes, depth, ..BucketCounts::default() }
+    }
+
+    fn counted_likes(buckets: &[BucketCounts]) -> i32 {
+        let discounted = discount(buckets, &[]);
+        discounted.as_deref().unwrap_or(buckets).iter().map(|bucket| bucket.likes).sum()
+    }
+
+    #[test]
+    fn unnamed_visitors_add_at_most_as_many_likes_as_customers_however_long_they_wait() {
+        let month = |depth| Vec::from_iter((0..30).map(|day| bucket(day, depth, 3)));
+        assert_eq!(counted_likes(&month(HistoryDepth::Unnamed)), 4);
+        assert_eq!(counted_likes(&month(HistoryDepth::OneItem)), 90);
+
+        let customers = bucket(0, HistoryDepth::OneItem, 50);
+        assert_eq!(counted_likes(&[customers, bucket(0, HistoryDepth::Unnamed, 30)]), 80);
+        assert_eq!(counted_likes(&[customers, bucket(0, HistoryDepth::Unnamed, 9_000)]), 104);
+        assert_eq!(counted_likes(&[customers, bucket(9, HistoryDepth::Unnamed, 9_000)]), 54);
+    }
 }

@@ -187,7 +187,7 @@ struct PopularityEntry {
     categories: Box<[u32]>,
     /// The UTC day from which the item is available, if it has a date.
     published_day: Option<i32>,
-    /// The buckets of `counts` without their bursts, if they have any.
+    /// The buckets of `counts` after [`bursts::discount`], if that changes them.
     discounted: Option<Box<[BucketCounts]>>,
     /// Saves reading the buckets of most items when the rules for bursts change.
     may_have_burst: bool,
@@ -407,11 +407,9 @@ impl PopularityIndex {
     pub(crate) fn suspected_bursts(&self, limit: usize, is_wanted: impl Fn(&ItemId) -> bool) -> Vec<SuspectedBurst> {
         let mut found: Vec<SuspectedBurst> = Vec::new();
         for (key, entry) in &self.items {
-            if let Some(discounted) = &entry.discounted
-                && is_wanted(&key.id)
-            {
+            if entry.discounted.is_some() && is_wanted(&key.id) {
                 let buckets = &entry.counts.buckets;
-                found.extend(bursts::describe(&key.id, buckets, discounted, self.now, self.anonymity_threshold));
+                found.extend(bursts::describe(&key.id, buckets, &self.burst_rules, self.now, self.anonymity_threshold));
             }
         }
         found.sort_by(|a, b| b.newcomers.cmp(&a.newcomers).then_with(|| a.item_id.cmp(&b.item_id)));

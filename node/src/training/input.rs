@@ -161,7 +161,14 @@ fn to_user_history(user: TrainingUser, restore_offset: u64) -> UserHistory {
     let positives = user.positives.into_iter().map(|pair| to_positive(pair, restore_offset)).collect();
     let has_side_features = user.side_features != UserSideFeatures::default();
     let side_features = has_side_features.then(|| Arc::new(user.side_features));
-    UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, side_features, depth: user.depth }
+    UserHistory {
+        slot: user.slot.0,
+        id: user.user_id.as_arc().clone(),
+        positives,
+        side_features,
+        depth: user.depth,
+        is_customer: user.is_customer,
+    }
 }
 
 impl UserInput for SnapshotInput {

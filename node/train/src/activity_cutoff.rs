@@ -122,6 +122,7 @@ mod tests {
             positives: positives.collect(),
             side_features: None,
             depth: HistoryDepth::Established,
+            is_customer: false,
         }
     }
 

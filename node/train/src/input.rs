@@ -51,9 +51,16 @@ pub struct UserHistory {
     pub side_features: Option<Arc<UserSideFeatures>>,
     /// Decides whether the user can be a suspect in a burst.
     pub depth: HistoryDepth,
+    /// True if a backend has reported a purchase of this user.
+    pub is_customer: bool,
 }
 
 impl UserHistory {
+    /// See [`UserSideFeatures::is_unnamed`].
+    pub(crate) fn is_unnamed(&self) -> bool {
+        self.side_features.as_ref().is_some_and(|features| features.is_unnamed)
+    }
+
     /// Returns the key by which every worker orders users.
     pub(crate) fn sort_key(&self) -> (u16, &str) {
         (self.slot, &self.id)

@@ -211,6 +211,7 @@ mod tests {
             positives: (0..).zip(times).map(positive).collect(),
             side_features: None,
             depth: Default::default(),
+            is_customer: false,
         }
     }
 

@@ -152,6 +152,11 @@ impl UserTimeline {
         self.trained.first().zip(self.trained.last()).is_some_and(|(first, last)| first.last_ts_ms < last.last_ts_ms)
     }
 
+    /// See [`UserSideFeatures::is_unnamed`].
+    pub fn is_unnamed(&self) -> bool {
+        self.side_features.as_ref().is_some_and(|features| features.is_unnamed)
+    }
+
     /// See [`UserSideFeatures::is_unproven`].
     pub fn is_unproven(&self) -> bool {
         self.side_features.as_ref().is_some_and(|features| features.is_unproven)

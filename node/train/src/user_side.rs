@@ -671,6 +671,7 @@ mod tests {
             positives: times.iter().enumerate().map(positive).collect(),
             side_features: None,
             depth: Default::default(),
+            is_customer: false,
         }
     }
 

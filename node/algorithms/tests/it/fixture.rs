@@ -281,6 +281,7 @@ impl DatasetView {
             EncodedContext { position: Some(4), ..context }
         });
         let side_features = UserSideFeatures {
+            is_unnamed: false,
             is_unproven: false,
             attribute_features: user.attributes(),
             contexts: contexts.collect(),
@@ -292,6 +293,7 @@ impl DatasetView {
             positives,
             side_features: Some(Arc::new(side_features)),
             depth: Default::default(),
+            is_customer: false,
         })
     }
 

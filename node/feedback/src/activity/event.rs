@@ -29,6 +29,8 @@ pub(crate) struct ActivityEvent {
     pub(crate) session: u32,
     /// The fingerprint of the recommendation id, or 0 without one.
     recommendation: u64,
+    /// See [`ClassifiedEvent::signed_list`].
+    signed_list: u32,
     /// Counted from 1, or 0 if it is unknown.
     position: u32,
     /// The time until which the event hides its item, or `i64::MIN` if it never does.
@@ -65,6 +67,7 @@ impl ActivityEvent {
             signal: event.signal,
             session: event.session(),
             recommendation: record.recommendation_id.map_or(0, fingerprint),
+            signed_list: event.signed_list(),
             position: record.position.unwrap_or(0),
             hidden_until_ms: event.hidden_until(i64::MIN).unwrap_or(i64::MIN),
             order: OrderEvent::new(event, early_refunds).map(Box::new),
@@ -138,6 +141,7 @@ impl ActivityEvent {
             time_ms: self.timestamp_ms,
             is_impression: self.is_impression,
             recommendation: self.recommendation,
+            signed_list: self.signed_list,
             position: self.position,
             session: if self.is_impression { self.session } else { 0 },
             is_purchase: self.is_purchase(),

@@ -142,6 +142,16 @@ impl Additive for VersionOutcomes {
     }
 }
 
+/// How far a user's showings and clicks are believed. Format 34 reads the first two variants as `false` and `true`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum UserTrust {
+    #[default]
+    Established,
+    Newcomer,
+    /// See [`docent_types::burst::HistoryDepth::Unnamed`].
+    Unnamed,
+}
+
 /// Showings that share an average click rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExposureGroup {
@@ -149,8 +159,14 @@ pub struct ExposureGroup {
     pub scenario: u16,
     /// True for served lists. Only those with a click count, so their rate is higher than that of impressions.
     pub is_served: bool,
-    /// True for users who are not established.
-    pub is_newcomer: bool,
+    pub trust: UserTrust,
+}
+
+impl ExposureGroup {
+    /// Returns true for users who are not established, which includes the unnamed ones.
+    pub fn is_newcomer(self) -> bool {
+        self.trust != UserTrust::Established
+    }
 }
 
 /// The key by which showings are summed.
@@ -230,7 +246,7 @@ impl UserExposureCounts {
         events: &[ExposureEvent],
         goals: Vec<GoalEvent>,
         lists: &[StoredRecommendation],
-        is_established: bool,
+        trust: UserTrust,
         today: i32,
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> UserExposureCounts {
@@ -240,13 +256,16 @@ impl UserExposureCounts {
         let attributed_likes = recent_likes.filter(|like| like.recommendation != 0).count() as i64;
         let catalog = CatalogExposure { attributed_likes, ..CatalogExposure::default() };
         let conversions = UserConversions::new(events, &goals, &showings);
-        let mut counter = UserCounter { conversions, lists, is_established, today, catalog };
+        let mut counter = UserCounter { conversions, lists, trust, today, catalog };
 
         let mut counts = UserExposureCounts::default();
         for item_showings in showings.chunk_by(|a, b| a.item == b.item) {
             counts.items.push((item_showings[0].item, counter.count_item(item_showings)));
         }
-        counter.count_stored_lists(&showings);
+        // The regression has one sum for all users, in which the weight of unnamed ones could not be bounded.
+        if trust != UserTrust::Unnamed {
+            counter.count_stored_lists(&showings);
+        }
         if counter.catalog != CatalogExposure::default() {
             counts.catalog.catalog = Some(Box::new(counter.catalog));
         }
@@ -257,14 +276,14 @@ impl UserExposureCounts {
 struct UserCounter<'a> {
     conversions: UserConversions,
     lists: &'a [StoredRecommendation],
-    is_established: bool,
+    trust: UserTrust,
     today: i32,
     catalog: CatalogExposure,
 }
 
 impl UserCounter<'_> {
     fn user_weight(&self) -> f32 {
-        if self.is_established { 1.0 } else { NEWCOMER_WEIGHT }
+        if self.trust == UserTrust::Established { 1.0 } else { NEWCOMER_WEIGHT }
     }
 
     /// Returns the day of a time. A time in the future, caused by clock skew, counts as today.
@@ -276,7 +295,7 @@ impl UserCounter<'_> {
     fn count_item(&mut self, showings: &[Showing]) -> ExposureCounts {
         let mut counts = ExposureCounts::default();
         for showing in showings {
-            let first_places = i64::from(showing.position == 1 && self.is_established);
+            let first_places = i64::from(showing.position == 1 && self.trust == UserTrust::Established);
             let daily = DailyExposure { shown: 1, clicks: showing.is_clicked.into(), first_places };
             counts.days.add_at(self.day(showing.time_ms), &daily, 1);
         }
@@ -316,7 +335,7 @@ impl UserCounter<'_> {
             group: ExposureGroup {
                 scenario: scenario.map_or(0, |name| fingerprint(name) as u16),
                 is_served: showing.source != ShowingSource::Impression,
-                is_newcomer: !self.is_established,
+                trust: self.trust,
             },
             position_bucket: POSITION_BUCKETS.partition_point(|first| *first <= showing.position) as u8 - 1,
             is_recent: age_days <= 1,
@@ -347,7 +366,7 @@ impl UserCounter<'_> {
 
     fn count_outcome(&mut self, list: &StoredRecommendation, showings: &[Showing]) {
         // A crawler would make any version look bad.
-        if !self.is_established {
+        if self.trust != UserTrust::Established {
             return;
         }
         let delays_ms =

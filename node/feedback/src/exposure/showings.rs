@@ -27,6 +27,8 @@ pub struct ExposureEvent {
     /// A hash of an impression's session id, or 0 without one.
     pub session: u32,
     pub is_purchase: bool,
+    /// A hash of the signed list that proves a browser's event, or 0 for any other event.
+    pub signed_list: u32,
 }
 
 impl ExposureEvent {
@@ -44,6 +46,7 @@ impl ExposureEvent {
             position: event.record.position.unwrap_or(0),
             session: if is_impression { event.session() } else { 0 },
             is_purchase: event.is_purchase(),
+            signed_list: event.signed_list(),
         })
     }
 }
@@ -153,8 +156,19 @@ fn sort_by_item_and_time(showings: &mut [Showing]) {
 }
 
 fn newest_impressions(events: &[ExposureEvent], since_ms: i64) -> Vec<Showing> {
-    let mut showings = Vec::new();
-    for event in events.iter().filter(|event| event.is_impression && event.time_ms >= since_ms) {
+    let mut impressions =
+        Vec::from_iter(events.iter().filter(|event| event.is_impression && event.time_ms >= since_ms));
+    if impressions.len() > MAX_IMPRESSIONS {
+        // The sort is stable, so the choice does not depend on how the caller numbers items.
+        impressions.sort_by_key(|event| event.time_ms);
+        impressions.drain(..impressions.len() - MAX_IMPRESSIONS);
+    }
+    // A page chooses the times and sessions of its events, so a signed list proves only one showing of each item.
+    impressions.sort_by_key(|event| (event.item, event.signed_list, event.time_ms));
+    impressions.dedup_by(|a, b| a.signed_list != 0 && a.signed_list == b.signed_list && a.item == b.item);
+
+    let mut showings = Vec::with_capacity(impressions.len());
+    for event in impressions {
         showings.push(Showing {
             item: event.item,
             time_ms: event.time_ms,
@@ -165,11 +179,6 @@ fn newest_impressions(events: &[ExposureEvent], since_ms: i64) -> Vec<Showing> {
             stored_at: None,
             session: event.session,
         });
-    }
-    if showings.len() > MAX_IMPRESSIONS {
-        // The sort is stable, so the choice does not depend on how the caller numbers items.
-        showings.sort_by_key(|showing| showing.time_ms);
-        showings.drain(..showings.len() - MAX_IMPRESSIONS);
     }
     sort_by_item_and_time(&mut showings);
     showings

@@ -39,7 +39,7 @@ fn list(id: &str, hour: i64, items: &[u32]) -> StoredRecommendation {
 }
 
 fn count(events: &[ExposureEvent], lists: &[StoredRecommendation]) -> UserExposureCounts {
-    UserExposureCounts::new(events, Vec::new(), lists, true, TODAY, &mut |id| id.parse().unwrap())
+    UserExposureCounts::new(events, Vec::new(), lists, UserTrust::Established, TODAY, &mut |id| id.parse().unwrap())
 }
 
 /// Returns each item that has evidence for its rate, with its showings and its clicks.
@@ -122,4 +122,17 @@ fn a_click_belongs_to_the_showing_before_it_if_its_list_is_shown_again() {
     let events = [impression(1, 0), like(1, 0), impression(1, 5)].map(|event| from_list(event, "a"));
     let showings = join_showings(&events, &[], 0, &mut |id| id.parse().unwrap());
     assert_eq!(Vec::from_iter(showings.iter().map(|showing| showing.is_clicked)), [true, false]);
+}
+
+#[test]
+fn a_signed_list_proves_one_showing_of_each_item() {
+    let claim = |item, hour, signed_list| ExposureEvent { signed_list, ..impression(item, hour) };
+    let events = [claim(1, 0, 7), claim(1, 2, 8), claim(1, 4, 7), claim(2, 0, 7), claim(2, 4, 7)];
+    assert_eq!(evidence(&events, &[]), [(1, 2.0, 0.0), (2, 1.0, 0.0)]);
+}
+
+#[test]
+fn the_trust_of_named_users_keeps_its_released_bytes() {
+    let encoded = postcard::to_extend(&[UserTrust::Established, UserTrust::Newcomer], Vec::<u8>::new()).unwrap();
+    assert_eq!(encoded, postcard::to_extend(&[false, true], Vec::<u8>::new()).unwrap());
 }

@@ -3,7 +3,7 @@
 use super::{TimedFeedback, UserItemSignal};
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
-use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, window_start_ms};
+use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, UserTrust, window_start_ms};
 use crate::orders::{RefundEffects, UserOrders};
 use crate::signals::{DepthEvidence, history_depth};
 use docent_placement::hash::fingerprint;
@@ -60,7 +60,7 @@ impl UserSignals {
                 signals.goals.push(GoalEvent::new(item, event.timestamp_ms, net_value));
             }
         }
-        visit_item_signals(&mut popularity_events, &mut |item, signal| signals.items.push((item, signal)));
+        visit_item_signals(&mut popularity_events, roles, &mut |item, signal| signals.items.push((item, signal)));
         signals
     }
 
@@ -80,8 +80,12 @@ impl UserSignals {
         item_number: &mut dyn FnMut(&str) -> u32,
     ) -> UserExposureCounts {
         // All signals of a user have the same depth.
-        let is_established = self.items.first().is_some_and(|(_, signal)| signal.depth == HistoryDepth::Established);
-        UserExposureCounts::new(&self.exposure_events, self.goals, lists, is_established, today, item_number)
+        let trust = match self.items.first().map(|(_, signal)| signal.depth) {
+            Some(HistoryDepth::Established) => UserTrust::Established,
+            Some(HistoryDepth::OneVisit | HistoryDepth::OneItem) | None => UserTrust::Newcomer,
+            Some(HistoryDepth::Unnamed) => UserTrust::Unnamed,
+        };
+        UserExposureCounts::new(&self.exposure_events, self.goals, lists, trust, today, item_number)
     }
 }
 
@@ -163,10 +167,15 @@ impl PopularityEvent {
 }
 
 /// Aggregates one user's events by item, and visits each aggregate.
-fn visit_item_signals(events: &mut [PopularityEvent], visit: &mut dyn FnMut(u32, UserItemSignal)) {
+fn visit_item_signals(
+    events: &mut [PopularityEvent],
+    roles: &EventTypeRoles,
+    visit: &mut dyn FnMut(u32, UserItemSignal),
+) {
     // The sort is stable, so that the result does not depend on how the caller numbers items.
     events.sort_by_key(|event| event.item);
-    let depth = history_depth(events, PopularityEvent::depth_evidence);
+    let is_unnamed = roles.has_reported_orders && events.iter().all(|event| event.is_from_browser);
+    let depth = if is_unnamed { HistoryDepth::Unnamed } else { history_depth(events, PopularityEvent::depth_evidence) };
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
         let signal = UserItemSignal { feedback: timed_feedback(item_events), depth };
         visit(item_events[0].item, signal);
@@ -248,7 +257,7 @@ mod tests {
             });
         }
         let mut counts = PopularityCounts::default();
-        visit_item_signals(&mut user_events, &mut |_, signal| {
+        visit_item_signals(&mut user_events, &EventTypeRoles::default(), &mut |_, signal| {
             counts.add_signal(signal, BucketLayout::at(time_ms(NOW)))
         });
         counts.buckets.iter().map(|bucket| [bucket.start, bucket.likes, bucket.dislikes, bucket.first_likes]).collect()
@@ -262,5 +271,33 @@ mod tests {
         assert_eq!(count(&[(NOW - 1, Some(true)), (NOW - 3, Some(false))]), [[NOW - 1, 1, 0, 1]]);
         assert_eq!(count(&[(NOW, Some(true)), (NOW, Some(false))]), [[NOW, 0, 1, 0]]);
         assert!(count(&[(NOW, None)]).is_empty(), "an impression should count as neither a like nor a dislike");
+    }
+
+    #[test]
+    fn coming_back_establishes_a_pages_visitor_only_where_no_backend_reports_orders() {
+        for (has_reported_orders, has_ordered, expected) in [
+            (false, false, HistoryDepth::Established),
+            (true, false, HistoryDepth::Unnamed),
+            (true, true, HistoryDepth::Established),
+        ] {
+            let mut events =
+                [(1, NOW - 100, false), (2, NOW, has_ordered)].map(|(item, period, is_purchase)| PopularityEvent {
+                    item,
+                    variant: 0,
+                    timestamp_ms: time_ms(period),
+                    trusted_time_ms: Some(time_ms(period)),
+                    makes_trends: true,
+                    is_from_browser: !is_purchase,
+                    is_like: Some(true),
+                    is_feedback: true,
+                    is_purchase,
+                    list: None,
+                });
+            let mut roles = EventTypeRoles::default();
+            roles.has_reported_orders = has_reported_orders;
+            let mut depths = Vec::new();
+            visit_item_signals(&mut events, &roles, &mut |_, signal| depths.push(signal.depth));
+            assert_eq!(depths, [expected; 2]);
+        }
     }
 }

@@ -25,6 +25,8 @@ struct NamedEvent {
     item_id: Arc<str>,
     event: ExposureEvent,
     context: EncodedContext,
+    /// See `EventRecord::counts_for_rates`.
+    counts_for_rates: bool,
 }
 
 /// Numbers items in the order of their first use.
@@ -78,7 +80,8 @@ pub fn training_exposure(
         let record = classified.record;
         if let Some(event) = ExposureEvent::new(classified, 0) {
             let context = encode_context(record.context.iter().copied());
-            events.push(NamedEvent { item_id: training_id(record.item_id), event, context });
+            let counts_for_rates = record.counts_for_rates();
+            events.push(NamedEvent { item_id: training_id(record.item_id), event, context, counts_for_rates });
         }
         if events.len() >= 2 * MAX_EVENTS {
             keep_newest(&mut events);
@@ -104,14 +107,16 @@ fn join(
     let mut items = ItemNumbers::default();
     let mut events = Vec::with_capacity(named.len());
     let mut impression_contexts = BTreeMap::new();
-    for NamedEvent { item_id, event, context } in named {
+    for NamedEvent { item_id, event, context, counts_for_rates } in named {
         let item = items.number(item_id.clone());
         if event.is_impression {
             impression_contexts.insert((item, event.time_ms), context);
         } else if event.recommendation != 0 || event.position != 0 {
             exposure.likes.push(ListedLike { item_id, is_recommended: event.recommendation != 0 });
         }
-        events.push(ExposureEvent { item, ..event });
+        if counts_for_rates {
+            events.push(ExposureEvent { item, ..event });
+        }
     }
 
     let showings = join_showings(&events, stored, i64::MIN, &mut |id| items.number(training_id(id)));
@@ -172,7 +177,7 @@ mod tests {
     fn event(id: &str, seconds: i64, is_impression: bool, recommendation: u64) -> NamedEvent {
         let time_ms = seconds * 1_000;
         let event = ExposureEvent { item: 0, time_ms, is_impression, recommendation, ..ExposureEvent::default() };
-        NamedEvent { item_id: id.into(), event, context: EncodedContext::default() }
+        NamedEvent { item_id: id.into(), event, context: EncodedContext::default(), counts_for_rates: true }
     }
 
     #[test]
@@ -186,5 +191,12 @@ mod tests {
         assert_eq!(Vec::from_iter(lists), ["cd", "ab"]);
         let likes = BTreeMap::from_iter(exposure.likes.iter().map(|like| (&*like.item_id, like.is_recommended)));
         assert_eq!(likes, BTreeMap::from([("b", false), ("d", true)]));
+    }
+
+    #[test]
+    fn a_pages_events_without_a_signed_list_form_no_list() {
+        let events = [event("a", 0, true, 7), event("b", 0, true, 7), event("b", 9, false, 7)];
+        let claims = events.map(|event| NamedEvent { counts_for_rates: false, ..event });
+        assert!(join(claims.into(), &[], &|id| Arc::from(id)).lists.is_empty());
     }
 }

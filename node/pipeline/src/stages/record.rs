@@ -18,6 +18,8 @@ use docent_types::schema::attribute::parse_location;
 const MAX_CONTEXT_ENTRIES: usize = 16;
 /// The limit for a key and its value together. Models read values as categories, which longer texts rarely are.
 const MAX_CONTEXT_ENTRY_BYTES: usize = 80;
+/// A page may exclude this many items, such as those of ten other rows, and still get a signed list.
+const MAX_SIGNED_EXCLUSIONS: usize = 200;
 
 /// When a list is written to its user's shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +44,8 @@ pub(crate) fn record_recommendation(
     let write_policy =
         if is_shown_to_user { choose_write_policy(context, query, report) } else { ListWritePolicy::Never };
     let is_held = write_policy == ListWritePolicy::OnFirstEvent;
-    let user_id = context.request.user_id();
+    // An id without a user is not signed, so the page's events with it count in the results but not for rates.
+    let user_id = if is_chosen_by_page(context) { None } else { context.request.user_id() };
     let origin = origin_in_results(context, items);
     let origin_id = origin.as_ref().map(ListOrigin::id);
     let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held, origin_id);
@@ -53,6 +56,12 @@ pub(crate) fn record_recommendation(
         store_or_hold(context, query, &recommendation_id, items, is_held, report);
     }
     recommendation_id
+}
+
+/// Returns true if a browser has chosen the list's items, so that being listed proves nothing (decision 0179).
+fn is_chosen_by_page(context: &QueryContext<'_, impl PipelineBackend>) -> bool {
+    let request = &context.request;
+    context.backend.is_browser() && (request.candidates.is_some() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)
 }
 
 /// Returns the origin under which the results count the list. Nobody sees an export, a preview or an empty list.

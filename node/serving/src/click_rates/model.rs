@@ -3,7 +3,7 @@
 use super::from_count;
 use super::item_rate::{ItemOutcomes, RatePrior};
 use docent_feedback::exposure::{
-    Additive, CatalogExposure, ClickSums, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS,
+    Additive, CatalogExposure, ClickSums, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS, UserTrust,
 };
 use docent_types::click_model::{ClickFeature, ClickVector};
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ impl ConversionRates {
     fn fit(catalog: &ExposureCounts) -> Option<ConversionRates> {
         let mut all = ClickSums::default();
         let mut by_age = [all; 2];
-        for (cell, sums) in catalog.cells.entries() {
+        for (cell, sums) in named_cells(catalog) {
             all.add_times(sums, 1);
             by_age[usize::from(cell.is_recent)].add_times(sums, 1);
         }
@@ -123,6 +123,11 @@ impl ConversionRates {
             mean_log_value: rounded((all.log_values as f32 / all.conversions as f32).exp()).ln(),
         })
     }
+}
+
+/// Returns the cells in which conversions are measured. An order names its visitor, so the unnamed have none.
+fn named_cells(catalog: &ExposureCounts) -> impl Iterator<Item = &(ExposureCell, ClickSums)> {
+    catalog.cells.entries().iter().filter(|(cell, _)| cell.group.trust != UserTrust::Unnamed)
 }
 
 fn conversion_rate(sums: ClickSums) -> f32 {
@@ -139,7 +144,7 @@ impl ClicksByHistory {
     fn sum(catalog: &ExposureCounts) -> ClicksByHistory {
         let mut clicks = ClicksByHistory::default();
         for (cell, sums) in catalog.cells.entries() {
-            let sum = if cell.group.is_newcomer { &mut clicks.newcomers } else { &mut clicks.established };
+            let sum = if cell.group.is_newcomer() { &mut clicks.newcomers } else { &mut clicks.established };
             *sum += from_count(sums.clicks);
         }
         clicks
@@ -203,7 +208,7 @@ impl ClickModel {
         let sums = catalog.catalog.as_deref()?;
         let conversion = ConversionRates::fit(catalog);
         let conversion_rate = conversion.map_or(1.0, |rates| rates.overall);
-        let conversions = conversion_rate * clicks.total();
+        let conversions = conversion_rate * from_count(named_cells(catalog).map(|(_, sums)| sums.clicks).sum());
         let trust = organic_likes / (organic_likes + conversions + HALF_TRUST_LIKES);
         let click_share = match conversion {
             Some(_) => (1.0 - trust) * HALF_WEIGHT_CONVERSIONS / (HALF_WEIGHT_CONVERSIONS + conversions),
@@ -237,20 +242,27 @@ fn rounded(value: f32) -> f32 {
 impl ExpectedRates {
     /// Returns an item's outcomes, and those that an average item would have got in its places (Zhang and Jones 2007).
     pub(crate) fn item_outcomes(&self, counts: &ExposureCounts) -> ItemOutcomes {
-        // Both are indexed by `is_recent`.
+        // All three are indexed by `is_recent`.
         let mut established = [ItemOutcomes::default(); 2];
         let mut newcomers = [ItemOutcomes::default(); 2];
+        let mut unnamed = [ItemOutcomes::default(); 2];
         for cells in counts.cells.entries().chunk_by(|a, b| a.0.group == b.0.group) {
             let group = cells[0].0.group;
             // The catalog's counts may arrive a moment after the item's.
             let Ok(index) = self.group_rates.binary_search_by_key(&group, |(group, _)| *group) else { continue };
             let (_, group_rate) = self.group_rates[index];
-            let by_age = if group.is_newcomer { &mut newcomers } else { &mut established };
+            let by_age = match group.trust {
+                UserTrust::Established => &mut established,
+                UserTrust::Newcomer => &mut newcomers,
+                UserTrust::Unnamed => &mut unnamed,
+            };
             for (cell, sums) in cells {
                 let rate = &mut by_age[usize::from(cell.is_recent)];
                 rate.clicks += from_count(sums.clicks);
                 rate.expected += from_count(sums.shown) * self.examination.of(cell) * group_rate;
-                if let Some(conversion) = &self.conversion {
+                if let Some(conversion) = &self.conversion
+                    && group.trust != UserTrust::Unnamed
+                {
                     let conversions = from_count(sums.conversions);
                     rate.conversions += conversions;
                     rate.expected_conversions +=
@@ -260,13 +272,19 @@ impl ExpectedRates {
             }
         }
 
-        let mut own_newcomers = newcomers[0];
-        own_newcomers.add_scaled(newcomers[1], 1.0);
+        let mut own_newcomers = ItemOutcomes::default();
+        for outcomes in newcomers.into_iter().chain(unnamed) {
+            own_newcomers.add_scaled(outcomes, 1.0);
+        }
         // The item's own burst, of clicks or of showings, must not make newcomers seem usual.
         let usual_ratio = self.newcomer_ratio(self.clicks.newcomers - own_newcomers.evidence());
         let mut rate = self.with_bounded_past(established);
         let usual_evidence = usual_ratio * (rate.expected + 1.0);
-        rate.add_up_to(self.with_bounded_past(newcomers), NEWCOMER_ALLOWANCE + 2.0 * usual_evidence);
+        let max_evidence = NEWCOMER_ALLOWANCE + 2.0 * usual_evidence;
+        rate.add_up_to(self.with_bounded_past(newcomers), max_evidence);
+        // Patience makes any number of visitors usual. With this limit they can at most double or halve the click rate.
+        let max_unnamed_evidence = RatePrior::WEAK.clicks + rate.clicks.min(rate.expected);
+        rate.add_up_to(self.with_bounded_past(unnamed), max_evidence.min(max_unnamed_evidence));
         rate
     }
 
@@ -296,7 +314,8 @@ fn position_bias_log_posterior(catalog: &ExposureCounts, bias: f32) -> f64 {
     let group_rates = examination.group_rates(catalog);
     let mut sum = f64::from(-DEFAULTS_STRENGTH * (bias - DEFAULT_POSITION_BIAS).powi(2));
     let needs_newcomers = ClicksByHistory::sum(catalog).established < MIN_ESTABLISHED_CLICKS;
-    for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| needs_newcomers || !cell.group.is_newcomer) {
+    for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| needs_newcomers || !cell.group.is_newcomer())
+    {
         let rate = examination.of(cell) * group_rates[&cell.group];
         sum += f64::from(from_count(sums.clicks) * rate.ln() - from_count(sums.shown) * rate);
     }

@@ -54,9 +54,9 @@ pub(crate) fn proposal_keys(
     let mut newcomer_looks: f32 = 0.0;
     let mut clicks = 0.0;
     for (cell, sums) in counts.map_or(&[][..], |counts| counts.cells.entries()) {
-        let weight = if cell.group.is_newcomer { NEWCOMER_WEIGHT } else { 1.0 };
+        let weight = if cell.group.is_newcomer() { NEWCOMER_WEIGHT } else { 1.0 };
         let position = POSITION_BUCKETS.get(usize::from(cell.position_bucket)).copied().unwrap_or(0);
-        let looks = if cell.group.is_newcomer { &mut newcomer_looks } else { &mut established_looks };
+        let looks = if cell.group.is_newcomer() { &mut newcomer_looks } else { &mut established_looks };
         *looks += weight * from_count(sums.shown) * assumed_examination(position);
         clicks += weight * from_count(sums.clicks);
     }

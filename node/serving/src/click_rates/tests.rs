@@ -3,7 +3,7 @@
 use super::item_rate::RatePrior;
 use super::*;
 use docent_feedback::activity::UserActivity;
-use docent_feedback::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts};
+use docent_feedback::exposure::{ExposureCounts, ExposureEvent, GoalEvent, UserExposureCounts, UserTrust};
 use docent_feedback::popularity_counts::UserSignals;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
@@ -29,6 +29,8 @@ struct Site {
     conversion_rate: f32,
     log_price: f32,
     usual_newcomer_ratio: Option<f32>,
+    /// If true, the users who are not established are unnamed.
+    has_reported_orders: bool,
 }
 
 impl Site {
@@ -57,7 +59,9 @@ impl Site {
                 });
             }
         }
-        let user = UserExposureCounts::new(events, goals, lists, is_established, TODAY, &mut |id| id.parse().unwrap());
+        let others = if self.has_reported_orders { UserTrust::Unnamed } else { UserTrust::Newcomer };
+        let trust = if is_established { UserTrust::Established } else { others };
+        let user = UserExposureCounts::new(events, goals, lists, trust, TODAY, &mut |id| id.parse().unwrap());
         self.add_counts(&user);
     }
 
@@ -283,4 +287,16 @@ fn equal_return_rates_leave_the_order_of_items_alone_and_unequal_ones_change_it(
     }
     let [low, middle, all_returned] = rates_after_returns([0, 0, 160]);
     assert!(all_returned < low && low < middle, "{low} {middle} {all_returned}");
+}
+
+#[test]
+fn unnamed_visitors_move_a_rate_but_at_most_double_or_halve_it() {
+    let mut site = Site { has_reported_orders: true, ..Site::default() };
+    for item in 0..10 {
+        site.add_users(200, false, item, 1, 0.1);
+    }
+    site.add_users(300, false, 99, 1, 1.0);
+    site.add_users(1_000, false, 98, 1, 0.0);
+    assert!((1.3..2.01).contains(&site.rate(99)), "{}", site.rate(99));
+    assert!((0.49..0.8).contains(&site.rate(98)), "{}", site.rate(98));
 }

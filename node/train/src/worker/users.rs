@@ -112,7 +112,7 @@ pub(super) fn read_users(
                 let mut users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
                 loading_check.record_read(&users);
                 loading_check.record(&users)?;
-                if bursts::remove_burst_users(&mut users) > 0 {
+                if bursts::remove_suspect_users(&mut users) > 0 {
                     with_bursts.push(virtual_worker);
                 }
                 users
@@ -143,7 +143,7 @@ fn read_active_users(
     let mut all_items = ItemInterner::default();
     let mut users = history_cache::refresh_users(input, virtual_worker, None, &mut all_items)?;
     loading_check.record_read(&users);
-    bursts::remove_burst_users(&mut users);
+    bursts::remove_suspect_users(&mut users);
     users.retain(|user| cutoff.keeps(user));
     users.shrink_to_fit();
     loading_check.record(&users)?;
@@ -163,7 +163,7 @@ pub(super) fn sample_activity(
         return Err(TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")));
     }
     let mut users = input.users(virtual_worker, &mut ItemInterner::default())?;
-    bursts::remove_burst_users(&mut users);
+    bursts::remove_suspect_users(&mut users);
     Ok(ActivitySample::new(&users, latest_time_ms))
 }
 

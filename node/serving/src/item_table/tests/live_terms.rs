@@ -1,7 +1,7 @@
 //! Tests the live terms on small random catalogs, from a shard's request to its hits, variants and trials.
 
 use super::*;
-use docent_feedback::exposure::{ExposureEvent, UserExposureCounts};
+use docent_feedback::exposure::{ExposureEvent, UserExposureCounts, UserTrust};
 use docent_index::ScoredItem;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::ClickSearch;
@@ -64,7 +64,7 @@ pub(super) fn first_allowed(ranking: &[Vec<ScoredItem>], search: &RetrievalReque
 fn add_exposure(table: &ItemTable) {
     let shown = ExposureEvent { item: 0, time_ms: 0, is_impression: true, position: 1, ..ExposureEvent::default() };
     let events = [shown, ExposureEvent { is_impression: false, ..shown }, ExposureEvent { item: 1, ..shown }];
-    let mut user = UserExposureCounts::new(&events, Vec::new(), &[], true, 0, &mut |_| 0);
+    let mut user = UserExposureCounts::new(&events, Vec::new(), &[], UserTrust::Established, 0, &mut |_| 0);
     for (_, counts) in &user.items {
         user.catalog.add_times(counts, 100);
     }

@@ -10,7 +10,9 @@ use docent_feedback::attribution::AttributionWindow;
 use docent_placement::hash::fingerprint;
 use docent_train::timeline::{TimelineEvent, UserTimelines};
 use docent_train::{TrainError, wire};
-use docent_types::goal::{EventTypeRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX};
+use docent_types::goal::{
+    EventTypeRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_FORMAT, REPORTED_PURCHASES_METRIC,
+};
 use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,6 +21,8 @@ const WEEK_MS: i64 = 7 * 86_400_000;
 /// The recent likes are those of the newest weeks with any: at least this many weeks, and the next number of likes.
 const MIN_RECENT_WEEKS: usize = 5;
 const MIN_RECENT_LIKES: u64 = 20_000;
+/// A backend counts as reporting orders from this many recent purchases on, so that a few tests change nothing.
+const MIN_REPORTED_PURCHASES: u64 = 20;
 /// An event that never leads to the goal still says a little about its user's taste.
 const MIN_GOAL_WEIGHT: f32 = 0.05;
 
@@ -34,18 +38,34 @@ struct LikeGroupKey {
 
 type GroupCounts = BTreeMap<LikeGroupKey, u64>;
 
-fn count_likes(timelines: &UserTimelines, schema: &Schema) -> GroupCounts {
+/// The content of [`CompositeBlob::LikesByType`]. Before [`REPORTED_PURCHASES_FORMAT`], the blob has only `all`.
+#[derive(Default, Serialize, Deserialize)]
+struct LikeCounts {
+    all: GroupCounts,
+    /// The likes of the users whom a backend has named.
+    named: GroupCounts,
+}
+
+fn add_counts(sum: &mut GroupCounts, counts: GroupCounts) {
+    for (group, count) in counts {
+        *sum.entry(group).or_default() += count;
+    }
+}
+
+fn count_likes(timelines: &UserTimelines, schema: &Schema) -> LikeCounts {
     let levels = Vec::from_iter(schema.types.keys().map(|name| schema.outcome_level(name)));
-    let mut counts = GroupCounts::new();
+    let mut counts = LikeCounts::default();
     let mut events = Vec::new();
     for user in timelines.users.iter().filter(|user| !user.is_unproven()) {
         for positive in user.all_positives() {
             events.clear();
             events.extend(user.item_events(positive, |like| fingerprint(&timelines.items[like.item as usize].1)));
             for TypeOutcome { event_type, newest_ms, outcome } in outcomes_by_type(&mut events, &levels) {
-                *counts
-                    .entry(LikeGroupKey { week: newest_ms.div_euclid(WEEK_MS), event_type, outcome })
-                    .or_default() += 1;
+                let group = LikeGroupKey { week: newest_ms.div_euclid(WEEK_MS), event_type, outcome };
+                *counts.all.entry(group).or_default() += 1;
+                if !user.is_unnamed() {
+                    *counts.named.entry(group).or_default() += 1;
+                }
             }
         }
     }
@@ -81,10 +101,28 @@ fn outcomes_by_type(likes: &mut [TimelineEvent], levels: &[OutcomeLevel]) -> Vec
     groups
 }
 
-/// The recent likes of all users.
-pub(super) struct RecentLikeCounts(Vec<(LikeGroupKey, u64)>);
+/// The recent likes of the users who choose the goal.
+pub(super) struct RecentLikeCounts {
+    groups: Vec<(LikeGroupKey, u64)>,
+    /// See [`REPORTED_PURCHASES_METRIC`].
+    reported_purchases: Option<u64>,
+}
 
 impl RecentLikeCounts {
+    /// Selects the likes of named users if a backend reports orders, and otherwise those of all users.
+    fn new(counts: LikeCounts, schema: &Schema) -> RecentLikeCounts {
+        let all = RecentLikeCounts::select(counts.all);
+        let first_week = all.groups.last().map_or(0, |(group, _)| group.week);
+        let groups = counts.named.into_iter().filter(|(group, _)| group.week >= first_week).collect();
+        let named = RecentLikeCounts { groups, reported_purchases: None };
+        let likes = named.by_type(schema, OutcomeLevel::Engagement).into_iter();
+        let purchases: u64 = likes.filter(|(name, _)| schema.is_purchase(name)).map(|(_, count)| count).sum();
+        if purchases < MIN_REPORTED_PURCHASES {
+            return all;
+        }
+        RecentLikeCounts { reported_purchases: Some(purchases), ..named }
+    }
+
     fn select(all: GroupCounts) -> RecentLikeCounts {
         let newest_first = Vec::from_iter(all.into_iter().rev());
         let mut recent = Vec::new();
@@ -96,14 +134,14 @@ impl RecentLikeCounts {
             like_count += week.iter().map(|(_, count)| count).sum::<u64>();
             recent.extend(week);
         }
-        RecentLikeCounts(recent)
+        RecentLikeCounts { groups: recent, reported_purchases: None }
     }
 
     /// Returns, by the name of their type, the numbers of the likes whose outcome was at least `min_outcome`.
     fn by_type<'a>(&self, schema: &'a Schema, min_outcome: OutcomeLevel) -> BTreeMap<&'a str, u64> {
         let names = Vec::from_iter(schema.types.keys());
         let mut counts = BTreeMap::new();
-        for (group, count) in self.0.iter().filter(|(group, _)| group.outcome >= min_outcome) {
+        for (group, count) in self.groups.iter().filter(|(group, _)| group.outcome >= min_outcome) {
             if let Some(name) = names.get(usize::from(group.event_type)) {
                 *counts.entry(name.as_str()).or_default() += count;
             }
@@ -113,7 +151,8 @@ impl RecentLikeCounts {
 
     pub(super) fn metrics(&self, schema: &Schema) -> impl Iterator<Item = (String, f64)> {
         let counts = self.by_type(schema, OutcomeLevel::Engagement).into_iter();
-        counts.map(|(name, count)| (format!("{RECENT_LIKES_METRIC_PREFIX}{name}"), count as f64))
+        let likes = counts.map(|(name, count)| (format!("{RECENT_LIKES_METRIC_PREFIX}{name}"), count as f64));
+        likes.chain(self.reported_purchases.map(|count| (REPORTED_PURCHASES_METRIC.to_owned(), count as f64)))
     }
 
     /// Returns the schema's types, each weighted by the share of its likes that led to the goal.
@@ -135,15 +174,21 @@ impl RecentLikeCounts {
 }
 
 impl CompositeWorker {
+    fn can_exchange_named_likes(&self) -> bool {
+        self.session.request.cluster_format >= REPORTED_PURCHASES_FORMAT
+    }
+
     /// Builds [`CompositeBlob::LikesByType`], unless an earlier request has.
     pub(super) async fn count_likes_by_type(&self) -> Result<(), TrainError> {
         let users = self.session.users()?;
         let schema = self.session.item_input()?.schema();
         let results = self.results.clone();
+        let has_named = self.can_exchange_named_likes();
         let work = move || {
             let is_counted = results.lock().blobs.contains_key(&CompositeBlob::LikesByType);
             if !is_counted {
-                let encoded = wire::encode(&count_likes(&users.side.timelines, &schema));
+                let counts = count_likes(&users.side.timelines, &schema);
+                let encoded = if has_named { wire::encode(&counts) } else { wire::encode(&counts.all) };
                 results.lock().blobs.insert(CompositeBlob::LikesByType, encoded.into());
             }
         };
@@ -151,16 +196,20 @@ impl CompositeWorker {
     }
 
     pub(super) async fn pull_recent_likes(&self) -> Result<RecentLikeCounts, TrainError> {
-        let mut all = GroupCounts::new();
+        let mut sum = LikeCounts::default();
         for node in self.session.request.assignment.user_nodes() {
-            for (group, count) in self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await? {
-                *all.entry(group).or_default() += count;
+            if self.can_exchange_named_likes() {
+                let counts = self.pull::<LikeCounts>(node, CompositeBlob::LikesByType).await?;
+                add_counts(&mut sum.all, counts.all);
+                add_counts(&mut sum.named, counts.named);
+            } else {
+                add_counts(&mut sum.all, self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await?);
             }
         }
-        Ok(RecentLikeCounts::select(all))
+        Ok(RecentLikeCounts::new(sum, &self.session.item_input()?.schema()))
     }
 
-    /// Returns the event types with the roles that the likes of all users give them.
+    /// Returns the event types with the roles that the recent likes give them.
     pub(super) async fn pull_event_types(&self) -> Result<EventTypeTable, TrainError> {
         Ok(self.pull_recent_likes().await?.event_types(&self.session.item_input()?.schema()))
     }
@@ -208,5 +257,22 @@ mod tests {
         }
         let weights = RecentLikeCounts::select(counts).event_types(&schema).goal_weights();
         assert_eq!(["purchase", "view", "click"].map(|name| weights[index(name)]), [1.0, 0.25, MIN_GOAL_WEIGHT]);
+    }
+
+    #[test]
+    fn unnamed_visitors_choose_the_goal_only_where_no_backend_reports_orders() {
+        let schema = Schema::default();
+        let group = |name: &str| {
+            let event_type = schema.types.keys().position(|declared| declared == name).unwrap() as u8;
+            LikeGroupKey { week: 1, event_type, outcome: schema.outcome_level(name) }
+        };
+        for (purchases, goal_level) in [(30, OutcomeLevel::Purchase), (2, OutcomeLevel::Engagement)] {
+            let named = GroupCounts::from([(group("purchase"), purchases)]);
+            let all = GroupCounts::from([(group("purchase"), purchases), (group("click"), 5_000)]);
+            let recent = RecentLikeCounts::new(LikeCounts { all, named }, &schema);
+            let likes = recent.by_type(&schema, OutcomeLevel::Engagement);
+            assert_eq!(EventTypeRoles::new(&schema, &likes).goal_level, goal_level);
+            assert_eq!(recent.reported_purchases.is_some(), goal_level == OutcomeLevel::Purchase);
+        }
     }
 }

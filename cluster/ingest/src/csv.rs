@@ -9,7 +9,7 @@ use crate::item_lists::{CSV_EVENT_FIELDS, ItemListReader};
 use crate::json;
 use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
-use crate::outcome::apply_outcome;
+use crate::outcome::{apply_outcome, parse_verdict};
 use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
 use crate::row::{ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
@@ -190,6 +190,11 @@ impl CsvEventSource {
         if self.has_consumption && value.is_err() {
             self.file.warnings.record("the amount consumed is not a number, so the event has no value");
             return Ok(None);
+        }
+        if value.is_err()
+            && let Some(verdict) = self.columns.cell(fields, "value").and_then(parse_verdict)
+        {
+            return Ok(Some(verdict));
         }
         let value = value?;
         let (Some(time_spent), Some(column)) = (value, self.item_length_column) else { return Ok(value) };

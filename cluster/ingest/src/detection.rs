@@ -14,6 +14,8 @@
 //! | `dates` | finding the format of dates |
 //! | `category_lists` | finding the separator of categories |
 //! | `doubts` | finding signs that a plan misreads its table |
+//! | `verdicts` | finding a column of likes and dislikes by its values |
+//! | `stores` | telling the rows of stores from those of a catalog |
 
 mod category_lists;
 mod content;
@@ -23,8 +25,10 @@ pub(crate) mod names;
 mod plan;
 pub mod queries;
 mod sample;
+mod stores;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 
 pub(crate) use category_lists::CategorySplitter;
 pub use docent_api::uploads::FileContent;

@@ -1,11 +1,13 @@
 //! Decides how each file of an import of items is read: as JSON objects, a table, a shop's feed or properties.
 
 use crate::columns::ColumnMapping;
+use crate::detection::TableSample;
 use crate::entities;
 use crate::error::{IngestError, Result};
 use crate::feeds::{self, FeedFormat, FeedOptions};
 use crate::file::InputFile;
 use crate::folders;
+use crate::plausibility::CatalogProbe;
 use crate::properties::PropertyTableSource;
 use crate::row::{EntityUpdate, ImportSource};
 use docent_api::uploads::UploadFormat;
@@ -110,6 +112,15 @@ impl ItemFile {
             }
             ItemFile::Properties(tables) => Box::new(PropertyTableSource::new(tables, options.entity.clone())),
         })
+    }
+
+    /// Returns the items to look up, if the file would be read as a catalog but may have the rows of stores.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn store_probe(&self, options: &FeedOptions) -> Result<Option<Box<CatalogProbe>>> {
+        let (ItemFile::Objects(input) | ItemFile::Table(input)) = self else { return Ok(None) };
+        Ok(TableSample::read(input, &options.entity.dialect, row_format(input))?.plan_items().store_probe)
     }
 
     pub fn is_feed(&self) -> bool {

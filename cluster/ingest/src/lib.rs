@@ -14,6 +14,7 @@
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
 //! | [`plausibility`] | counting what the sampled events mean, and doubting an implausible result |
+//! | [`reversals`] | doubting a log in which one type takes back nearly every like |
 //! | `outcome` | telling clicks from impressions by a column |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
 //! | [`type_mapping`] | mapping another system's event types to those of the schema |
@@ -99,6 +100,7 @@ pub mod preview;
 pub mod properties;
 pub mod rating_scale;
 pub mod records;
+pub mod reversals;
 pub mod row;
 pub mod schema_hints;
 pub mod sql_names;

@@ -5,7 +5,7 @@ use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
 use crate::json::{self, JsonObject};
 use crate::nested::{self, ListElement};
-use crate::outcome::apply_outcome;
+use crate::outcome::{apply_outcome, parse_verdict};
 use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
@@ -522,14 +522,14 @@ fn list_mapping_hint(unmapped: &JsonObject) -> Option<String> {
     None
 }
 
-/// Parses a number that is written as text. Empty text is null.
+/// Parses a number that is written as text. Empty text is null, a yes is 1, and a no is 0.
 fn coerce_to_number(value: Value) -> Result<Value, String> {
     match value.as_str().map(str::trim) {
-        None => Ok(value),
+        None => Ok(value.as_bool().map_or(value, |is_yes| json!(u8::from(is_yes)))),
         Some("") => Ok(Value::Null),
-        Some(text) => match text.parse::<f64>() {
-            Ok(number) => Ok(json!(number)),
-            Err(_) => Err(format!("{:?} is not a number", messages::shorten_quote(text))),
+        Some(text) => match text.parse::<f64>().ok().or_else(|| parse_verdict(text).map(f64::from)) {
+            Some(number) => Ok(json!(number)),
+            None => Err(format!("{:?} is not a number", messages::shorten_quote(text))),
         },
     }
 }

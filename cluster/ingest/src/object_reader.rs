@@ -6,7 +6,13 @@ use crate::file::InputFile;
 use crate::json::{self, JsonObject};
 use crate::lines::LineReader;
 use crate::parquet::ParquetRows;
+use crate::plausibility::shell_quote;
 use crate::row::SourceRow;
+use crate::sql_names::table_name;
+use std::io::Read;
+
+/// The number of bytes from which a JSON document is recognized.
+const HEAD_BYTES: u64 = 256;
 
 /// The objects of one file, each with the file's partition columns added.
 pub struct ObjectReader {
@@ -57,6 +63,35 @@ impl ObjectReader {
         }
         Ok(row)
     }
+}
+
+/// Fails for a JSON list of objects and for indented objects, whose lines would otherwise be rejected one by one.
+pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
+    if input.is_parquet() {
+        return Ok(());
+    }
+    let mut head = Vec::new();
+    // The reader of the rows reports a failure, after the rows that precede it.
+    let _ = input.lines()?.into_text().take(HEAD_BYTES).read_to_end(&mut head);
+    let text = String::from_utf8_lossy(&head);
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let rest = text.get(1..).unwrap_or_default();
+    let (content, filter) = if text.starts_with('[') && rest.trim_start().starts_with('{') {
+        ("one JSON list", ".[]")
+    } else if text.starts_with('{') && rest.starts_with(['\r', '\n']) && rest.trim_start().starts_with('"') {
+        ("indented JSON", ".")
+    } else {
+        return Ok(());
+    };
+    // No table's name has a dot, so the output cannot overwrite the input.
+    let output = format!("{}.lines.jsonl", table_name(input.path()));
+    let message = format!("{} is {content}, but an import needs one object on each line", input.name());
+    Err(IngestError::unreadable(message).with_hint(format!(
+        "convert the plain file and import the result; for a list under a key, the filter is '.KEY[]'\n       \
+         jq -c '{filter}' < {} > {}",
+        shell_quote(input.name()),
+        shell_quote(&output)
+    )))
 }
 
 fn next_json_line(lines: &mut LineReader, may_have_tombstone: bool) -> std::io::Result<Option<SourceRow<JsonObject>>> {

@@ -26,10 +26,17 @@ pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
         "click" | "clicked" | "accepted" | "opened" | "liked" | "positive" | "ja" | "oui" => Some(true),
         "noclick" | "notclicked" | "ignored" | "skipped" | "dismissed" | "rejected" | "shown" | "negative" | "nein"
         | "non" => Some(false),
-        "up" | "thumbsup" | "upvote" => Some(true),
-        "down" | "thumbsdown" | "downvote" => Some(false),
+        "up" | "thumbsup" | "upvote" | "recommended" => Some(true),
+        "down" | "thumbsdown" | "downvote" | "notrecommended" => Some(false),
+        "si" | "sí" | "sì" | "sim" | "tak" | "evet" | "да" | "はい" | "是" | "wahr" | "vrai" => Some(true),
+        "não" | "nee" | "nej" | "nie" | "hayır" | "нет" | "いいえ" | "否" | "falsch" | "faux" => Some(false),
         _ => parse_flag(cell),
     }
+}
+
+/// Reads a word for yes or no as the value 1 or 0.
+pub(crate) fn parse_verdict(cell: &str) -> Option<f32> {
+    parse_outcome(cell).map(f32::from)
 }
 
 /// Makes an impression of an event whose user did not act, according to its `cell` in `column`. An empty cell is a no.

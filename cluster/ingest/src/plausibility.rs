@@ -2,6 +2,7 @@
 //!
 //! The command and uploads share these checks. Those that need the unused columns are in [`crate::detection`].
 
+use crate::columns::ATTRIBUTE_PREFIX;
 use crate::detection::ReadingPlan;
 use crate::item_lists::{HISTORY_FIELD, IMPRESSION_TYPE};
 use crate::messages::{format_count, pluralize, shorten_quote};
@@ -28,6 +29,8 @@ pub struct ReadingCorrection {
     pub map: Vec<(String, String)>,
     pub event_type: Option<&'static str>,
     pub unrated: Option<f32>,
+    /// The query whose result is read in place of the file.
+    pub query: Option<String>,
 }
 
 impl ReadingCorrection {
@@ -36,9 +39,14 @@ impl ReadingCorrection {
         self
     }
 
+    /// Returns true if the options are those of an import of items, and not of events.
+    pub fn is_for_items(&self) -> bool {
+        self.map.iter().any(|(field, _)| field.starts_with(ATTRIBUTE_PREFIX))
+    }
+
     /// Returns the flags of `docent import`, quoted for a shell.
     pub fn to_flags(&self) -> String {
-        let mut flags = Vec::new();
+        let mut flags = Vec::from_iter(self.query.as_ref().map(|sql| format!("--sql {}", shell_quote(sql))));
         for (field, column) in &self.map {
             flags.push(format!("--map {}", shell_quote(&format!("{field}={column}"))));
         }
@@ -169,12 +177,44 @@ pub(crate) struct AlternativeIds {
     pub(crate) correction: ReadingCorrection,
 }
 
-/// The ids to look up, to learn whether events find their items. Their number does not grow with the catalog.
-#[derive(Debug)]
+/// A column of a table of items that may say in which store each row applies.
+#[derive(Clone, Debug)]
+pub(crate) struct SuspectedStores {
+    /// The attribute that the column would become in the catalog.
+    pub(crate) attribute: String,
+    pub(crate) codes: BTreeSet<String>,
+    pub(crate) correction: ReadingCorrection,
+}
+
+impl SuspectedStores {
+    /// Doubts the table if the catalog has most of its items, and from a source that did not name these stores.
+    fn check(&self, probed_count: usize, found: &[Item]) -> ReadingCheck {
+        let mut overwritten_count = 0;
+        for item in found.iter().filter(|item| is_described(item)) {
+            let has_store = item.attributes.get(&self.attribute).is_some_and(|code| self.codes.contains(code));
+            overwritten_count += usize::from(!has_store);
+        }
+        let note = format!(
+            "the catalog has {overwritten_count} of {} without this file's {}",
+            pluralize(probed_count as u64, "sampled item"),
+            shorten_quote(&self.attribute)
+        );
+        let doubt = (2 * overwritten_count > probed_count).then(|| DoubtfulReading {
+            reason: format!("the rows seem to apply to single stores, but would replace the catalog's values: {note}"),
+            correction: Some(self.correction.clone()),
+        });
+        ReadingCheck { note, doubt }
+    }
+}
+
+/// The ids to look up, to learn whether events find their items, or whether the rows of stores would overwrite them.
+/// Their number does not grow with the catalog.
+#[derive(Clone, Debug)]
 pub struct CatalogProbe {
-    /// The item of each probed event.
+    /// The item of each probed event or row.
     item_ids: Vec<String>,
     alternatives: Vec<AlternativeIds>,
+    stores: Option<SuspectedStores>,
 }
 
 impl CatalogProbe {
@@ -187,7 +227,13 @@ impl CatalogProbe {
         }
         let count = events.len().min(PROBED_EVENTS);
         let item_ids = (0..count).map(|index| events[index * events.len() / count].item_id.clone()).collect();
-        CatalogProbe { item_ids, alternatives: plan.alternative_ids.clone() }
+        CatalogProbe { item_ids, alternatives: plan.alternative_ids.clone(), stores: None }
+    }
+
+    /// Probes the items of a table's first rows.
+    pub(crate) fn for_stores<'a>(item_ids: impl Iterator<Item = &'a str>, stores: SuspectedStores) -> CatalogProbe {
+        let item_ids: BTreeSet<String> = item_ids.take(PROBED_EVENTS).map(str::to_owned).collect();
+        CatalogProbe { item_ids: Vec::from_iter(item_ids), alternatives: Vec::new(), stores: Some(stores) }
     }
 
     /// Returns the items of the probed events, which decide whether there is a doubt.
@@ -202,6 +248,9 @@ impl CatalogProbe {
 
     /// Judges the `found` items. `first_page` is the start of the catalog's listing.
     pub fn check(&self, found: &[Item], first_page: &[Item]) -> ReadingCheck {
+        if let Some(stores) = &self.stores {
+            return stores.check(self.item_ids.len(), found);
+        }
         let found: BTreeMap<&str, &Item> = found.iter().map(|item| (item.item_id.as_str(), item)).collect();
         let note = format!(
             "{} of {} find their item in the catalog",

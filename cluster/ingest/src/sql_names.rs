@@ -32,6 +32,11 @@ pub fn quote_name(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
+/// Writes a text as a literal of SQL.
+pub(crate) fn quote_text(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
 /// Returns true for a name such as `book_id` or `ISBN13`, whose values identify something and are no amounts.
 pub fn is_key_name(name: &str) -> bool {
     const ENDINGS: &str = "id key code number no nr sku isbn isbn13 asin ean gtin upc slug handle url";

@@ -51,6 +51,23 @@ fn a_doubtful_import_stops_and_prints_the_command_that_settles_it() {
     assert!(preview["problem"].as_str().unwrap().contains("--map item_id=code"), "{preview}");
     shop.settle("docent import reads.csv", "--map item_id=code", "16 of 16 sampled events find");
     shop.settle("docent import reads.csv", "--confirm-reading", "0 of 16 sampled events find");
+
+    shop.write_rows("log.csv", "user_id,item_id,type", 40, |row| {
+        format!("l{},i1,{}", row / 2, ["issue", "Return"][row % 2])
+    });
+    shop.settle("docent import log.csv", "--map type=known_type", "20 likes, 0 dislikes");
+
+    shop.write_rows("votes.csv", "user_id,item_id,urteil", 40, |row| {
+        format!("v{},i{},{}", row % 20, row / 20, if row < 22 { "gut" } else { "mies" })
+    });
+    shop.settle("docent import votes.csv", "--type like", "22 likes, 0 dislikes, 18 showings");
+
+    let header = "item_id,store_code,price,title";
+    shop.write_rows("oslo.csv", header, 5, |row| format!("i{row},oslo,120,Serie {row}"));
+    shop.settle("docent import oslo.csv", "--map attributes.local_title=title", "local_title");
+    shop.run("docent items get i1", &["Show 1"]);
+    shop.write_rows("seller.csv", header, 5, |row| format!("v{row},anna,12,Vase {row}"));
+    shop.run("docent import seller.csv && docent import seller.csv && docent items get v1", &["Vase 1"]);
 }
 
 #[test]

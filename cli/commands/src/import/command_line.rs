@@ -66,6 +66,11 @@ impl ImportCommandLine {
     /// Returns the command that reads the file `name` with a correction, or `None` if it cannot take such flags.
     pub fn corrected(&self, name: &str, correction: &ReadingCorrection) -> Option<String> {
         let flags = correction.to_flags();
+        // A query reads one file. It would replace the user's own queries, and leave out any other file.
+        let reads_one_file = self.queries.is_empty() && self.files.len() <= 1;
+        if correction.query.is_some() && !reads_one_file {
+            return None;
+        }
         if self.has_subcommand {
             return Some(join(&remove_replaced_flags(&self.words, correction), &flags));
         }
@@ -79,7 +84,8 @@ impl ImportCommandLine {
         let keeps_inputs = others.is_empty() && self.queries.is_empty();
         let mut words = if keeps_inputs { self.words.clone() } else { self.with_files(&alike)? };
         let position = words.iter().position(|word| word == "import")?;
-        words.insert(position + 1, file.subcommand.to_owned());
+        let subcommand = if correction.is_for_items() { "items" } else { file.subcommand };
+        words.insert(position + 1, subcommand.to_owned());
         // This flag is meant for the files of items and users.
         words.retain(|word| word != "--replace");
         let command = join(&words, &flags);

@@ -12,6 +12,7 @@ use docent_ingest::preview::PreviewedSource;
 use docent_ingest::rating_scale::{
     PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration, check_rating_scale, values_by_type,
 };
+use docent_ingest::reversals::check_reversals;
 use docent_ingest::row::ImportSource;
 use docent_ingest::schema_hints::suggest_users_are_items;
 use docent_proto::v1::Event;
@@ -88,11 +89,13 @@ async fn check_events(
     let Ok(schema) = fetch_schema(cluster).await else {
         let meaning = check_meaning(events, &Schema::default());
         doubts.extend(meaning.doubt);
+        doubts.extend(plan.and_then(|plan| check_reversals(events, &Schema::default(), plan)));
         return (vec![format!("{}, by the default schema, as the cluster's was not read", meaning.note)], doubts);
     };
     let meaning = check_meaning(events, &schema);
     let mut notes = vec![meaning.note];
     doubts.extend(meaning.doubt);
+    doubts.extend(plan.and_then(|plan| check_reversals(events, &schema, plan)));
     if let Some(plan) = plan
         && !schema.users_are_items
     {

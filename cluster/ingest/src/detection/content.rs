@@ -2,6 +2,7 @@
 
 use super::names;
 use super::sample::TableSample;
+use super::stores::STORE_FIELD;
 use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, PROPERTY_FIELDS};
 use crate::error::{IngestError, Result};
 use crate::json::JsonObject;
@@ -75,7 +76,8 @@ impl TableSample {
             return Ok(FileContent::Users);
         }
         // Stock may have a row for each store, but rows that repeat an item at different times may also be sales.
-        let is_stock = !has_title && self.has_named(names::STOCK);
+        let is_stock =
+            (!has_title && self.has_named(names::STOCK)) || self.plan_items().column_of(STORE_FIELD).is_some();
         if (has_time || !is_stock) && self.given.column_of("item_id").is_none() {
             self.check_distinct(&[item_columns, plain_id].concat(), FileContent::Items)?;
         }
@@ -163,7 +165,7 @@ impl TableSample {
         has_product && has_orders && !needs_json_reader && !has_other_events
     }
 
-    fn has_change_records(&self) -> bool {
+    pub(super) fn has_change_records(&self) -> bool {
         let is_marked = self.named("op after").len() == 2 || self.index_of("__deleted").is_some();
         self.format == UploadFormat::Jsonl && is_marked
     }

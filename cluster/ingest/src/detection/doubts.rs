@@ -15,14 +15,14 @@ use docent_types::schema::Schema;
 use std::collections::{BTreeSet, HashSet};
 
 /// Values alone say too little about a table with fewer rows.
-const MIN_JUDGED_ROWS: usize = 20;
-const MAX_JUDGED_COLUMNS: usize = 200;
+pub(super) const MIN_JUDGED_ROWS: usize = 20;
+pub(super) const MAX_JUDGED_COLUMNS: usize = 200;
 /// The numbers of other columns, and of the values of each, that are looked up in the catalog.
 const MAX_ALTERNATIVE_COLUMNS: usize = 5;
 const IDS_PER_ALTERNATIVE: usize = 5;
 
 impl TableSample {
-    fn event_column(&self, plan: &ReadingPlan, field: &str) -> Option<usize> {
+    pub(super) fn event_column(&self, plan: &ReadingPlan, field: &str) -> Option<usize> {
         self.planned_column(plan, &EVENT_FIELDS, field)
     }
 
@@ -42,7 +42,7 @@ impl TableSample {
         }
     }
 
-    fn has_types(&self, defaults: &EventDefaults) -> bool {
+    pub(super) fn has_types(&self, defaults: &EventDefaults) -> bool {
         self.has_field(&EVENT_FIELDS, "type") || !defaults.event_type.is_empty() || self.dialect.multi_item.has_types()
     }
 
@@ -58,7 +58,7 @@ impl TableSample {
         self.values(column).filter_map(|cell| cell.parse::<f32>().ok())
     }
 
-    fn unused_columns(&self, plan: &ReadingPlan) -> Vec<usize> {
+    pub(super) fn unused_columns(&self, plan: &ReadingPlan) -> Vec<usize> {
         let used: Vec<usize> =
             CSV_EVENT_FIELDS.iter().filter_map(|(field, _)| self.event_column(plan, field)).collect();
         let mut unused: Vec<usize> = (0..self.names.len().min(MAX_JUDGED_COLUMNS)).collect();
@@ -80,7 +80,8 @@ impl TableSample {
         {
             return Some(self.doubt_column(column, "outcome", "is read as a value, but says whether the user clicked"));
         }
-        let is_explained = self.has_types(defaults) || self.has_field(&EVENT_FIELDS, "value");
+        let is_value_mapped = plan.column_of("value").is_some();
+        let is_explained = self.has_types(defaults) || is_value_mapped || self.has_field(&EVENT_FIELDS, "value");
         if !is_explained && let Some(column) = self.find_action_time_with_gaps() {
             let finding = "is often empty, which seems to say that the user passed the item over";
             return Some(self.doubt_column(column, "outcome", finding));
@@ -97,7 +98,12 @@ impl TableSample {
             unused.retain(|column| labels.contains(column));
         }
         unused.sort_by_key(|column| !sample.is_named_as_outcome(*column));
-        unused.into_iter().find_map(|column| sample.check_unused_column(plan, column))
+        let doubt = unused.into_iter().find_map(|column| sample.check_unused_column(plan, column));
+        let value_name = self.event_column(plan, "value").map(|column| &self.names[column]);
+        if doubt.is_some() || value_name.is_some_and(|name| is_rating_column(name, is_value_mapped)) {
+            return doubt;
+        }
+        sample.unused_columns(plan).into_iter().find_map(|column| sample.check_verdict(plan, column))
     }
 
     /// Returns the fullest column such as `clicked_at` if over a tenth of it is empty. Fewer gaps may be lost times.
@@ -108,10 +114,11 @@ impl TableSample {
 
     fn is_named_as_outcome(&self, column: usize) -> bool {
         let name = &self.simple_names[column];
-        (has_stem(name, names::OUTCOME_STEMS) || has_stem(name, NEGATIVE_STEMS)) && !self.is_named_as_context(column)
+        let has_outcome_stem = has_stem(name, names::OUTCOME_STEMS) || has_stem(name, NEGATIVE_STEMS);
+        (has_outcome_stem && !self.is_named_as_context(column)) || self.named(names::VERDICT).contains(&column)
     }
 
-    fn is_named_as_context(&self, column: usize) -> bool {
+    pub(super) fn is_named_as_context(&self, column: usize) -> bool {
         let name = &self.simple_names[column];
         has_stem(name, names::CONTEXT_STEMS) || name.ends_with("id")
     }
@@ -149,14 +156,14 @@ impl TableSample {
     }
 
     /// Returns true if the ids in a column recur, and each always comes with the same value of `column`.
-    fn is_property_of(&self, column: usize, id_column: Option<usize>) -> bool {
+    pub(super) fn is_property_of(&self, column: usize, id_column: Option<usize>) -> bool {
         let Some(id_column) = id_column else { return false };
         let ids: HashSet<_> = self.rows.iter().map(|row| row.get(id_column)).collect();
         let pairs: HashSet<_> = self.rows.iter().map(|row| (row.get(id_column), row.get(column))).collect();
         pairs.len() == ids.len() && ids.len() + MIN_JUDGED_ROWS / 2 <= self.rows.len()
     }
 
-    fn doubt_column(&self, column: usize, field: &str, finding: &str) -> DoubtfulReading {
+    pub(super) fn doubt_column(&self, column: usize, field: &str, finding: &str) -> DoubtfulReading {
         let name = &self.names[column];
         let mut correction = ReadingCorrection::default().with_column(field, name);
         correction.event_type = (field == "outcome").then(|| outcome_type(name));

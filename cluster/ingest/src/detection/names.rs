@@ -69,6 +69,9 @@ pub(super) const LOAN: &str = "loanid loandate loanedat borrowdate borroweddate 
 pub(super) const DUE: &str = "duedate dueat dueon datedue due dueback";
 
 pub(super) const CLICKED: &str = "click clicked isclick isclicked hasclicked wasclicked didclick clk";
+/// In these columns, a yes is a like and a no is a dislike.
+pub(super) const VERDICT: &str = "isrecommended recommended recommend recommends recommendation wouldrecommend \
+    dorecommend votedup thumbsup isthumbsup ispositive";
 /// Parts of the names of columns that say whether a user acted, that hold ratings, or that hold ids.
 pub(super) const OUTCOME_STEMS: &str = "click clk label outcome reward target convert conversion purchased ispurchase \
     bought buy like watched played isread opened engaged accepted applied booked booking installed relevant";
@@ -84,6 +87,7 @@ pub(super) const STOCK: &str =
 pub(super) const STOCK_COUNT: &str = "quantity stock stockquantity stocklevel inventory onhand quantityonhand bestand";
 pub(super) const STORE: &str = "storecode storeid storenumber store storename branchcode branchid branchnumber branch \
     warehousecode warehouseid warehouse filiale";
+pub(super) const MARKET: &str = "market marketcode marketid regionid sourcecode locationid";
 pub(super) const IS_ON_SALE: &str = "active isactive enabled isenabled visible isvisible aktiv actif";
 
 /// Returns a name in the form of these lists, with its abbreviations spelled out and without a remark in parentheses.

@@ -3,6 +3,7 @@
 use super::category_lists::CategorySplitter;
 use super::names;
 use super::sample::TableSample;
+use super::stores::STORE_FIELD;
 use crate::cells::parse_flag;
 use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS, USER_FIELDS};
 use crate::convert::is_flag_word;
@@ -14,7 +15,9 @@ use crate::item_fields::CONTENT_FIELDS;
 use crate::item_lists::IMPRESSIONS_FIELD;
 use crate::multi_item::MultiItemFormat;
 use crate::orders::{OrderStatus, is_order_field};
-use crate::plausibility::{AlternativeIds, DoubtfulReading};
+use crate::plausibility::{AlternativeIds, CatalogProbe, DoubtfulReading};
+use crate::reversals::TypeColumn;
+use crate::sql_names::{quote_name, table_name};
 use docent_api::uploads::UploadFormat;
 use docent_types::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};
@@ -44,6 +47,11 @@ pub struct ReadingPlan {
     pub doubt: Option<DoubtfulReading>,
     #[serde(skip)]
     pub(crate) alternative_ids: Vec<AlternativeIds>,
+    #[serde(skip)]
+    pub(crate) type_column: Option<Box<TypeColumn>>,
+    /// Set if only the catalog can show whether a table of items has the rows of stores.
+    #[serde(skip)]
+    pub(crate) store_probe: Option<Box<CatalogProbe>>,
     /// What the user should know about the choices. They do not name the file.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -147,6 +155,11 @@ impl TableSample {
         self.choose_impressions(&mut plan);
         self.choose_time(&mut plan, defaults);
         self.choose_outcome(&mut plan, defaults);
+        self.choose_verdict(&mut plan, defaults);
+        if let Some(column) = self.event_column(&plan, "type") {
+            let table = quote_name(&table_name(self.input.path()));
+            plan.type_column = Some(Box::new(TypeColumn { table, column: self.quoted(column) }));
+        }
         plan.doubt = self.check_unused_columns(&plan, defaults);
         plan.alternative_ids = self.find_alternative_ids(&plan);
         plan
@@ -183,6 +196,8 @@ impl TableSample {
             self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", "categoryl1");
             self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "description", "productdescription");
         }
+        self.choose_store(&mut plan);
+        self.separate_stores(&mut plan);
         if let Some(column) = self.planned_column(&plan, &ITEM_FIELDS, "categories")
             && let Some(splitter) = self.detect_category_lists(column)
         {
@@ -190,7 +205,6 @@ impl TableSample {
             plan.notes.push(format!("a cell of {name} may list several categories, which are stored separately"));
             plan.category_splitter = Some(splitter);
         }
-        self.choose_store(&mut plan);
         self.note_inactive_items(&mut plan);
         plan
     }
@@ -204,20 +218,20 @@ impl TableSample {
         }
         let mut stores = self.named(names::STORE);
         stores.retain(|column| !self.has_flag_words(*column) && !self.may_have_counts(*column));
-        self.choose(plan, "attributes.store_code", stores);
-        if let Some(column) = plan.column_of("attributes.store_code") {
+        self.choose(plan, STORE_FIELD, stores);
+        if let Some(column) = plan.column_of(STORE_FIELD) {
             plan.notes.push(format!("a row sets the stock of one {column}, which only requests for that store see"));
             self.choose(plan, "attributes.quantity", self.named(names::STOCK_COUNT));
         }
     }
 
     /// Returns true for a column of `Yes` and `No`, which says whether there is a loyalty card or a store, not which.
-    fn has_flag_words(&self, column: usize) -> bool {
+    pub(super) fn has_flag_words(&self, column: usize) -> bool {
         self.distinct_count(column) > 0 && self.values(column).all(is_flag_word)
     }
 
     /// Returns true for numbers under a name such as `warehouse`, which may be the quantity that is there.
-    fn may_have_counts(&self, column: usize) -> bool {
+    pub(super) fn may_have_counts(&self, column: usize) -> bool {
         let name = names::spell_out(&self.names[column]);
         let is_named_as_id = ["id", "code", "number"].iter().any(|suffix| name.ends_with(suffix));
         !is_named_as_id && self.values(column).all(|cell| cell.parse::<f64>().is_ok())
@@ -370,7 +384,7 @@ impl TableSample {
         }
     }
 
-    fn is_available(&self, plan: &ReadingPlan, column: usize) -> bool {
+    pub(super) fn is_available(&self, plan: &ReadingPlan, column: usize) -> bool {
         !self.is_nested(column) && !plan.map.iter().any(|(_, mapped)| self.index_of(mapped) == Some(column))
     }
 

@@ -56,10 +56,6 @@ struct ForeignKey {
 }
 
 impl TableSample {
-    fn quoted(&self, column: usize) -> String {
-        quote_name(&self.names[column])
-    }
-
     fn mapped_index(&self, plan: &ReadingPlan, field: &str) -> Option<usize> {
         self.index_of(plan.column_of(field)?)
     }
@@ -85,7 +81,9 @@ impl TableSample {
     /// Returns the column that an import of items would take for their id.
     fn catalog_key(&self) -> Option<usize> {
         let default = self.synonyms_of(&ITEM_FIELDS, "item_id").first().copied();
-        self.mapped_index(&self.plan_items(), "item_id").or(default)
+        let mut plan = self.given.clone();
+        self.choose_id(&mut plan, &ITEM_FIELDS, "item_id", &[names::ITEM, names::SKU], true);
+        self.mapped_index(&plan, "item_id").or(default)
     }
 
     fn time_column(&self) -> Option<usize> {

@@ -7,6 +7,8 @@ use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::object_mapper::ObjectMapper;
+use crate::object_reader::reject_json_document;
+use crate::sql_names::quote_name;
 use crate::table::{TableReader, is_missing, simplify};
 use docent_api::uploads::UploadFormat;
 use std::collections::HashSet;
@@ -39,6 +41,7 @@ impl TableSample {
     /// # Errors
     /// The file or its header cannot be read, or the dialect's map has a constant that does not fit the file.
     pub fn read(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
+        reject_json_document(input)?;
         TableSample::read_up_to(input, dialect, format, MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES)
     }
 
@@ -121,6 +124,11 @@ impl TableSample {
     /// Returns the names of the columns.
     pub fn column_names(&self) -> &[String] {
         &self.names
+    }
+
+    /// Returns a column's name as a query over the file writes it.
+    pub(super) fn quoted(&self, column: usize) -> String {
+        if self.dialect.has_header { quote_name(&self.names[column]) } else { format!("column{}", column + 1) }
     }
 
     /// Finds a column by its exact name or its number, as a map names it.

@@ -5,11 +5,13 @@ use crate::attributes::describe_missing_content;
 use crate::csv::{CsvDialect, CsvEventSource};
 use crate::entities::{EntityReadOptions, open_items};
 use crate::events::EventDefaults;
+use crate::reversals::check_reversals;
 use crate::row::SourceRow;
 use crate::test_support::{event_defaults, owned_pairs, read_entities, read_rows, rejection, temp_input};
 use crate::time::parse_date;
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::{Event, Item};
+use docent_types::schema::{FeedbackKind, Schema};
 
 fn format_of(text: &str) -> UploadFormat {
     if text.starts_with('{') { UploadFormat::Jsonl } else { UploadFormat::Csv }
@@ -249,5 +251,86 @@ fn loans_are_not_taken_for_returned_orders() {
         let (_dir, input) = temp_input(log_with("order_id,status", &["1,Returned", status, status]));
         let plan = TableSample::read(&input, &dialect(&[]), UploadFormat::Csv).unwrap().plan_events(&event_defaults());
         assert_eq!((plan.has_orders(), plan.doubt.is_some()), (true, is_doubted), "{status}");
+    }
+}
+
+/// Returns the reviews of 30 users, of whom nine in ten dislike the first three of ten items and like the others.
+fn reviews(column: &str, like: &str, dislike: &str) -> String {
+    let mut text = format!("user_id,item_id,{column}\n");
+    for user in 0..30 {
+        for item in 0..10 {
+            let is_liked = (item >= 3) != (user % 10 == item);
+            text += &format!("u{user},i{item},{}\n", if is_liked { like } else { dislike });
+        }
+    }
+    text
+}
+
+#[test]
+fn two_values_on_which_users_agree_are_read_or_doubted_in_any_language() {
+    let (rows, plan) = read_events(&reviews("is_recommended", "true", "false"), &[]);
+    assert_eq!([0, 1].map(|row| rows[row].record.as_ref().unwrap().value), [Some(1.0), Some(0.0)]);
+    assert_eq!(rows[0].record.as_ref().unwrap().r#type, "rating");
+    assert_eq!(plan.doubt, None);
+
+    assert_eq!(suggested_flags(&reviews("is_fresh", "true", "false")), "--map outcome=is_fresh --type click");
+    for (like, dislike) in [("hyvä", "huono"), ("2", "1"), ("x", "")] {
+        let flags = suggested_flags(&reviews("arvio", like, dislike));
+        assert!(flags.contains(&format!("trim(arvio) IS '{like}'")), "{flags}");
+        assert_eq!(suggested_flags(&log_with("arvio", &[like, dislike])), "");
+    }
+    let (_, unconfirmed) = read_events(&log_with("is_recommended", &["true", "false"]), &[]);
+    assert!(unconfirmed.column_of("value").is_none() && unconfirmed.doubt.is_some());
+}
+
+#[test]
+fn a_type_that_takes_back_nearly_every_like_is_doubted_until_it_is_neutral() {
+    for (first, second, second_count, is_doubted) in [
+        ("checkout", "return", 36, true),
+        ("issue", "return", 36, true),
+        ("subscribe", "unsubscribe", 36, true),
+        ("purchase", "return", 20, false),
+        ("purchase", "cancel", 36, false),
+        ("impression", "skip", 36, false),
+        ("skip", "play", 36, false),
+    ] {
+        let firsts: String = (0..40).map(|user| format!("u{user},a,{first}\n")).collect();
+        let seconds: String = (0..second_count).map(|user| format!("u{user},a,{second}\n")).collect();
+        let (rows, plan) = read_events(&format!("user,item,type\n{firsts}{seconds}"), &[]);
+        let events: Vec<&Event> = rows.iter().map(|row| row.record.as_ref().unwrap()).collect();
+        let mut schema = Schema::default();
+        assert_eq!(check_reversals(&events, &schema, &plan).is_some(), is_doubted, "{first}, {second}");
+        schema.types.get_mut(second).unwrap().meaning = FeedbackKind::Neutral;
+        assert_eq!(check_reversals(&events, &schema, &plan), None);
+    }
+}
+
+#[test]
+fn items_with_a_row_for_each_store_leave_the_catalogs_titles_alone() {
+    let rows = "sku,price,title\nus,a,3,Jug\nus,b,5,Cup\nde,a,4,Krug\nde,b,6,Tasse\n";
+    for column in ["store_code", "Market"] {
+        let (_dir, input) = temp_input(format!("{column},{rows}"));
+        let mut source = open_items(input, UploadFormat::Csv, &EntityReadOptions::default()).unwrap();
+        let update = read_rows(&mut source).remove(2).record.unwrap();
+        assert_eq!(update.store_code.as_deref(), Some("de"));
+        assert_eq!(update.record.attributes["local_title"], "Krug");
+    }
+    assert_eq!(read_items(&format!("store_code,{rows}"), &[("title", "title")])[2].title, "Krug");
+
+    let (_dir, input) = temp_input(format!("maa,{rows}"));
+    let plan = TableSample::read(&input, &dialect(&[]), UploadFormat::Csv).unwrap().plan_items();
+    assert!(plan.map.is_empty() && plan.store_probe.is_some(), "{plan:?}");
+}
+
+#[test]
+fn a_json_document_gets_one_error_with_the_command_that_converts_it() {
+    for (text, command) in [
+        ("[\n  {\n    \"id\": 1\n  }\n]\n", "jq -c '.[]' <"),
+        ("\u{feff}[{\"id\":1}]", "jq -c '.[]' <"),
+        ("{\n  \"id\": 1\n}\n", "jq -c '.' <"),
+    ] {
+        let (_dir, input) = temp_input(text);
+        let Err(error) = TableSample::read(&input, &dialect(&[]), UploadFormat::Jsonl) else { panic!("{text}") };
+        assert!(error.to_string().contains(command), "{error}");
     }
 }

@@ -139,7 +139,11 @@ fn is_better_read_plain(header: &[String], feed_fields: &BTreeMap<FeedField, Vec
     let mut content_fields = MAPPABLE_FIELDS.iter().filter(|(_, field)| *field != FeedField::ChosenId);
     let has_further_field =
         content_fields.any(|(name, field)| plain.has_field(name) && !feed_fields.contains_key(field));
-    has_docent_id || has_further_field || plain.has_field("is_taken_down")
+    // Google's inventory of stores has no images or groups, but someone may have added titles to it.
+    let may_have_stores = header.iter().any(|name| normalize(name) == "storecode")
+        && !feed_fields.contains_key(&FeedField::Image)
+        && !feed_fields.contains_key(&FeedField::Group);
+    has_docent_id || has_further_field || may_have_stores || plain.has_field("is_taken_down")
 }
 
 /// Checks that `--map` names only fields that a feed can take from another column.

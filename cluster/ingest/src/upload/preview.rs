@@ -17,6 +17,7 @@ use crate::plausibility::{CONFIRM_FLAG, CatalogProbe, DoubtfulReading, check_mea
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
+use crate::reversals::check_reversals;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, SourceRow};
 use crate::schema_hints::{suggest_series, suggest_users_are_items};
 use crate::type_mapping::EventTypeMapper;
@@ -49,7 +50,7 @@ pub struct InspectedUpload {
     pub inferred_types: BTreeMap<String, EventType>,
     /// The sample of a file of orders, whose products should be looked up for [`InspectedUpload::show_matches`].
     pub order_rows: Vec<OrderRow>,
-    /// The items of other events, which should be looked up too.
+    /// The items of other events, or of rows that may be those of stores, which should be looked up too.
     pub catalog_probe: Option<CatalogProbe>,
     /// Whether the sample has lines of stores.
     pub has_store_rows: bool,
@@ -335,6 +336,7 @@ impl PreviewBuilder<'_> {
             let has_orders = self.layout.plan.has_orders();
             self.preview.content = Some(if has_orders { FileContent::Orders } else { FileContent::Events });
         }
+        self.catalog_probe = self.layout.plan.store_probe.take().map(|probe| *probe);
         self.preview.notes.append(&mut self.layout.plan.notes);
         Ok(kind)
     }
@@ -398,7 +400,7 @@ impl PreviewBuilder<'_> {
         let sampled: Vec<&Event> = events.iter().collect();
         let meaning = check_meaning(&sampled, self.schema);
         self.preview.notes.push(meaning.note);
-        self.doubt = meaning.doubt;
+        self.doubt = meaning.doubt.or_else(|| check_reversals(&sampled, self.schema, &self.layout.plan));
         if !self.layout.plan.has_orders() && !self.schema.users_are_items {
             self.catalog_probe = Some(CatalogProbe::new(&sampled, &self.layout.plan));
         }

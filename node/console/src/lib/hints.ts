@@ -6,6 +6,7 @@ import { formatName } from "./format";
 const REWRITES: [RegExp, string][] = [
   // These clauses offer what an upload cannot do.
   [/(; [^;]*--(format|attributes)\b[^;]*| or --timestamp|, unless --merge-visitors is given)/g, ""],
+  [/--sql .*/, "`docent import`, which prints a query for this file"],
   [/; see `docent schema --help`/, ""],
   [/--store [A-Z]+/, "`store`"],
   [/ \(--timestamp\)/, ""],

@@ -3,6 +3,7 @@
 use super::file_flags::DelimitedFileFlags;
 use super::files::import_entities;
 use crate::error::{CliError, Result};
+use crate::import::catalog_probe;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -74,7 +75,19 @@ pub(super) async fn import(
     }
     let earlier_source_count = report.sources().len();
     for file in files {
+        let store_probe = file.store_probe(&read_options)?;
         let mut source = file.open(&read_options)?;
+        if let Some(probe) = store_probe {
+            match catalog_probe::run(target.cluster, &probe).await {
+                Ok(check) => report.check_reading(source.name(), check.doubt.as_ref())?,
+                // A dry run works without a cluster.
+                Err(error) if target.is_dry_run => {
+                    let note = format!("{}: the items were not looked up: {}", source.name(), error.message);
+                    report.add_plan_notes(vec![note]);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
         if let Some(changes) = &catalog_changes {
             source = changes.with_returns(source)?;
         }

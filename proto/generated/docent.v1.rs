@@ -2579,6 +2579,8 @@ pub struct ResultsReport {
     pub attribution: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
     pub warnings: ::prost::alloc::vec::Vec<ResultsWarning>,
+    #[prost(string, optional, tag = "110")]
+    pub currency: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2792,6 +2794,10 @@ pub struct Schema {
     /// is, and a response leaves it out if it is off.
     #[prost(bool, optional, tag = "51")]
     pub automatic_expiry: ::core::option::Option<bool>,
+    /// User ids that stand for many people, such as a till's default customer; at most 100. Their new events are stored
+    /// for the guest of the order or session, and nobody can be merged with them.
+    #[prost(string, repeated, tag = "110")]
+    pub guest_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How the collector turns one kind of tracked event into events.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

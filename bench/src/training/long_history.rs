@@ -1,4 +1,4 @@
-//! Measures how one account with a very long history, such as a crawler, a monitoring probe or `anonymous`, affects
+//! Measures how one account with a very long history, such as a crawler, a monitoring probe or a shared id, affects
 //! other users.
 //!
 //! The cluster holds the same events twice: once under a single account, and once spread over a thousand accounts. The
@@ -45,7 +45,7 @@ const ALGORITHMS: [(&str, &str); 6] = [
 /// Returns the ids of the single account or of the many accounts.
 fn accounts(is_single_account: bool) -> Vec<String> {
     if is_single_account {
-        vec!["anonymous".to_owned()]
+        vec!["shared-account".to_owned()]
     } else {
         (0..ACCOUNTS).map(|index| format!("spread-{index}")).collect()
     }

@@ -53,6 +53,7 @@ mod harness_power_loss;
 mod health;
 mod hostile_text;
 mod hybrid;
+mod import_owners;
 mod import_updates;
 mod imported_ranker;
 mod importing;

@@ -161,6 +161,10 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     if let Some([name, part]) = &spec.series {
         let _ = writeln!(text, "series = [{}, {}]\n", toml_string(name), toml_string(part));
     }
+    if !spec.guest_ids.is_empty() {
+        let ids: Vec<String> = spec.guest_ids.iter().map(|id| toml_string(id)).collect();
+        let _ = writeln!(text, "guest_ids = [{}]\n", ids.join(", "));
+    }
     let flags = [
         ("users_are_items", spec.users_are_items),
         ("daily_training", spec.daily_training),

@@ -13,6 +13,7 @@ use docent_types::api_key::{ApiKeyKind, BOOTSTRAP_KEY_NAME, MAX_RATE_LIMIT, Role
 use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
 use docent_types::context::LOCATION_KEY;
 use docent_types::experiment::{MAX_ARM_WEIGHT, MAX_ARMS};
+use docent_types::guest::MAX_GUEST_IDS;
 use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
@@ -236,6 +237,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", LABEL),
     ("Schema", "goal", LABEL),
+    ("Schema", "guest_ids", All(&[Entries(0, MAX_GUEST_IDS), Each(&Text(1, MAX_ID_BYTES))])),
     ("Schema", "series", All(&[Entries(2, 2), Unique, Each(&LABEL)])),
     ("Schema", "ancillary_items", All(&[Entries(0, MAX_ANCILLARY_ITEMS), Keys(&Text(1, MAX_ID_BYTES))])),
     (

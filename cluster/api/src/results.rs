@@ -111,6 +111,8 @@ pub struct ResultsReport {
     pub attribution: Vec<String>,
     /// What is missing from this report.
     pub warnings: Vec<ResultsWarning>,
+    /// The currency of the revenue, such as `EUR`. It is null if the period's purchases state none, or several.
+    pub currency: Option<String>,
 }
 
 /// The figures of one day, scenario or item, or of a combination of these.
@@ -146,7 +148,8 @@ pub struct ResultRow {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ResultsWarning {
     /// One of `missing_shard`, `outdated`, `more_rows`, `incomplete_items`, `unknown_scenario`, `no_impressions`,
-    /// `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases` and `unproven_events`. More may be added.
+    /// `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events` and
+    /// `mixed_currencies`. More may be added.
     pub kind: String,
     /// What is missing, and what to do about it.
     pub message: String,

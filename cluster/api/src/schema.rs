@@ -75,6 +75,10 @@ pub struct Schema {
     /// is, and a response leaves it out if it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub automatic_expiry: Option<bool>,
+    /// User ids that stand for many people, such as a till's default customer; at most 100. Their new events are stored
+    /// for the guest of the order or session, and nobody can be merged with them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guest_ids: Vec<String>,
     /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
     /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -118,6 +122,7 @@ impl From<SchemaSpec> for Schema {
             series,
             daily_training,
             automatic_expiry,
+            guest_ids,
             collector,
         } = spec;
         let features = features
@@ -141,6 +146,7 @@ impl From<SchemaSpec> for Schema {
             series,
             daily_training,
             automatic_expiry,
+            guest_ids,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
@@ -165,6 +171,7 @@ impl From<Schema> for SchemaSpec {
             series,
             daily_training,
             automatic_expiry,
+            guest_ids,
             collector,
             ..
         } = schema;
@@ -188,6 +195,7 @@ impl From<Schema> for SchemaSpec {
             series,
             daily_training,
             automatic_expiry,
+            guest_ids,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }

@@ -92,6 +92,12 @@ fn envelope(record: &JsonObject) -> &JsonObject {
     record.get("payload").and_then(Value::as_object).filter(|_| !is_change(record)).unwrap_or(record)
 }
 
+/// Returns true if a record belongs to a snapshot, which reads a row that has not changed.
+pub(crate) fn is_snapshot(record: &JsonObject) -> bool {
+    let change = envelope(record);
+    is_change(change) && change.get("op").or(change.get("__op")).is_some_and(|operation| operation == "r")
+}
+
 /// Returns the time of a change record in milliseconds since 1970. Debezium's own time is preferred, because the
 /// database's may be that of a statement which then waited for a lock.
 pub(crate) fn read_time(record: &JsonObject) -> Option<i64> {

@@ -1,6 +1,8 @@
 //! Parsing options for delimited files, and the source of events in such files.
 
 use crate::columns::{self, ColumnMapping};
+use crate::consent_columns::EventConsentColumns;
+use crate::currency_column::{CurrencyColumn, set_currency};
 use crate::error::{IngestError, Result};
 use crate::escaping::unescape_csv_id;
 use crate::events::{EventDefaults, EventFileContext};
@@ -83,6 +85,8 @@ pub struct CsvEventSource {
     columns: ColumnMapping,
     /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
+    consent_columns: EventConsentColumns,
+    currency_column: CurrencyColumn,
     multi_item: MultiItemFormat,
     /// Whether the value column holds ratings.
     has_ratings: bool,
@@ -125,6 +129,8 @@ impl CsvEventSource {
         let value_column = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
         let has_ratings = value_column.is_some_and(|(_, column)| columns::is_rating_column(&column, is_value_mapped));
         Ok(CsvEventSource {
+            consent_columns: EventConsentColumns::find(&columns),
+            currency_column: CurrencyColumn::find(&columns),
             has_consumption: !is_value_mapped
                 && columns.column_name("value").is_some_and(columns::is_consumption_column),
             item_length_column: columns.item_length_column().filter(|_| !is_value_mapped),
@@ -152,6 +158,7 @@ impl CsvEventSource {
 
     fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
         self.columns.check_field_count(fields)?;
+        self.consent_columns.check(fields)?;
         let context = self.parse_context(fields)?;
         let columns = &self.columns;
         let timestamp_parser = &self.file.defaults.timestamp_parser;
@@ -168,6 +175,7 @@ impl CsvEventSource {
             context,
             import: 0,
         };
+        set_currency(&mut event, self.currency_column.read(fields));
         if columns.has_field("outcome") {
             let cell = columns.cell(fields, "outcome").unwrap_or_default();
             apply_outcome(&mut event, columns.column_name("outcome").unwrap_or_default(), cell)?;
@@ -273,7 +281,7 @@ impl ImportSource for CsvEventSource {
             let is_context = self.context_columns.iter().any(|(context_column, _)| *context_column == column);
             if Some(index) == self.item_length_column {
                 notes.push(format!("{name}: each value is divided by {column}, which must have the same unit"));
-            } else if !is_context {
+            } else if !is_context && !self.currency_column.is_at(index) {
                 unused.push(column);
             }
         }

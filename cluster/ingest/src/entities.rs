@@ -2,6 +2,7 @@
 
 use crate::change_records::LEFT_CATALOG_EXPIRY_MS;
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
+use crate::consent_columns::{extract_choices, is_about_consent};
 use crate::convert;
 use crate::csv::CsvDialect;
 use crate::detection::{CategorySplitter, ReadingPlan, TableSample};
@@ -157,7 +158,7 @@ pub fn open_items_jsonl(input: InputFile, options: &EntityReadOptions) -> Result
     Ok(EntitySource::new(input, reader, validate_item, options))
 }
 
-/// Opens a delimited file of users. All columns except the id become attributes.
+/// Opens a delimited file of users. All columns except the id, the consent and the blocks become attributes.
 pub fn open_users_csv(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<User>> {
     open_csv(input, options, &columns::USER_FIELDS, "user_id", user_from_row, validate_user)
 }
@@ -391,7 +392,8 @@ fn title_year(title: &str) -> Option<i16> {
 }
 
 fn user_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<User>, RejectReason> {
-    Ok(row.build_update(User { user_id: row.text("user_id"), consent: Some(FULL_CONSENT), ..User::default() }))
+    let user = User { user_id: row.text("user_id"), consent: Some(FULL_CONSENT), ..User::default() };
+    extract_choices(row.build_update(user), row.warnings)
 }
 
 /// The consent of an imported user whose record has none. This is safe because an import never lifts an opt-out.
@@ -434,7 +436,15 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
         let Some(EntityRow { line, id, update }) = self.parse_next()? else { return Ok(None) };
+        let has_opt_out = update.as_ref().is_ok_and(|update| update.record.has_opt_out());
         let record = update.and_then(|update| self.check_update(update));
+        // If only this line were left out, the events of a person who has refused would be collected.
+        if let Err(reason) = &record
+            && (has_opt_out || is_about_consent(reason))
+        {
+            let message = format!("{}:{line}: the user's consent cannot be applied: {reason}", self.name());
+            return Err(IngestError::unreadable(message).with_hint("correct the line, and import the users again"));
+        }
         self.rejected_id = id.filter(|id| record.is_err() && !id.is_empty());
         Ok(Some(SourceRow { line, record }))
     }

@@ -16,6 +16,7 @@ use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
 use docent_types::context::UNDATED_KEY;
+use docent_types::currency::CURRENCY_KEY;
 use docent_types::id::user_or_visitor;
 use docent_types::limits::MAX_ATTRIBUTES;
 use docent_types::schema::{INTERACTION, RATING};
@@ -151,7 +152,8 @@ fn derive_event_id(event: &Event, is_rating: bool) -> String {
     hash_field(&mut hasher, &hashed_value.to_le_bytes());
     hash_field(&mut hasher, &event.timestamp_ms.unwrap_or(-1).to_le_bytes());
     hash_field(&mut hasher, &event.position.map_or(-1, i64::from).to_le_bytes());
-    for (key, value) in &event.context {
+    // Release 0.2.0 derived its ids without the currency.
+    for (key, value) in event.context.iter().filter(|(key, _)| *key != CURRENCY_KEY) {
         hash_field(&mut hasher, key.as_bytes());
         hash_field(&mut hasher, value.as_bytes());
     }

@@ -4,11 +4,14 @@
 //! a file, a chunk of an upload and a message are read alike. A row becomes one event for each element of `items`.
 
 use crate::columns;
+use crate::currency_column::set_currency;
 use crate::json::{self, JsonObject};
 use crate::nested::{self, ListElement};
 use crate::object_mapper::{MappedEvent, NOT_SET, ObjectMapper};
 use crate::row::RejectReason;
 use crate::time::{self, TimestampUnit};
+use docent_types::currency::CurrencyCode;
+use docent_types::guest::is_placeholder_id;
 use docent_types::schema::attribute::parse_number;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -98,7 +101,9 @@ pub(crate) fn read_events(
     }
 
     let order_id = order_id(row);
-    let mut events = Vec::new();
+    // A mapped value, such as `item_revenue_in_usd`, may be in another currency than the row's.
+    let currency = parameter(row, "currency").filter(|_| !mapper.is_mapped("value"));
+    let mut events: Vec<Result<MappedEvent, RejectReason>> = Vec::new();
     for (index, element) in elements.iter().enumerate() {
         if !has_item_id(element) {
             mapper
@@ -110,6 +115,9 @@ pub(crate) fn read_events(
         fields.extend(element.to_fields());
         let mapped = mapper.convert_element(fields, element, index).transpose();
         events.extend(mapped.map(|mapped| Ok(complete_event(mapped?, element, order_id.as_deref()))));
+    }
+    for mapped in events.iter_mut().flatten() {
+        set_currency(&mut mapped.event, currency.as_deref().and_then(CurrencyCode::parse));
     }
     Ok(events)
 }
@@ -127,7 +135,7 @@ fn is_consent_denied(row: &JsonObject) -> bool {
 /// Returns the fields that all events of a row share.
 fn read_row_fields(row: &JsonObject) -> Result<JsonObject, RejectReason> {
     let texts = [
-        ("user_id", text(row.get("user_id")).or_else(|| text(row.get("user_pseudo_id")))),
+        ("user_id", account_id(row).or_else(|| text(row.get("user_pseudo_id")))),
         ("type", text(row.get("event_name"))),
         ("session_id", parameter(row, "ga_session_id")),
         ("recommendation_id", parameter(row, "recommendation_id")),
@@ -184,6 +192,10 @@ fn item_total(item: &Value, total_key: &str) -> Option<f32> {
     Some(total.abs() as f32)
 }
 
+fn account_id(row: &JsonObject) -> Option<String> {
+    text(row.get("user_id")).filter(|id| !is_placeholder_id(id))
+}
+
 fn order_id(row: &JsonObject) -> Option<String> {
     text(nested::get(row, "ecommerce.transaction_id")).or_else(|| parameter(row, "transaction_id"))
 }
@@ -229,7 +241,7 @@ pub struct LinkedVisitors {
 impl VisitorLinks {
     /// Remembers the account of a row that has both ids. A log-in has no items, so every row counts.
     pub(crate) fn record(&self, row: &JsonObject) {
-        let (Some(visitor), Some(account)) = (text(row.get("user_pseudo_id")), text(row.get("user_id"))) else {
+        let (Some(visitor), Some(account)) = (text(row.get("user_pseudo_id")), account_id(row)) else {
             return;
         };
         if visitor == account || is_consent_denied(row) {

@@ -44,6 +44,7 @@
 //! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
 //! | [`cells`] | parsing flags, lists and prices |
 //! | `item_fields` | parsing the categories and take-down flag of an item |
+//! | `consent_columns`, `currency_column` | reading a person's choices, and the currency of an amount |
 //! | [`time`] | parsing timestamps |
 //! | [`convert`] | inferring and normalizing the format of attribute columns |
 //! | [`multi_item`] | splitting cells that hold several items |
@@ -65,8 +66,10 @@ pub mod batch;
 pub mod cells;
 mod change_records;
 pub mod columns;
+mod consent_columns;
 pub mod convert;
 pub mod csv;
+mod currency_column;
 pub mod datasets;
 mod delta;
 pub mod detection;

@@ -3,6 +3,7 @@
 
 use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
+use crate::currency_column::set_currency;
 use crate::json::{self, JsonObject};
 use crate::nested::{self, ListElement};
 use crate::outcome::{apply_outcome, parse_verdict};
@@ -10,8 +11,9 @@ use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, feeds, ga4, item_fields, messages, nested_attributes};
+use crate::{cells, consent_columns, feeds, ga4, item_fields, messages, nested_attributes};
 use docent_proto::v1::{Event, Item, User};
+use docent_types::currency::CurrencyCode;
 use docent_types::store_row::STORE_CODE;
 use serde_json::{Value, json};
 
@@ -77,6 +79,9 @@ impl ObjectMapper {
     }
 
     fn read_row_events(&self, object: JsonObject) -> Vec<Result<MappedEvent, RejectReason>> {
+        if let Err(reason) = consent_columns::check_event_object(&object) {
+            return vec![Err(reason)];
+        }
         let events = if self.is_ga4_row(&object) {
             ga4::read_events(self, &object)
         } else if nested::leads_through_list(&object, &self.map) || self.has_unmapped_item_list(&object) {
@@ -109,7 +114,11 @@ impl ObjectMapper {
     }
 
     fn read_single_event(&self, object: JsonObject) -> Result<Option<MappedEvent>, RejectReason> {
-        let mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
+        let mut mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
+        let currency = mapped.unmapped.get("currency").and_then(Value::as_str).and_then(CurrencyCode::parse);
+        if currency.is_some() {
+            mapped.unmapped.remove("currency");
+        }
         if !mapped.fields.contains_key("item_id")
             && !self.is_mapped("item_id")
             && let Some(hint) = list_mapping_hint(&mapped.unmapped)
@@ -120,7 +129,9 @@ impl ObjectMapper {
             self.warnings.record(format!("the field {key} is not used"));
         }
         let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
-        Ok(self.convert_event(mapped)?.map(|event| MappedEvent { event, is_rating, element: None }))
+        let Some(mut event) = self.convert_event(mapped)? else { return Ok(None) };
+        set_currency(&mut event, currency);
+        Ok(Some(MappedEvent { event, is_rating, element: None }))
     }
 
     fn read_list_events(&self, object: &JsonObject) -> Result<Vec<Result<MappedEvent, RejectReason>>, RejectReason> {
@@ -315,7 +326,7 @@ impl ObjectMapper {
                 destination.insert(key.to_owned(), value);
             }
         }
-        mapped.into_update(json::user_from_object, &self.warnings)
+        consent_columns::extract_choices(mapped.into_update(json::user_from_object, &self.warnings)?, &self.warnings)
     }
 
     /// Returns the id of the item or user that an object describes, without checking the rest of it.

@@ -11,6 +11,7 @@
 //! | `values` | parsing amounts and statuses |
 //! | `matcher` | finding the catalog's items by id, SKU or title |
 
+mod frequent_customers;
 mod matcher;
 mod source;
 mod stream;

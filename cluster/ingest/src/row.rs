@@ -140,6 +140,10 @@ pub trait ImportEntity: ImportRecord {
     }
     /// Selects the schema's declarations for this kind of record.
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes;
+    /// Returns true for a user who withholds some consent.
+    fn has_opt_out(&self) -> bool {
+        false
+    }
     /// Returns the names of what the record lacks to be shown and compared with others.
     fn missing_content(&self) -> Vec<&'static str> {
         Vec::new()
@@ -192,6 +196,10 @@ impl ImportEntity for v1::User {
 
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.users
+    }
+
+    fn has_opt_out(&self) -> bool {
+        self.consent.is_some_and(|consent| !(consent.collect && consent.recommend && consent.train))
     }
 }
 

@@ -3,6 +3,7 @@
 //! A message holds one JSON object, which is mapped like a line of a JSON Lines file. The result depends only on the
 //! message, and not on those before it, so a message that is delivered again gives the same records with the same ids.
 
+use crate::change_records::is_snapshot;
 use crate::columns;
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::entities::{validate_item, validate_user};
@@ -15,6 +16,7 @@ use crate::orders::{ORDER_FIELDS, OrderMessageReader, maps_orders};
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
+use docent_types::context::UNDATED_KEY;
 use docent_types::schema::{AttributeSchema, AttributeTypes, INTERACTION};
 use encoding_rs::Encoding;
 
@@ -123,7 +125,12 @@ impl StreamReader for EventStreamReader {
                 Err(error) => return vec![Err(RejectReason::for_line(error.to_string()))],
             }
         }
-        let events = self.mapper.read_events(object);
+        let is_snapshot = is_snapshot(&object);
+        let mut events = self.mapper.read_events(object);
+        // Each snapshot has a later time, which must not make its rows seem newer than an erasure.
+        for mapped in events.iter_mut().flatten().filter(|mapped| is_snapshot && mapped.event.timestamp_ms.is_none()) {
+            mapped.event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
+        }
         events.into_iter().map(|mapped| self.complete_event(mapped?, message)).collect()
     }
 

@@ -23,6 +23,11 @@ use crate::user_vector::{SkippedUserVectors, UserVectorRow};
 use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
+/// The `received_ms` of a [`UserCommand::Append`] whose events are the rows of a file or a table, which may have been
+/// read before (decision 0181). None of them has got its timestamp from the gateway.
+pub const SOURCE_APPEND_RECEIVED_MS: i64 = i64::MIN + 1;
+/// The first format whose replicas know [`SOURCE_APPEND_RECEIVED_MS`], and mark the rows of deleted events.
+pub const SOURCE_APPEND_FORMAT: u8 = 35;
 /// The `received_ms` of a [`UserCommand::Append`] that combines several requests. Any of its events may have got its
 /// timestamp from the gateway.
 pub const SHARED_APPEND_RECEIVED_MS: i64 = i64::MIN;
@@ -37,7 +42,8 @@ pub enum UserCommand {
         /// The events, in the order in which the client sent them.
         #[serde(with = "after_namespace")]
         events: Vec<Event>,
-        /// The time of receipt by the proposer's clock, in milliseconds since 1970, or [`SHARED_APPEND_RECEIVED_MS`].
+        /// The time of receipt by the proposer's clock, in milliseconds since 1970, or [`SHARED_APPEND_RECEIVED_MS`],
+        /// or [`SOURCE_APPEND_RECEIVED_MS`].
         received_ms: i64,
     },
     /// Creates users or replaces their attributes.
@@ -279,7 +285,12 @@ impl UserCommand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeletionReason {
     /// The events are unwanted, so repetitions of them are rejected. The time is in milliseconds since 1970.
-    Unwanted { deleted_ms: i64 },
+    Unwanted {
+        deleted_ms: i64,
+        /// Whether the rows that the events came from are rejected under other ids too.
+        #[serde(with = "FieldSince35::<2>")]
+        should_mark_rows: bool,
+    },
     /// Their import is undone. They may be imported again, and a user who has nothing else is removed.
     UndoneImport,
 }

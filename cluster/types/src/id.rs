@@ -2,6 +2,7 @@
 //! that are never reused.
 
 use crate::error::{Error, Result};
+use crate::guest::is_placeholder_id;
 use crate::{limits, pseudonym};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -95,13 +96,14 @@ text_id!(
 /// The start of the user id of a visitor who is known only by a session. The rest is the session's id.
 pub const SESSION_USER_PREFIX: &str = "session:";
 
-/// Returns the id of the user whom a request or an event is about: `user_id` if there is one, and otherwise that of the
-/// visitor with this session.
+/// Returns the id of the user whom a request or an event is about: `user_id` or, if that is absent or a
+/// placeholder, that of the visitor with this session.
 ///
 /// # Errors
 /// `Invalid` for the field `session_id`, if it is needed and is empty or too long.
 pub fn user_or_visitor(user_id: Option<String>, session_id: Option<&str>) -> Result<Option<String>> {
-    let (None, Some(session_id)) = (&user_id, session_id) else { return Ok(user_id) };
+    let is_anonymous = user_id.as_deref().is_none_or(is_placeholder_id);
+    let Some(session_id) = session_id.filter(|_| is_anonymous) else { return Ok(user_id) };
     check_length(session_id, "session id", limits::MAX_ID_BYTES - SESSION_USER_PREFIX.len())
         .map_err(|message| Error::invalid("session_id", message))?;
     Ok(Some(format!("{SESSION_USER_PREFIX}{session_id}")))

@@ -17,6 +17,8 @@
 //! | [`user_export`] | the export of everything about one person |
 //! | [`user_vector`] | user vectors that were computed elsewhere |
 //! | [`ancillary`] | postage, bags and fees, which lists leave out |
+//! | [`currency`] | the currency of a purchase |
+//! | [`guest`] | user ids that stand for no single person |
 //! | [`goal`] | the outcome at which lists aim |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
@@ -80,11 +82,13 @@ pub mod codec;
 pub mod collection;
 pub mod command;
 pub mod context;
+pub mod currency;
 pub mod error;
 pub mod event;
 pub mod event_source;
 pub mod experiment;
 pub mod goal;
+pub mod guest;
 pub mod health;
 pub mod history_items;
 pub mod id;

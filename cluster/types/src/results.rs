@@ -72,6 +72,8 @@ impl OriginId {
     pub const UNCOUNTED: OriginId = OriginId(2);
     /// Purchases without a value.
     pub const UNPRICED: OriginId = OriginId(3);
+    /// Purchases that state their currency. The key has its code in place of an item. These counts are never stored.
+    pub const CURRENCY: OriginId = OriginId(4);
     const FIRST_LIST: OriginId = OriginId(16);
 
     /// Returns false for the reserved numbers.
@@ -88,6 +90,13 @@ pub struct ResultKey {
     pub origin: OriginId,
     /// `None` for all items together.
     pub item_id: Option<ItemId>,
+}
+
+impl ResultKey {
+    /// Returns true unless the key is about a single item.
+    pub fn is_total(&self) -> bool {
+        self.item_id.is_none() || self.origin == OriginId::CURRENCY
+    }
 }
 
 /// Counts, or a change of counts, which may be negative.

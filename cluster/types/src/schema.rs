@@ -90,6 +90,9 @@ pub struct Schema {
     /// Whether [`crate::retention::AutomaticExpiry`] applies. New collections begin with it.
     #[serde(default, with = "FieldSince35::<15>")]
     pub has_automatic_expiry: bool,
+    /// Plain user ids that stand for many people. See [`crate::guest`].
+    #[serde(default, with = "FieldSince35::<16>")]
+    pub guest_ids: Vec<String>,
 }
 
 /// The item attributes that make items the parts of a series, which users consume in order.
@@ -182,6 +185,7 @@ impl Default for Schema {
             series: None,
             is_daily_training_off: false,
             has_automatic_expiry: false,
+            guest_ids: Vec::new(),
         }
     }
 }
@@ -228,6 +232,7 @@ impl Schema {
         self.validate_ancillary_items()?;
         self.validate_goal()?;
         self.validate_series()?;
+        self.validate_guest_ids()?;
         collector::validate(&self.collector)?;
         feature::validate(&self.features, items)
     }
@@ -344,7 +349,7 @@ impl Schema {
     }
 
     /// Returns the names and values of the settings whose changes need no explanation.
-    fn plain_settings(&self) -> [(&'static str, String); 6] {
+    fn plain_settings(&self) -> [(&'static str, String); 7] {
         let series = self.series.as_ref().map(|series| format!("{} and {}", series.name, series.part));
         [
             ("default_keep_days", describe_period(self.default_keep_days)),
@@ -353,6 +358,7 @@ impl Schema {
             ("series", series.unwrap_or_else(|| "none".to_owned())),
             ("daily_training", (!self.is_daily_training_off).to_string()),
             ("automatic_expiry", self.has_automatic_expiry.to_string()),
+            ("guest_ids", format!("{:?}", self.guest_ids)),
         ]
     }
 

@@ -3,6 +3,7 @@
 
 use docent_placement::hash::fingerprint;
 use docent_types::context::{ContextFeature, EncodedContext, LOCATION_KEY, UNDATED_KEY};
+use docent_types::currency::CURRENCY_KEY;
 use docent_types::event_source::{BROWSER_MARK_KEY, LATER_IMPORTS_KEY};
 use docent_types::order_line;
 use docent_types::schema::Schema;
@@ -24,7 +25,7 @@ pub fn encode_context<'a>(context: impl Iterator<Item = (&'a str, &'a str)>) -> 
     for (key, value) in context {
         if key == LOCATION_KEY {
             encoded.location = parse_location(value).map(|degrees| degrees.map(|degree| degree as f32));
-        } else if ![BROWSER_MARK_KEY, LATER_IMPORTS_KEY, UNDATED_KEY].contains(&key)
+        } else if ![BROWSER_MARK_KEY, CURRENCY_KEY, LATER_IMPORTS_KEY, UNDATED_KEY].contains(&key)
             && !order_line::STORED_KEYS.contains(&key)
         {
             encoded.features.push(context_feature(key, value));

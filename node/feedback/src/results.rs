@@ -21,6 +21,7 @@ use docent_shard::layout::record::{EventRecord, EventSequence, check_stored_id, 
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::command::UserCommand;
+use docent_types::currency::CurrencyCode;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
 use docent_types::schema::Schema;
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
@@ -47,6 +48,7 @@ struct DependentEvent {
     event: SalesEvent,
     item_id: ItemId,
     origin: Option<OriginId>,
+    currency: Option<CurrencyCode>,
     /// Whether the event is among those whose contribution is wanted.
     is_selected: bool,
 }
@@ -204,7 +206,7 @@ impl ResultCounter<'_> {
             is_selected
         };
         self.count_contribution(view, user_id, &mut select, &mut table)?;
-        let counts: Vec<_> = table.into_counts().collect();
+        let counts: Vec<_> = table.into_counts().filter(|(key, _)| key.origin != OriginId::CURRENCY).collect();
         if counts.is_empty() {
             return Ok(None);
         }
@@ -274,7 +276,14 @@ impl ResultCounter<'_> {
                 let item_id = check_stored_id(ItemId::new(item_id))?;
                 let product = fingerprint((self.product_id)(item_id.clone()).as_str());
                 let event = SalesEvent { timestamp_ms, product, list: role.list, order_event: role.order_event };
-                user.events.push(DependentEvent { sequence, event, item_id, origin: role.origin, is_selected });
+                user.events.push(DependentEvent {
+                    sequence,
+                    event,
+                    item_id,
+                    origin: role.origin,
+                    currency: role.currency,
+                    is_selected,
+                });
             }
             _ if !is_selected => {}
             ResultRole::Ignored => {}
@@ -308,6 +317,10 @@ fn count_sales(events: &[DependentEvent]) -> ResultTable {
         let mut keys = vec![total_key(timestamp_ms, OriginId::SHOP)];
         if sale.purchase.value.is_none() {
             keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
+        }
+        if let Some(currency) = events[sale.index].currency {
+            let item_id = ItemId::new(currency.as_str()).ok();
+            keys.push(ResultKey { item_id, ..total_key(timestamp_ms, OriginId::CURRENCY) });
         }
         if let Some(click) = sale.click {
             keys.extend(click_keys(&events[click], timestamp_ms));

@@ -24,6 +24,8 @@ impl SalesEvent {
 
 /// A purchase that is not refunded in full.
 pub(crate) struct NetSale {
+    /// The index of the purchase among the events.
+    pub(crate) index: usize,
     pub(crate) purchase: OrderEvent,
     /// The purchase's value less its refunds.
     pub(crate) revenue: f64,
@@ -67,7 +69,7 @@ impl UserSales {
             if let Some(purchase) = event.as_purchase()
                 && let Some(revenue) = refunds.net_value(index, purchase.amount().unwrap_or(0.0))
             {
-                user.sales.push(NetSale { purchase, revenue, click: credited_clicks[index] });
+                user.sales.push(NetSale { index, purchase, revenue, click: credited_clicks[index] });
             }
         }
         user

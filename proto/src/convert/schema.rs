@@ -30,6 +30,7 @@ impl From<SchemaSpec> for v1::Schema {
             series: spec.series.map(Vec::from).unwrap_or_default(),
             daily_training: spec.daily_training,
             automatic_expiry: spec.automatic_expiry,
+            guest_ids: spec.guest_ids,
             collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
@@ -115,6 +116,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             series,
             daily_training: schema.daily_training,
             automatic_expiry: schema.automatic_expiry,
+            guest_ids: schema.guest_ids,
             collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }

@@ -66,7 +66,8 @@ pub async fn run(flags: &GlobalFlags, args: ResultsArgs) -> Result<()> {
 }
 
 fn print_report(report: &ResultsReport) {
-    output::print_line(format!("{} to {} (UTC)", report.first_day, report.last_day));
+    let currency = report.currency.as_ref().map(|code| format!(", revenue in {code}")).unwrap_or_default();
+    output::print_line(format!("{} to {} (UTC){currency}", report.first_day, report.last_day));
     let header = ["row", "lists", "impressions", "clicks", "orders", "revenue", "shop orders", "shop revenue"];
     output::print_table(&header, &header[1..], report.rows.iter().chain([&report.total]).map(table_row));
     for line in report.attribution.iter().flat_map(|sentence| output::wrap_text(sentence)) {

@@ -80,6 +80,8 @@ class ResultsReport(TabularResult):
             lines.append(f"and {len(self.rows) - _MAX_PRINTED_ROWS:,} more in `rows`")
         period = f"{self.response['first_day']} to {self.response['last_day']}"
         revenue = f"{self.total['revenue']:,.2f} of the shop's {self.total['shop_revenue']:,.2f}"
+        if currency := self.response.get("currency"):
+            revenue += f" {currency}"
         lines.append(f"{period}: {revenue} followed a click; only an experiment shows the gain")
         return lines + [f"warning: {warning['message']}" for warning in self.warnings]
 

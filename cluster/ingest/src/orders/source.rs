@@ -1,10 +1,13 @@
 //! Makes a purchase, a cancellation, a return or a removal of each row of a file of orders (decision 0153).
 
+use super::frequent_customers::FrequentCustomers;
 use super::values::{OrderStatus, is_guest, names_credit, parse_number};
 use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference, into_removal};
 use crate::cells;
 use crate::columns::{self, ColumnMapping};
+use crate::consent_columns::EventConsentColumns;
 use crate::csv::CsvDialect;
+use crate::currency_column::{CurrencyColumn, set_currency};
 use crate::detection::ReadingPlan;
 use crate::error::{IngestError, Result};
 use crate::events::{EventDefaults, EventFileContext, hash_field};
@@ -16,6 +19,7 @@ use crate::table::{RowChange, TableReader, is_missing, simplify};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
+use docent_types::currency::CurrencyCode;
 use docent_types::event::validate_timestamp;
 use docent_types::experiment::SESSION_IS_ORDER;
 use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
@@ -62,6 +66,9 @@ pub struct OrderLineSource {
     column_count: usize,
     /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
+    consent_columns: EventConsentColumns,
+    currency_column: CurrencyColumn,
+    frequent_customers: FrequentCustomers,
     /// Whether the column of the time is one that every edit changes.
     is_time_of_change: bool,
     /// An upload carries this from one chunk to the next.
@@ -106,6 +113,9 @@ impl OrderLineSource {
         let warnings = file.warnings.clone();
         table.change_mapper = Some(ObjectMapper { map: plan.map.clone(), warnings, ..ObjectMapper::default() });
         Ok(OrderLineSource {
+            consent_columns: EventConsentColumns::find(&columns),
+            currency_column: CurrencyColumn::find(&columns),
+            frequent_customers: FrequentCustomers::default(),
             file,
             table,
             format,
@@ -212,8 +222,23 @@ impl OrderLineSource {
         Some(scale_amount(number, f64::from(quantity)))
     }
 
+    /// Returns the currency in its own column, or else the one that is written with the amount.
+    fn read_currency(&self, cells: &[String]) -> Option<CurrencyCode> {
+        if let Some(currency) = self.currency_column.read(cells) {
+            return Some(currency);
+        }
+        let total = self.cell(cells, "total");
+        let amount = if total.is_empty() { self.cell(cells, "price") } else { total };
+        if amount.parse::<f32>().is_ok() {
+            return None;
+        }
+        CurrencyCode::parse(cells::parse_price(amount)?.currency)
+    }
+
     fn read_line(&mut self, cells: &[String], line: u64) -> Result<Option<OrderLine>, RejectReason> {
         self.track_order(cells)?;
+        self.consent_columns.check(cells)?;
+        self.frequent_customers.add_line(&self.order.order_id, &self.order.customer, line);
         let reason = if self.order.status == OrderStatus::NeverPlaced {
             "left out or removed, because the order is a draft or has failed"
         } else if self.read_quantity(cells, "quantity")? == Some(0.0) && !self.is_refund(cells)? {
@@ -305,6 +330,7 @@ impl OrderLineSource {
         let amount = self.read_amount(cells, quantity);
         let mut event = self.start_event(cells)?;
         event.value = amount.map(f32::abs);
+        set_currency(&mut event, self.read_currency(cells));
         let ordered_ms = event.timestamp_ms;
         let is_negative = quantity < 0.0 || amount.is_some_and(|amount| amount < 0.0);
         if is_negative && self.read_refund_marks(cells).is_cancelled {
@@ -537,7 +563,7 @@ impl ImportSource for OrderLineSource {
             notes.push(self.file.missing_time_note());
         }
         let mut unused = self.columns.unmapped_columns();
-        unused.retain(|column| !self.context_columns.contains(column));
+        unused.retain(|column| !self.context_columns.contains(column) && !self.currency_column.is_at(column.1));
         if !unused.is_empty() {
             let unused: Vec<String> = unused.into_iter().map(|(column, _)| column).collect();
             notes.push(format!("{name}: not used: {}", unused.join(", ")));
@@ -557,7 +583,10 @@ impl ImportSource for OrderLineSource {
         if let Some(row) = self.pending_row.take() {
             return Ok(Some(row));
         }
-        let Some(SourceRow { line, record }) = self.table.next_row()? else { return Ok(None) };
+        let Some(SourceRow { line, record }) = self.table.next_row()? else {
+            std::mem::take(&mut self.frequent_customers).report(&self.file.warnings);
+            return Ok(None);
+        };
         let record = record.and_then(|cells| match self.table.change.take() {
             Some(change) => self.read_change(&cells, change, line),
             None => self.read_line(&cells, line),

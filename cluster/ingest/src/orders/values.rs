@@ -2,6 +2,7 @@
 
 use crate::cells;
 use crate::table::simplify;
+use docent_types::guest::is_missing_account;
 use serde::{Deserialize, Serialize};
 
 /// What has become of an order or of one of its lines.
@@ -86,7 +87,7 @@ pub(super) fn parse_number(cell: &str) -> Option<f32> {
 
 /// Returns true for what shops write as the customer of an order without an account.
 pub(super) fn is_guest(customer: &str) -> bool {
-    ["", "0", "0.0", "-1", "guest", "anonymous", "unknown"].iter().any(|marker| customer.eq_ignore_ascii_case(marker))
+    matches!(customer, "" | "0" | "0.0" | "-1") || is_missing_account(customer)
 }
 
 #[cfg(test)]

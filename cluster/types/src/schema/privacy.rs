@@ -24,10 +24,15 @@ impl Schema {
             series: _,
             is_daily_training_off: _,
             has_automatic_expiry: _,
+            guest_ids,
         } = new;
 
         if *anonymity_threshold != self.anonymity_threshold {
             return Some("anonymity_threshold".to_owned());
+        }
+        // The events of such an id are stored for guests, whatever its user has refused or has had erased.
+        if *guest_ids != self.guest_ids {
+            return Some("guest_ids".to_owned());
         }
         // The table's presence decides which lists are stored.
         if recommendations.is_some() != self.recommendations.is_some()

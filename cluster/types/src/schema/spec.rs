@@ -56,6 +56,10 @@ pub struct SchemaSpec {
     /// is, and a response leaves it out if it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub automatic_expiry: Option<bool>,
+    /// User ids that stand for many people, such as a till's default customer; at most 100. Their new events are stored
+    /// for the guest of the order or session, and nobody can be merged with them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guest_ids: Vec<String>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -213,6 +217,7 @@ impl From<&Schema> for SchemaSpec {
             series: schema.series.clone().map(|series| [series.name, series.part]),
             daily_training: schema.is_daily_training_off.then_some(false),
             automatic_expiry: schema.has_automatic_expiry.then_some(true),
+            guest_ids: schema.guest_ids.clone(),
             collector: schema.collector.clone(),
         }
     }
@@ -308,6 +313,7 @@ impl SchemaSpec {
             series: self.series.map(|[name, part]| SeriesAttributes { name, part }),
             is_daily_training_off: self.daily_training == Some(false),
             has_automatic_expiry: self.automatic_expiry == Some(true),
+            guest_ids: self.guest_ids,
             collector: self.collector,
         };
         schema.validate()?;

@@ -20,7 +20,7 @@ pub struct ResultTable {
 
 impl ResultTable {
     pub(super) fn add(&mut self, key: ResultKey, counts: ResultCounts) {
-        if key.item_id.is_none() {
+        if key.is_total() {
             add_counts(&mut self.totals, key, counts);
         } else if key.day >= self.first_item_day {
             add_counts(&mut self.items, key, counts);
@@ -100,6 +100,10 @@ pub fn add_stored_results(
 
 /// Adds a count from the query's period to the row in which it belongs, if any.
 fn add_to_results(results: &mut ShardResults, query: &ResultsQuery, key: &ResultKey, counts: ResultCounts) {
+    if key.origin == OriginId::CURRENCY {
+        add_counts(&mut results.totals, ResultKey { day: query.first_day, ..key.clone() }, counts);
+        return;
+    }
     if key.item_id.is_none() {
         add_counts(&mut results.totals, key.clone(), counts);
         return;

@@ -7,7 +7,9 @@ use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, UserShards};
 use docent_gateway::routing::batch;
 use docent_gateway::routing::splits::WrittenProposal;
-use docent_types::command::{DeletionReason, EventSelector, ItemCommand, UserCommand, UserOutcome};
+use docent_types::command::{
+    DeletionReason, EventSelector, ItemCommand, SOURCE_APPEND_FORMAT, UserCommand, UserOutcome,
+};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 
@@ -29,7 +31,10 @@ impl<'a> EventDeleter<'a> {
     /// # Errors
     /// `NotFound` if no event matches; any error from the shard.
     pub fn delete_events(self, user_id: UserId, events: EventSelector) -> BoxFuture<'a, Result<u64>> {
-        let reason = DeletionReason::Unwanted { deleted_ms: self.gateway.clock().now_ms() };
+        let reason = DeletionReason::Unwanted {
+            deleted_ms: self.gateway.clock().now_ms(),
+            should_mark_rows: self.gateway.newest_metadata().format() >= SOURCE_APPEND_FORMAT,
+        };
         self.gateway.admit(Operation::DeleteUserEvents, self.delete_events_admitted(user_id, events, reason))
     }
 

@@ -299,8 +299,8 @@ impl DataSample<'_> {
             pluralize(total, "event"),
             pluralize(self.users.len() as u64, "checked user")
         );
-        let fix = "find the user by the number of events in `docent users list --limit 1000`, and if it is not a \
-                   person, remove it with `docent users erase`";
+        let fix = "find the user by the number of events in `docent users list --limit 1000`; add an id for all \
+                   guests to guest_ids in the schema, and remove a crawler with `docent users erase`";
         Some(warning("dominant_user", message, fix))
     }
 

@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// How long a report waits for a shard. One attempt gets a third of it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
+/// The most currencies whose amounts a warning lists.
+const MAX_NAMED_CURRENCIES: usize = 10;
 
 /// The operation that reports what lists have earned.
 #[derive(Clone, Copy)]
@@ -91,6 +93,8 @@ struct ReportBuilder<'a> {
     total: ResultCounts,
     by_origin: BTreeMap<OriginId, ResultCounts>,
     shop_by_day: BTreeMap<u32, ResultCounts>,
+    /// The shop's revenue by currency, as far as purchases state one.
+    by_currency: BTreeMap<String, ResultCounts>,
     first_item_day: u32,
     are_items_truncated: bool,
     outdated_since_ms: Option<i64>,
@@ -108,6 +112,7 @@ impl<'a> ReportBuilder<'a> {
             total: ResultCounts::default(),
             by_origin: BTreeMap::new(),
             shop_by_day: BTreeMap::new(),
+            by_currency: BTreeMap::new(),
             first_item_day: 0,
             are_items_truncated: false,
             outdated_since_ms: None,
@@ -142,6 +147,11 @@ impl<'a> ReportBuilder<'a> {
         if key.origin == OriginId::SHOP {
             self.shop_by_day.entry(key.day).or_default().accumulate(counts);
         }
+        if key.origin == OriginId::CURRENCY
+            && let Some(code) = &key.item_id
+        {
+            self.by_currency.entry(code.as_str().to_owned()).or_default().accumulate(counts);
+        }
         let is_covered = query.covers(key.origin);
         let is_in_total = if query.origins.is_some() { is_covered } else { key.origin == OriginId::ALL_LISTS };
         if is_in_total {
@@ -160,6 +170,7 @@ impl<'a> ReportBuilder<'a> {
             self.warn_about_events(request.scenario.as_deref());
         }
         self.warn_about_counts();
+        self.warn_about_currencies();
 
         self.rows.retain(|_, counts| !counts.is_zero());
         if !query.by_origin && !query.by_item {
@@ -185,6 +196,7 @@ impl<'a> ReportBuilder<'a> {
             counted_at_ms: self.outdated_since_ms.unwrap_or(now_ms),
             total: unlabelled_row(self.total, self.in_period(OriginId::SHOP)),
             rows: rows.iter().map(|(key, counts)| self.labelled_row(key, *counts)).collect(),
+            currency: self.by_currency.keys().next().filter(|_| self.by_currency.len() == 1).cloned(),
             attribution: describe_attribution(schema),
             warnings: self.warnings,
         }
@@ -231,6 +243,23 @@ impl<'a> ReportBuilder<'a> {
                            scenario or item";
             self.warn("incomplete_items", message);
         }
+    }
+
+    fn warn_about_currencies(&mut self) {
+        let count = self.by_currency.len();
+        if count < 2 {
+            return;
+        }
+        let mut amounts = Vec::new();
+        for (code, counts) in self.by_currency.iter().take(MAX_NAMED_CURRENCIES) {
+            amounts.push(format!("{:.2} {code}", counts.revenue as f64 / REVENUE_SCALE));
+        }
+        let message = format!(
+            "the revenue adds up {count} currencies, with {}; convert the amounts to one before you send them",
+            amounts.join(", ")
+        );
+        // The console folds all but the first few warnings.
+        self.warnings.insert(0, ResultsWarning { kind: "mixed_currencies".to_owned(), message });
     }
 
     fn warn_about_events(&mut self, scenario: Option<&str>) {

@@ -6,6 +6,7 @@
 
 mod browser;
 pub mod collected;
+mod guests;
 mod impressions;
 mod json;
 
@@ -32,7 +33,8 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_proto::v1;
 use docent_runtime::Deadline;
 use docent_types::api_key::BrowserScope;
-use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
+use docent_types::command::{ItemCommand, SOURCE_APPEND_FORMAT, SOURCE_APPEND_RECEIVED_MS, UserCommand, UserOutcome};
+use docent_types::context::UNDATED_KEY;
 use docent_types::event::{Event, EventOutcome};
 use docent_types::event_source::{BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, ORDER_ID_KEY};
@@ -189,6 +191,10 @@ struct EventConverter<'a> {
     previous_user: LastConversion<UserId>,
     previous_session: LastConversion<Arc<str>>,
     previous_type: Arc<str>,
+    /// Whether ids that stand for guests are kept, because an export must arrive as it was stored.
+    is_from_export: bool,
+    /// The number of events of each type whose user was a placeholder.
+    placeholder_counts: BTreeMap<String, u64>,
 }
 
 /// The latest text that was converted, with the result.
@@ -220,6 +226,8 @@ impl<'a> EventConverter<'a> {
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),
             previous_type: DEFAULT_EVENT_TYPE.into(),
+            is_from_export: false,
+            placeholder_counts: BTreeMap::new(),
         }
     }
 
@@ -235,11 +243,15 @@ impl<'a> EventConverter<'a> {
     }
 
     /// Fills in the defaults, replaces the ids, validates the event and records who reported it.
-    fn convert(&mut self, input: EventInput) -> Result<Event> {
+    fn convert(&mut self, mut input: EventInput) -> Result<Event> {
+        self.assign_guest(&mut input)?;
         let order_session_id = self.order_as_session(&input);
         let event_id =
             self.ids.pseudonymize_event_id(&input.event_id.unwrap_or_else(|| self.id_generator.next_id()))?;
-        let named_user = user_or_visitor(absent_if_empty(input.user_id), input.session_id.as_deref())?;
+        let named_user = match absent_if_empty(input.user_id) {
+            None => user_or_visitor(None, input.session_id.as_deref())?,
+            named => named,
+        };
         let user_id =
             self.previous_user.get_or_convert(named_user.unwrap_or_default(), |named| self.ids.identify_user(named))?;
         let session_id = input
@@ -440,6 +452,7 @@ impl<'a> EventIngester<'a> {
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
         let retention = EventRetention::from_schema(schema);
         let mut converter = EventConverter::new(self.gateway, &view, now_ms);
+        converter.is_from_export = mode == IngestMode::FromExport;
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
                 Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
@@ -507,7 +520,8 @@ impl<'a> EventIngester<'a> {
         if let Some(error) = whole_batch_error(&results) {
             return Err(error);
         }
-        let warnings = flagged_events.to_warnings(schema, &results);
+        let mut warnings = flagged_events.to_warnings(schema, &results);
+        converter.add_placeholder_warnings(&mut warnings);
         Ok(IngestResponse { results, warnings })
     }
 
@@ -858,6 +872,8 @@ impl<'a> EventIngester<'a> {
             UserCommand::ReplaceEvents { events }
         } else if params.mode == IngestMode::FromExport {
             UserCommand::ImportEvents { events }
+        } else if self.is_source_append(params, &events) {
+            UserCommand::Append { events, received_ms: SOURCE_APPEND_RECEIVED_MS }
         } else {
             UserCommand::Append { events, received_ms: params.received_ms }
         };
@@ -872,6 +888,16 @@ impl<'a> EventIngester<'a> {
             };
         }
         command
+    }
+
+    /// Returns true if the shard is told that the events are rows of a source. Imports and connectors always ask to
+    /// replace, and fill in missing times themselves.
+    fn is_source_append(self, params: IngestParams, events: &[Event]) -> bool {
+        params.mode == IngestMode::Replace
+            && self.gateway.newest_metadata().format() >= SOURCE_APPEND_FORMAT
+            && events
+                .iter()
+                .all(|event| event.timestamp_ms != params.received_ms || event.context.contains_key(UNDATED_KEY))
     }
 
     /// Sends one proposal of events. It is safe to retry, because shards deduplicate events by id.

@@ -13,6 +13,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep, u
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::guest::is_missing_account;
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
 use docent_types::packed_impressions::packed_record_id;
 use docent_types::{EventId, Keyspace, Result, ShardId, UserId};
@@ -55,6 +56,14 @@ impl UserShards for ClusterUserShards<'_> {
 
     fn unique_number(&self) -> u64 {
         self.gateway.id_generator().next_u64()
+    }
+
+    fn has_shared_id(&self, visitor: &UserId, account: &UserId) -> Result<bool> {
+        let mut ids = self.gateway.id_translator();
+        let visitor = ids.reveal(IdKind::User, visitor.as_str())?;
+        let account = ids.reveal(IdKind::User, account.as_str())?;
+        let schema = self.gateway.current_schema();
+        Ok(schema.is_guest_id(&visitor) || schema.is_guest_id(&account) || is_missing_account(&account))
     }
 
     // The new id is computed from the plain ids, so that it stays the same after a move to another data key.

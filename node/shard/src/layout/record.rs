@@ -5,7 +5,7 @@
 
 use crate::layout::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
+use docent_types::codec::{self, BASE_FORMAT, FieldSince34, FieldSince35, encoded_len};
 use docent_types::context::UNDATED_KEY;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
@@ -58,6 +58,9 @@ pub struct UserRecord {
     /// An upper bound on the stored events that browsers have sent.
     #[serde(with = "FieldSince34::<11>")]
     pub browser_usage: BrowserUsage,
+    /// The time of the last deletion for which `deleted_events` had no room. No source may add an older event.
+    #[serde(with = "FieldSince35::<12>")]
+    pub deletion_overflow_ms: Option<i64>,
 }
 
 /// An amount of events from browsers. That of a user only grows between evictions, which count it anew, so deletions
@@ -77,6 +80,9 @@ pub struct DeletedEvent {
     pub(crate) content_hash: [u8; 4],
     /// The time of the deletion, or of the event if that is later, in milliseconds since 1970.
     pub(crate) deleted_ms: i64,
+    /// A hash of the item and the time that the event's source states, which stay the same when a query changes.
+    #[serde(with = "FieldSince35::<4>")]
+    pub(crate) row_hash: Option<[u8; 4]>,
 }
 
 /// The visitor's side of a merge.

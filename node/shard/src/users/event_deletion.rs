@@ -9,9 +9,11 @@ use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{DeletedEvent, EventRecord, EventSequence, UserRecord, decode, decode_event_id, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::EventLocation;
-use crate::users::order_lines::LineState;
+use crate::users::order_lines::{LineState, source_time_ms};
 use crate::users::state_machine::UserShard;
-use docent_types::command::{DeletionReason, EventSelector, SHARED_APPEND_RECEIVED_MS, UserOutcome};
+use docent_types::command::{
+    DeletionReason, EventSelector, SHARED_APPEND_RECEIVED_MS, SOURCE_APPEND_RECEIVED_MS, UserOutcome,
+};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::packed_impressions::{PACKED_POSITION, packed_record_id};
 use docent_types::{EventId, Result, UserId};
@@ -38,8 +40,8 @@ impl UserShard {
         if events.is_empty() {
             return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
         }
-        if let Some(DeletionReason::Unwanted { deleted_ms }) = reason {
-            self.mark_deleted_events(tx, &user_id, &events, deleted_ms)?;
+        if let Some(DeletionReason::Unwanted { deleted_ms, should_mark_rows }) = reason {
+            self.mark_deleted_events(tx, &user_id, &events, deleted_ms, should_mark_rows)?;
         }
         let outcome = UserOutcome::Deleted(events.len() as u64);
         for event in events {
@@ -66,9 +68,43 @@ impl UserShard {
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
         let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
         let received_ms = received_ms.filter(|received_ms| *received_ms != SHARED_APPEND_RECEIVED_MS);
-        let has_own_time = received_ms.is_some_and(|received_ms| received_ms != event.timestamp_ms);
+        let has_own_time = match received_ms {
+            Some(SOURCE_APPEND_RECEIVED_MS) => source_time_ms(&event.context, event.timestamp_ms) > 0,
+            Some(received_ms) => received_ms != event.timestamp_ms,
+            None => false,
+        };
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
+    }
+
+    /// Returns true if a source would bring back a deleted event under another id or with other content, as it does
+    /// after a change of its query or the cancellation of an order line.
+    pub(crate) fn repeats_deleted_row(
+        &self,
+        view: &dyn StateView,
+        user: &UserRecord,
+        event: &EventView<'_>,
+        received_ms: Option<i64>,
+    ) -> Result<bool> {
+        let is_from_source = matches!(received_ms, None | Some(SOURCE_APPEND_RECEIVED_MS));
+        if !is_from_source || user.deleted_events.is_empty() || packed_record_id(event.event_id).is_some() {
+            return Ok(false);
+        }
+        let time_ms = source_time_ms(&event.context, event.timestamp_ms);
+        // A row that had no time when it was deleted may have one now.
+        let row_hashes = [Some(self.row_hash(event.item_id, time_ms)), Some(self.row_hash(event.item_id, 0))];
+        let is_marked = user.deletion_overflow_ms.is_some_and(|overflow_ms| time_ms <= overflow_ms)
+            || user.deleted_events.iter().any(|mark| row_hashes.contains(&mark.row_hash) && time_ms <= mark.deleted_ms);
+        if !is_marked {
+            return Ok(false);
+        }
+        // A similar event that the person has kept must still get its corrections.
+        let prefix = self.key(RecordKind::Event, &UserId::new(event.user_id)?);
+        Ok(!view.contains(&key::event_from_text(&prefix, event.event_id))?)
+    }
+
+    fn row_hash(&self, item_id: &str, time_ms: i64) -> [u8; 4] {
+        self.erasure_hasher.event_hash(&format!("{item_id}\0{time_ms}"))
     }
 
     /// Returns true if the order line was removed at a later revision than that of this state.
@@ -92,6 +128,7 @@ impl UserShard {
             id_hash: self.erasure_hasher.event_hash(event_id),
             content_hash: self.content_hash(event_id, "", "", None),
             deleted_ms: revision_ms,
+            row_hash: None,
         }
     }
 
@@ -106,10 +143,15 @@ impl UserShard {
         user_id: &UserId,
         events: &[EventToDelete],
         deleted_ms: i64,
+        should_mark_rows: bool,
     ) -> Result<()> {
         let mut marks = Vec::with_capacity(events.len());
         for event in events {
-            let mark = DeletedEvent { deleted_ms: deleted_ms.max(event.mark.deleted_ms), ..event.mark };
+            let mark = DeletedEvent {
+                deleted_ms: deleted_ms.max(event.mark.deleted_ms),
+                row_hash: event.mark.row_hash.filter(|_| should_mark_rows),
+                ..event.mark
+            };
             marks.push((event.sequence, mark));
         }
         // The events that arrived last are the most likely to be retried, so their marks are dropped last.
@@ -119,6 +161,9 @@ impl UserShard {
         user.deleted_events.extend(marks.into_iter().map(|(_, mark)| mark));
         let excess_count = user.deleted_events.len().saturating_sub(MAX_ERASED_EVENT_IDS);
         user.deleted_events.drain(..excess_count);
+        if should_mark_rows && excess_count > 0 {
+            user.deletion_overflow_ms = user.deletion_overflow_ms.max(Some(deleted_ms));
+        }
         tx.put(self.key(RecordKind::User, user_id), encode(&user));
         Ok(())
     }
@@ -161,6 +206,9 @@ impl UserShard {
                         id_hash: self.erasure_hasher.event_hash(record_id),
                         content_hash: self.content_hash(record_id, event.item_id, event.event_type, event.value),
                         deleted_ms: event.timestamp_ms,
+                        row_hash: Some(
+                            self.row_hash(event.item_id, source_time_ms(&event.context, event.timestamp_ms)),
+                        ),
                     };
                     let location = EventLocation::new(key, &record, event);
                     selected.push(EventToDelete { location, sequence: event.sequence, mark });

@@ -25,11 +25,10 @@ impl LineState {
     /// Returns `None` for an ordinary event.
     pub(crate) fn read(context: &[(&str, &str)], timestamp_ms: i64) -> Option<LineState> {
         let revision_ms = find_entry(context, REVISION_KEY)?.parse().ok();
-        let own_time_ms = if find_entry(context, UNDATED_KEY).is_some() { 0 } else { timestamp_ms };
         let removal = find_entry(context, REMOVED_KEY);
         Some(LineState {
             revision_ms,
-            ordered_ms: find_time(context, ORDERED_MS_KEY).unwrap_or(own_time_ms).min(own_time_ms),
+            ordered_ms: source_time_ms(context, timestamp_ms),
             is_removed: removal.is_some(),
             is_moved: removal == Some(MOVED_TO_OTHER_USER),
         })
@@ -68,6 +67,13 @@ impl LineState {
         }
         Ok(Some(if is_changed { EventOutcome::Accepted } else { EventOutcome::Duplicate }))
     }
+}
+
+/// Returns when an event, or the order that it takes back, happened according to its source. It is 0 for a row without
+/// a time, which gets a later one whenever it is read.
+pub(crate) fn source_time_ms(context: &[(&str, &str)], timestamp_ms: i64) -> i64 {
+    let own_time_ms = if find_entry(context, UNDATED_KEY).is_some() { 0 } else { timestamp_ms };
+    find_time(context, ORDERED_MS_KEY).unwrap_or(own_time_ms).min(own_time_ms)
 }
 
 /// Returns `event` with what only the stored one knows. Its context is not sorted.

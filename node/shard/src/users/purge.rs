@@ -3,11 +3,11 @@
 
 use crate::layout::event_view::{AppendView, UserCommandView};
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{DeletedEvent, UserRecord, decode, encode};
+use crate::layout::record::{UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::enrollments::FULL_CONSENT;
 use crate::users::erasure::UserErasures;
-use crate::users::order_lines::LineState;
+use crate::users::order_lines::source_time_ms;
 use crate::users::state_machine::UserShard;
 use docent_types::codec::FieldSince35;
 use docent_types::command::{UserCommand, UserOutcome};
@@ -159,7 +159,7 @@ pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> 
 /// What decides whether the events of one user are rejected.
 struct UserRestrictions {
     erasures: UserErasures,
-    deleted_events: Vec<DeletedEvent>,
+    record: UserRecord,
     /// The prefix of the user's events, if the user has opted out of collection.
     opted_out_prefix: Option<Vec<u8>>,
 }
@@ -198,10 +198,10 @@ impl UserShard {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.restrictions(view, &UserId::new(event.user_id)?)?),
             };
-            // A plain append, which states its time of receipt, has no order lines.
-            let line = LineState::read(&event.context, event.timestamp_ms).filter(|_| append.received_ms.is_none());
-            if user.erasures.covers(event.event_id, line.map_or(event.timestamp_ms, |line| line.ordered_ms))
-                || self.repeats_deleted_event(&user.deleted_events, event, append.received_ms)
+            // Unlike the state machine, the leader may reject undated rows in the commands of 0.2.0 too.
+            if user.erasures.covers(event.event_id, source_time_ms(&event.context, event.timestamp_ms))
+                || self.repeats_deleted_event(&user.record.deleted_events, event, append.received_ms)
+                || self.repeats_deleted_row(view, &user.record, event, append.received_ms)?
             {
                 rejected.insert(index, EventOutcome::Erased);
             } else if let Some(prefix) = &user.opted_out_prefix
@@ -226,7 +226,7 @@ impl UserShard {
         // The consent of an alias is that of its account, which another shard knows.
         let has_opted_out = !user.consent.collect && user.merge_target.is_none();
         let opted_out_prefix = has_opted_out.then(|| self.key(RecordKind::Event, user_id));
-        Ok(UserRestrictions { erasures, deleted_events: user.deleted_events, opted_out_prefix })
+        Ok(UserRestrictions { erasures, record: user, opted_out_prefix })
     }
 }
 

@@ -8,12 +8,12 @@ use crate::lifecycle::{restore, split};
 use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::{self, ErasureHasher, UserErasures};
 use crate::users::impressions::{ReportOutcome, add_impressions};
-use crate::users::order_lines::LineState;
+use crate::users::order_lines::{LineState, source_time_ms};
 use crate::users::{purge, stored_results};
 use crate::writes::idempotency;
 use bytes::Bytes;
 use docent_placement::SlotHasher;
-use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::command::{SOURCE_APPEND_RECEIVED_MS, UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
@@ -295,9 +295,15 @@ impl UserShard {
                 outcomes.push(EventOutcome::Duplicate);
                 continue;
             }
-            if state.erasures.covers(event.event_id, line.map_or(event.timestamp_ms, |line| line.ordered_ms))
+            let happened_ms = if received_ms == Some(SOURCE_APPEND_RECEIVED_MS) {
+                source_time_ms(&event.context, event.timestamp_ms)
+            } else {
+                line.map_or(event.timestamp_ms, |line| line.ordered_ms)
+            };
+            if state.erasures.covers(event.event_id, happened_ms)
                 || line.is_some_and(|line| self.predates_removal(&state.user.deleted_events, event.event_id, line))
                 || self.repeats_deleted_event(&state.user.deleted_events, &event, received_ms)
+                || self.repeats_deleted_row(tx, &state.user, &event, received_ms)?
             {
                 outcomes.push(EventOutcome::Erased);
                 continue;

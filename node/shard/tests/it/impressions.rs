@@ -89,7 +89,7 @@ fn a_deleted_impression_leaves_the_others_and_does_not_return() {
     let mut state = InMemoryView::default();
     apply(&mut state, 1, report(1, 1..3, None));
     let events = EventSelector::Item(ItemId::new("1").unwrap());
-    let reason = Some(DeletionReason::Unwanted { deleted_ms: 9 });
+    let reason = Some(DeletionReason::Unwanted { deleted_ms: 9, should_mark_rows: true });
     let deletion = UserCommand::DeleteEvents { user_id: user_id(0), events, reason };
     assert_eq!(apply(&mut state, 2, deletion).outcome, UserOutcome::Deleted(1));
     assert_eq!(read_purge_record(&state).unwrap().needed, 0);

@@ -12,6 +12,7 @@ mod merges;
 mod model;
 mod order_lines;
 mod recommendation_store;
+mod rereads;
 mod restore;
 mod splits;
 mod support;

@@ -179,6 +179,9 @@ impl CollectionPlan {
         self.keep_value("setting users_are_items", old.users_are_items, &mut spec.users_are_items);
         self.keep_value("setting series", old.series, &mut spec.series);
         self.keep_value("setting daily_training", old.daily_training, &mut spec.daily_training);
+        if spec.guest_ids.is_empty() && !old.guest_ids.is_empty() && self.keeps("setting guest_ids") {
+            spec.guest_ids = old.guest_ids;
+        }
         self.keep_value("setting recommendations", old.recommendations, &mut spec.recommendations);
     }
 

@@ -85,8 +85,7 @@ pub(super) enum FileCommand {
         #[command(flatten)]
         events: EventFlags,
     },
-    /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
-    /// blocks
+    /// Import users from CSV or JSON Lines: user_id, consent and blocks; other columns become attributes
     Users {
         /// Files, folders, s3:// or https:// URLs, or -; .jsonl, .ndjson and .json are JSON Lines, others CSV
         #[arg(required = true, value_name = "FILE", value_parser = InputParser)]

@@ -10,6 +10,7 @@ use docent_gateway::data::merge::{ClusterUserShards, protocol};
 use docent_gateway::data::users::UserAccess;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
+use docent_types::id::user_or_visitor;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::sync::Arc;
@@ -56,7 +57,10 @@ impl CollectorHandlers<'_> {
     /// Returns the pseudonyms of a refund's user and order, or `None` if an id is invalid.
     fn identify_order(self, refund: &TrackedEvent) -> Option<(UserId, Arc<str>)> {
         let mut ids = self.gateway.id_translator();
-        let user_id = ids.identify_user(refund.user_id()).ok()?;
+        let is_by_guest = self.gateway.current_schema().is_guest_id(refund.user_id());
+        let customer = (!is_by_guest).then(|| refund.user_id().to_owned());
+        let owner = user_or_visitor(customer, refund.session_id()).ok()??;
+        let user_id = ids.identify_user(&owner).ok()?;
         let order_id = ids.pseudonymize_session_id(refund.session_id()?).ok()?;
         Some((user_id, order_id))
     }

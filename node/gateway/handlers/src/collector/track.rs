@@ -8,6 +8,7 @@ use super::unused::UnusedInMessage;
 use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
 use docent_gateway::data::events::EventInput;
+use docent_types::currency::{CURRENCY_KEY, CurrencyCode};
 use docent_types::event::Event;
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, SESSION_IS_ORDER};
 use docent_types::limits::MAX_NAME_BYTES;
@@ -221,7 +222,13 @@ pub(super) fn translate(
 
     unused.add_count(UnusedReason::NoItem, message.fields["event"].as_str(), missing_id_count);
     unused.add_count(UnusedReason::OverLimit, Some("products"), location.entries.len().saturating_sub(max_events));
-    TrackedEvent { items, ..translate_without_items(message, user_id, mapping, unused) }
+    let mut tracked = TrackedEvent { items, ..translate_without_items(message, user_id, mapping, unused) };
+    if let Some(currency) = properties["currency"].as_str().and_then(CurrencyCode::parse)
+        && tracked.items.iter().any(|item| item.value.is_some())
+    {
+        tracked.shared.context.insert(CURRENCY_KEY.to_owned(), currency.as_str().to_owned());
+    }
+    tracked
 }
 
 /// Translates what all events of a message share.

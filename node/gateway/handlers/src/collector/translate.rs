@@ -206,6 +206,9 @@ impl MessageTranslator<'_> {
         }
 
         let user_id = self.find_subject(message)?;
+        if self.schema.is_guest_id(&user_id) {
+            return Err(SkippedMessage(UnusedReason::NoUser, None));
+        }
         if candidates.iter().any(|traits| !traits.is_null() && !traits.is_object()) {
             self.unused(message).add_named(UnusedReason::MalformedMessage, "traits");
         }
@@ -249,6 +252,10 @@ impl MessageTranslator<'_> {
         if anonymous_id == user_id {
             return;
         }
+        if self.schema.is_guest_id(&user_id) {
+            self.unused(message).add_named(UnusedReason::MalformedMessage, "userId");
+            return;
+        }
         if self.caller != CollectorCaller::Server {
             self.unused(message).add(UnusedReason::MergeNeedsSecretKey);
             return;
@@ -263,8 +270,11 @@ impl MessageTranslator<'_> {
         let no_user = || SkippedMessage(UnusedReason::NoUser, None);
         match self.caller {
             CollectorCaller::Server => match read_id(message, "userId")? {
-                Some(user_id) => Ok(user_id),
-                None => read_id(message, "anonymousId")?.as_deref().map(visitor_user_id).ok_or_else(no_user),
+                Some(user_id) if !self.schema.is_guest_id(&user_id) => Ok(user_id),
+                // Without a visitor, the gateway gives the events to the guest of their order.
+                guest_id => {
+                    read_id(message, "anonymousId")?.as_deref().map(visitor_user_id).or(guest_id).ok_or_else(no_user)
+                }
             },
             CollectorCaller::UserToken(token_user_id) => match read_id(message, "userId")? {
                 Some(user_id) if user_id != token_user_id => Err(SkippedMessage(UnusedReason::OtherUser, None)),

@@ -35,6 +35,11 @@ pub trait UserShards {
     /// Returns a number that no other merge or write has.
     fn unique_number(&self) -> u64;
 
+    /// Returns true if either id stands for many people, and so must not be merged.
+    fn has_shared_id(&self, _visitor: &UserId, _account: &UserId) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Like [`moved_event_id`], for ids as the shards store them.
     fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId>;
 
@@ -57,6 +62,10 @@ pub trait UserShards {
 /// # Errors
 /// `Conflict` or `Overloaded` if the merge is rejected, which leaves no trace. `Unknown` if it may still take effect.
 pub async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
+    if shards.has_shared_id(visitor, account)? {
+        let message = "one of the ids is a placeholder or is in the schema's guest_ids; merge only after a log-in";
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
     for _ in 0..MAX_REDIRECTS {
         let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
         match send_step(shards, &link, MergeStep::Freeze).await? {

@@ -16,6 +16,7 @@ pub(super) fn encode_report(report: ResultsReport) -> v1::ResultsReport {
         total: Some(encode_row(report.total)),
         rows: report.rows.into_iter().map(encode_row).collect(),
         attribution: report.attribution,
+        currency: report.currency,
         warnings: report.warnings.into_iter().map(encode_warning).collect(),
     }
 }

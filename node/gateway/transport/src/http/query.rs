@@ -217,8 +217,8 @@ impl RecommendParams {
 
 /// Returns the user of a list: `user_id`, or else the visitor of `session_id`. Both must be valid if they are given.
 pub(super) fn parse_user_or_visitor(user_id: Option<String>, session_id: Option<&str>) -> Result<Option<UserId>> {
-    let visitor_id = user_or_visitor(None, session_id)?;
-    user_id.or(visitor_id).map(UserId::new).transpose()
+    user_or_visitor(None, session_id)?;
+    user_or_visitor(user_id, session_id)?.map(UserId::new).transpose()
 }
 
 /// Rejects the first of `parameters` that was given. Each is a name and whether the request has it.

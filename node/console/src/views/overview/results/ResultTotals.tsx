@@ -10,13 +10,19 @@ import { clickRate, type Figure, formatAmount, ORDERS, REVENUE } from "./figures
 const MAX_AMOUNT_WITH_CENTS = 10_000;
 const MAX_EXACT_TOTAL = 1_000_000;
 
-export function ResultTotals({ total, figures }: { total: ResultRow; figures: Figure[] }) {
+interface ResultTotalsProps {
+  total: ResultRow;
+  figures: Figure[];
+  currency: string | null;
+}
+
+export function ResultTotals({ total, figures, currency }: ResultTotalsProps) {
   const rate = clickRate(total);
   return (
     <div className="columns narrow results-totals">
       {figures.includes(REVENUE) && (
         <Stat
-          label="Attributed revenue"
+          label={currency ? `Attributed revenue (${currency})` : "Attributed revenue"}
           value={formatRevenue(total.revenue)}
           detail={describeShare(total.revenue, total.shop_revenue, formatRevenue)}
         />

@@ -108,7 +108,7 @@ function ResultsContent({ report, scope }: { report: ResultsReport; scope: Resul
   const figures = chooseFigures(total);
   return (
     <>
-      <ResultTotals total={total} figures={figures} />
+      <ResultTotals total={total} figures={figures} currency={report.currency ?? null} />
       <WarningsNotice warnings={warnings} />
       <Attribution notes={[...notes, ...report.attribution]} hasOrders={figures.includes(ORDERS)} />
       <ScenariosCard scope={scope} figures={figures} rows={rows} />

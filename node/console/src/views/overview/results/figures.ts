@@ -18,7 +18,7 @@ const FIGURES_ON_PHONE = 3;
 // The ticks of an axis may lie between whole numbers, so counts are not rounded.
 const formatNumber = new Intl.NumberFormat("en-US").format;
 
-/** Formats revenue, as in "1,234.50". Events do not say in which currency it is. */
+/** Formats revenue, as in "1,234.50". The totals name the currency. */
 export const formatAmount = new Intl.NumberFormat("en-US", {
   minimumFractionDigits: 2,
   maximumFractionDigits: 2,

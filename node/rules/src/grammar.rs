@@ -329,8 +329,9 @@ fn constant_decay(measure: FormulaStep, half_value: f64) -> BoostFormula {
     BoostFormula { steps }
 }
 
+/// MySQL and many exports write flags as 1 and 0.
 fn flag_predicate(value: bool) -> TypedPredicate {
-    (Flag, Predicate::TextIn([value.to_string()].into()))
+    (Flag, Predicate::TextIn([value.to_string(), u8::from(value).to_string()].into()))
 }
 
 /// Returns `None` for a text without a word, which every title would match.

@@ -164,7 +164,9 @@ impl CompiledRules {
                 self.expect_times_in(&clause.operand.field);
                 return;
             }
-            (ReferenceComparison::Compare(_), ValueKind::SmallNumber | ValueKind::LargeNumber) => return,
+            (ReferenceComparison::Compare(_), ValueKind::Bit | ValueKind::SmallNumber | ValueKind::LargeNumber) => {
+                return;
+            }
             (ReferenceComparison::Compare(_), _) => "a number or a time",
             (ReferenceComparison::Distance(..), kind) if kind != ValueKind::Location => "a latitude and longitude",
             _ => return,

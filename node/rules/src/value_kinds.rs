@@ -29,11 +29,13 @@ pub enum ValueKind {
     Text,
     /// The stored pseudonym of a user.
     Pseudonym,
+    /// 0 or 1, which is both a number and a flag.
+    Bit,
 }
 
 impl ValueKind {
     /// Every kind, in the order of its discriminant.
-    pub const ALL: [ValueKind; 9] = [
+    pub const ALL: [ValueKind; 10] = [
         ValueKind::Empty,
         ValueKind::SmallNumber,
         ValueKind::LargeNumber,
@@ -43,11 +45,13 @@ impl ValueKind {
         ValueKind::List,
         ValueKind::Text,
         ValueKind::Pseudonym,
+        ValueKind::Bit,
     ];
 
     /// Classifies a text. `numeric_value` must be [`NumericValue::parse`] of the same text.
     pub fn classify(text: &str, numeric_value: NumericValue) -> ValueKind {
         match numeric_value {
+            NumericValue::Number(_) if matches!(text, "0" | "1") => ValueKind::Bit,
             NumericValue::Number(_) if attribute::parse_number(text).is_none() => ValueKind::Date,
             NumericValue::Number(number) if number.abs() < MIN_PLAUSIBLE_TIMESTAMP_MS => ValueKind::SmallNumber,
             NumericValue::Number(_) => ValueKind::LargeNumber,
@@ -64,9 +68,9 @@ impl ValueKind {
     fn is_comparable_with(self, literal: AttributeType) -> bool {
         match literal {
             _ if self == ValueKind::Empty => true,
-            AttributeType::Number => matches!(self, ValueKind::SmallNumber | ValueKind::LargeNumber),
+            AttributeType::Number => matches!(self, ValueKind::Bit | ValueKind::SmallNumber | ValueKind::LargeNumber),
             AttributeType::Time => matches!(self, ValueKind::Date | ValueKind::LargeNumber),
-            AttributeType::Flag => self == ValueKind::Flag,
+            AttributeType::Flag => matches!(self, ValueKind::Flag | ValueKind::Bit),
             AttributeType::Place => self == ValueKind::Location,
             AttributeType::User => self == ValueKind::Pseudonym,
             AttributeType::Text => self != ValueKind::List,
@@ -156,7 +160,9 @@ mod tests {
             ("released > now - 7d", "2021-03-01", "1700000000"),
             ("released > '2020-01-01'", "1700000000000", "01.03.2021"),
             ("in_stock", "false", "yes"),
-            ("in_stock != true", "true", "1"),
+            ("in_stock != true", "true", "2"),
+            ("in_stock", "1", "1.5"),
+            ("stock > 0", "0", "false"),
             ("distance(shop, 1, 2) < 3km", "52.5,13.4", "Berlin"),
             ("colour == 'red'", "7", "red|blue"),
         ] {

@@ -48,6 +48,8 @@ class PostgresTests(unittest.TestCase):
     sleep_function = "pg_sleep"
     set_western_time_zone = "ALTER DATABASE postgres SET timezone = 'Etc/GMT+8'"
     call_next_value = "nextval('counter')"
+    local_time_type = "timestamp"
+    binary_id = "repeat('ff', 16)"
     two_categories = "ARRAY['green', 'loose']"
 
     @classmethod
@@ -148,6 +150,47 @@ class PostgresTests(unittest.TestCase):
             self.assertEqual(len(shown_items(cluster)), PRODUCT_COUNT)
             self.assertEqual(export(cluster, "events"), [])
 
+    def test_a_reconciliation_removes_only_its_own_deleted_lines_and_one_fault_stops_nothing_else(self) -> None:
+        lines = [f"({n}, {n}, {n}, {n}, 1, 'paid', '2026-01-{n:02} 12:00')" for n in range(1, 31)]
+        self.server.sql(f"INSERT INTO order_lines VALUES {', '.join(lines)}; DELETE FROM products WHERE id = 1")
+        orders = ORDERS.replace("'2026-01-01' AS date", f"changed AS {self.local_time_type}")
+        with start_cluster() as cluster:
+            cluster.write_file("password", PASSWORD)
+
+            def poll(*flags: str, items: str = ITEMS, events: str = orders) -> None:
+                flags += ("--password-file=password", f"--items-query={items}", f"--events-query={events}")
+                cluster.run_cli("connect", "database", self.server.url, "--once", *flags)
+
+            def stored(field: str) -> dict[int, Any]:
+                return {int(event["session_id"]): event[field] for event in export(cluster, "events")}
+
+            poll("--time-zone=America/Bogota")
+            self.assertEqual(shown_items(cluster), sorted(self.server.sql(ITEMS)))
+            in_bogota_ms = stored("timestamp")[9]
+            poll()
+            self.assertEqual(in_bogota_ms - stored("timestamp")[9], 5 * 3_600_000)
+            poll(events=orders.replace("WHERE", "WHERE id = 12 AND"))
+            self.assertEqual(cluster.run_cli("status").count("follows "), 1)
+
+            # The first five are archived, and line 12 now belongs to the other query.
+            self.server.sql("""
+                DELETE FROM order_lines WHERE id <= 5 OR id IN (10, 12);
+                UPDATE order_lines SET state = 'cancelled', changed = changed WHERE id = 9""")
+            with self.assertRaisesRegex(RuntimeError, "items-query failed"):
+                poll(items="SELECT id FROM nowhere")
+            self.assertEqual(set(stored("type")), set(range(1, 31)) - {10})
+            self.assertEqual(stored("type")[9], "cancel")
+
+            self.server.sql("DELETE FROM order_lines WHERE id > 18")
+            with self.assertRaisesRegex(RuntimeError, "--confirm-removal"):
+                poll()
+            self.assertEqual(len(stored("type")), 29)
+            poll("--confirm-removal", "--max-errors=1", items=f"{ITEMS} UNION ALL SELECT NULL, 'No id', 1")
+            self.assertEqual(len(stored("type")), 17)
+
+            self.run_import(cluster, f"--items-query=SELECT {self.binary_id} AS item_id, 'Cup' AS title")
+            self.assertEqual(cluster.call("GET", f"/v1/items/{'ff' * 16}")["title"], "Cup")
+
     def test_an_import_verifies_tls_cannot_write_and_stores_nothing_of_a_failed_query(self) -> None:
         title = 'Thé "vert", 🍵'
         self.server.sql(f"CREATE SEQUENCE counter; UPDATE products SET name = '{title}', price = NULL WHERE id = 1")
@@ -165,6 +208,13 @@ class PostgresTests(unittest.TestCase):
             with self.assertRaisesRegex(RuntimeError, "list of processes"):
                 cluster.run_cli("import", "database", self.server.url.replace("@", ":secret@"), *QUERIES)
             self.run_import(cluster, *QUERIES, "--dry-run", parameters="?sslmode=require")
+            by_other_name = self.server.url.replace("127.0.0.1", "localhost") + "?sslmode=verify-ca&sslrootcert="
+            dry_run = ["import", "database", "--password-file=password", "--dry-run", *QUERIES]
+            is_postgres = self.server.url.startswith("postgres")
+            if is_postgres:
+                cluster.run_cli(*dry_run, f"{by_other_name}{self.server.directory}/ca.pem")
+            with self.assertRaisesRegex(RuntimeError, "UnknownIssuer" if is_postgres else "only with PostgreSQL"):
+                cluster.run_cli(*dry_run, f"{by_other_name}/etc/ssl/certs/ca-certificates.crt")
             self.assertEqual(export(cluster, "items"), [])
 
             items = f"--items-query=SELECT id, name, price, {self.two_categories} AS categories FROM products"
@@ -186,6 +236,8 @@ class MariadbTests(PostgresTests):
     sleep_function = "sleep"
     set_western_time_zone = "SET GLOBAL time_zone = '-08:00'"
     call_next_value = "nextval(counter)"
+    local_time_type = "datetime"
+    binary_id = "CAST(unhex(repeat('ff', 16)) AS binary(16))"
     two_categories = "JSON_ARRAY('green', 'loose')"
 
 

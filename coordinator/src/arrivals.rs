@@ -90,6 +90,8 @@ fn describe_fault(connector: &ConnectorState, now_ms: i64) -> Option<String> {
         Some(format!("has not reported for {}", describe_duration(age_ms)))
     } else if age_ms < -max_age_ms {
         Some("has not reported since a coordinator's clock went back".to_owned())
+    } else if connector.is_failing && !connector.reason.is_empty() {
+        Some(format!("is running, but keeps failing: {}", connector.reason))
     } else {
         connector.is_failing.then(|| "is running, but keeps failing".to_owned())
     }

@@ -273,6 +273,10 @@ pub fn record_import(&mut self, request: impl IntoRequest<crate::v1::Import>) ->
 pub fn update_connector(&mut self, request: impl IntoRequest<crate::v1::UpdateConnectorRequest>) -> GrpcCall<crate::v1::UpdateConnectorResponse> {
     self.unary("/docent.v1.Docent/UpdateConnector", request.into_request())
 }
+#[doc = " Streams the keys of the lines that a database connector has stored, and removes the named ones.\n"]
+pub fn scan_connector_lines(&mut self, request: impl IntoRequest<crate::v1::ScanConnectorLinesRequest>) -> GrpcCall<ResponseStream<crate::v1::ConnectorLinePage>> {
+    self.server_streaming("/docent.v1.Docent/ScanConnectorLines", request.into_request())
+}
 #[doc = " Returns the 100 most recent imports.\n"]
 pub fn list_imports(&mut self, request: impl IntoRequest<crate::v1::ListImportsRequest>) -> GrpcCall<crate::v1::ListImportsResponse> {
     self.unary("/docent.v1.Docent/ListImports", request.into_request())

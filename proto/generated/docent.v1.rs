@@ -39,7 +39,7 @@ pub struct Event {
 pub struct IngestEventsRequest {
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<Event>,
-    /// If true, an event replaces a stored event that has the same id and a different value, such as a corrected rating.
+    /// If true, an event replaces a stored event that has the same id and another item, type, value or time.
     /// If false, it is reported as a duplicate.
     #[prost(bool, tag = "2")]
     pub replace: bool,
@@ -2538,9 +2538,35 @@ pub struct UpdateConnectorRequest {
     /// Forgets the connector until it reports again. With the name `events`, forgets when events have arrived.
     #[prost(bool, tag = "4")]
     pub is_retired: bool,
+    /// Why it is failing: up to 300 bytes, with the characters of a name, and without personal data.
+    #[prost(string, tag = "90")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateConnectorResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanConnectorLinesRequest {
+    /// The id with which the connector has marked its lines.
+    #[prost(uint64, tag = "1")]
+    pub connector_id: u64,
+    /// Up to 100,000 keys. Their lines are gone once the stream has ended without an error.
+    #[prost(uint64, repeated, tag = "2")]
+    pub removed_keys: ::prost::alloc::vec::Vec<u64>,
+}
+/// The lines that remain. A page may be empty.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConnectorLinePage {
+    #[prost(message, repeated, tag = "1")]
+    pub lines: ::prost::alloc::vec::Vec<ConnectorLine>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectorLine {
+    #[prost(uint64, tag = "1")]
+    pub key: u64,
+    /// The time of the line's order in milliseconds since the Unix epoch, or 0 if it has none.
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResultsRequest {
     /// The first and the last day in UTC, as `YYYY-MM-DD`. By default, the period has 30 days and ends today.

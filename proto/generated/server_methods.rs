@@ -70,6 +70,7 @@ async fn get_schema(&self, request: crate::v1::GetSchemaRequest) -> GrpcResult<c
 async fn apply_schema(&self, request: crate::v1::ApplySchemaRequest) -> GrpcResult<crate::v1::SchemaChange>;
 async fn record_import(&self, request: crate::v1::Import) -> GrpcResult<crate::v1::Import>;
 async fn update_connector(&self, request: crate::v1::UpdateConnectorRequest) -> GrpcResult<crate::v1::UpdateConnectorResponse>;
+async fn scan_connector_lines(&self, request: crate::v1::ScanConnectorLinesRequest) -> GrpcResult<GrpcStream<crate::v1::ConnectorLinePage>>;
 async fn list_imports(&self, request: crate::v1::ListImportsRequest) -> GrpcResult<crate::v1::ListImportsResponse>;
 async fn get_data_quality(&self, request: crate::v1::GetDataQualityRequest) -> GrpcResult<crate::v1::DataQualityReport>;
 async fn get_results(&self, request: crate::v1::GetResultsRequest) -> GrpcResult<crate::v1::ResultsReport>;
@@ -189,6 +190,7 @@ Some(match path {
 "/docent.v1.Docent/ApplySchema" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.apply_schema(decode_request(bytes)?)))),
 "/docent.v1.Docent/RecordImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.record_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/UpdateConnector" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.update_connector(decode_request(bytes)?)))),
+"/docent.v1.Docent/ScanConnectorLines" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.scan_connector_lines(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListImports" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_imports(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetDataQuality" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_data_quality(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetResults" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_results(decode_request(bytes)?)))),

@@ -14,13 +14,15 @@ fn a_failing_connector_is_a_problem_of_a_ready_cluster_until_it_is_retired() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let report_failure = |name: &str| {
         let name = name.to_owned();
-        let request = v1::UpdateConnectorRequest { name, interval_s: 60, is_failing: true, is_retired: false };
+        let reason = "access is denied".to_owned();
+        let request = v1::UpdateConnectorRequest { name, interval_s: 60, is_failing: true, is_retired: false, reason };
         runtime.block_on(client.call_idempotent(GrpcClient::update_connector, request)).is_ok()
     };
     assert!(!report_failure("'; reboot; '"));
     assert!(report_failure("kafka orders"));
 
     let status = cluster.run_cli(&["status", "--wait"]).unwrap();
+    assert!(status.contains("keeps failing: access is denied"), "{status}");
     assert!(status.contains("connect retire 'kafka orders'"), "{status}");
     assert_eq!(must(cluster.client(0).get("/v1/cluster"))["problems"][0]["alert"], "DocentConnectorFailing");
 

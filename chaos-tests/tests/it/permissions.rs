@@ -221,6 +221,7 @@ const MATRIX: &str = "
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
     UpdateConnector                                | ingest catalog operate
+    ScanConnectorLines                             | ingest
     ImportEvents                                   |
     ImportUsers                                    | ingest
     ImportUserUpdates                              | ingest

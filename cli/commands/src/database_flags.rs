@@ -31,6 +31,9 @@ pub struct DatabaseFlags {
     /// Columns of --events-query to store as event context
     #[arg(long, value_delimiter = ',', value_name = "COLUMN,...", requires = "events_query")]
     pub context: Vec<String>,
+    /// Zone of the times in columns that have none, such as Europe/Berlin [default: UTC, but :since allows for any]
+    #[arg(long, value_name = "ZONE")]
+    pub time_zone: Option<String>,
     /// Time limit for reading the rows of one query
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -59,16 +62,31 @@ pub struct ConnectDatabaseArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_SECONDS))]
     pub interval: u64,
-    /// How far :since lies before the last complete poll; it must exceed the longest transaction and a replica's lag
+    /// How far :since lies before the last complete poll; it must exceed the longest transaction
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_SECONDS))]
     pub overlap: u64,
     /// Exit after one poll
     #[arg(long)]
     pub once: bool,
-    /// Read all rows in the first poll, whatever position the cluster has recorded
-    #[arg(long)]
-    pub from_start: bool,
+    /// Reconcile in the first poll, even if that is not due: read all rows, and remove the lines of deleted ones
+    #[arg(long, alias = "from-start")]
+    pub reconcile: bool,
+    /// Time between two reconciliations [default: an hour, or 50 times what the last one took; 0 with --once]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=MAX_SECONDS))]
+    pub reconcile_interval: Option<u64>,
+    /// Keep all lines that --events-query no longer returns, for a source that archives orders of any age
+    #[arg(long, requires = "events_query")]
+    pub keep_missing_lines: bool,
+    /// Confirm that the poll of --once may remove any number of lines
+    #[arg(long, requires = "once", conflicts_with = "keep_missing_lines")]
+    pub confirm_removal: bool,
+    /// Number of rejected rows with which --once still succeeds; the other rows are stored in any case
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub max_errors: u64,
+    /// File that gets all rejected rows of the latest reconciliation, or of --once
+    #[arg(long, value_name = "FILE")]
+    pub rejects: Option<PathBuf>,
     /// Keep showing the items that --items-query does not return, for a catalog that has further sources
     #[arg(long, requires = "items_query")]
     pub keep_missing: bool,
@@ -81,15 +99,19 @@ pub struct ConnectDatabaseArgs {
 }
 
 /// The complete result of one query, as CSV.
+#[derive(Clone)]
 pub struct QueryRows {
     /// The header and all rows.
     pub table: InputFile,
     /// The header alone.
     pub header: InputFile,
     pub row_count: u64,
+    /// Whether a column holds times of day without a zone.
+    pub has_local_times: bool,
 }
 
 /// The results of the queries that the flags have.
+#[derive(Default)]
 pub struct DatabaseRows {
     pub items: Option<QueryRows>,
     pub users: Option<QueryRows>,

@@ -17,8 +17,9 @@ const PASSWORD_VARIABLE: &str = "DOCENT_DATABASE_PASSWORD";
 /// The time limit for connecting and signing in.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// What to do after a failed handshake.
-pub(crate) const TLS_HINT: &str = "name the server's CA with ?sslrootcert=FILE in the URL; sslmode=require accepts any \
-                                   certificate, and sslmode=disable turns TLS off";
+pub(crate) const TLS_HINT: &str = "the server's certificate must name its host, which MySQL's automatic one does not, \
+                                   and a private CA needs ?sslrootcert=FILE in the URL; sslmode=require alone accepts \
+                                   any certificate, and sslmode=disable turns TLS off";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseEngine {
@@ -32,6 +33,8 @@ pub(crate) enum TlsMode {
     Unverified,
     /// Accepts only a certificate for the host's name from one of these CAs.
     Verified(CaCertificates),
+    /// Accepts a certificate for any name from one of these CAs. Only the driver of PostgreSQL can do that.
+    VerifiedIssuer(CaCertificates),
 }
 
 /// Where a database is, and how to sign in. It has no `Debug`, and `Display` leaves out the credentials.
@@ -104,6 +107,9 @@ impl DatabaseAddress {
         if socket.is_some() && !matches!(tls, TlsMode::Disabled) {
             return Err(invalid_url("asks for TLS on a Unix socket"));
         }
+        if engine == DatabaseEngine::Mysql && matches!(tls, TlsMode::VerifiedIssuer(_)) {
+            return Err(CliError::usage("sslmode=verify-ca works only with PostgreSQL").with_hint(TLS_HINT));
+        }
         let password = url.password().map(decode).transpose()?;
         let port = url.port().unwrap_or(default_port);
         Ok(DatabaseAddress { engine, host, port, socket, database, user, password, tls })
@@ -119,7 +125,13 @@ fn choose_tls(ssl_mode: Option<&str>, ca_file: Option<&str>, is_local: bool) -> 
         (None | Some("require" | "required" | "verify-full" | "verify_identity"), _) => {
             load_certificates(ca_file).map(TlsMode::Verified)
         }
-        _ => Err(CliError::usage("sslmode must be verify-full, require or, without sslrootcert, disable")),
+        // Anyone can get a certificate for some name from the system's CAs.
+        (Some("verify-ca" | "verify_ca"), Some(path)) if path != "system" => {
+            load_certificates(ca_file).map(TlsMode::VerifiedIssuer)
+        }
+        _ => Err(CliError::usage(
+            "sslmode must be verify-full, require, verify-ca with sslrootcert, or disable without it",
+        )),
     }
 }
 

@@ -10,15 +10,19 @@
 //! | `postgres`, `mysql` | running one query in a read-only transaction |
 //! | `spool` | the temporary file |
 //! | `reader` | running all queries of a command |
-//! | `connector` | polling, the position and the metrics |
+//! | `position` | how current a server's rows are |
+//! | `time_zone` | times without a zone |
+//! | `connector` | polling, reconciling and the metrics |
 
 mod address;
 mod connector;
 mod mysql;
+mod position;
 mod postgres;
 mod query;
 mod reader;
 mod spool;
+mod time_zone;
 
 use docent_commands::cli::CommandFuture;
 use docent_commands::database_flags::{ConnectDatabaseArgs, DatabaseFlags, DatabaseRows};
@@ -29,7 +33,7 @@ use reader::DatabaseReader;
 pub fn read(flags: &DatabaseFlags) -> CommandFuture<'_, DatabaseRows> {
     Box::pin(async move {
         let reader = DatabaseReader::new(flags)?;
-        reader.read(None).await
+        reader.read_all().await
     })
 }
 

@@ -1,16 +1,21 @@
 //! Runs a query on MySQL or MariaDB. In the text protocol, the server formats every value.
 
 use crate::address::{CONNECT_TIMEOUT, DatabaseAddress, TLS_HINT, TlsMode};
+use crate::position::{ReplicationState, SourcePosition};
 use crate::query::QueryRequest;
 use crate::spool::{RowSpool, push_cell};
+use crate::time_zone::to_utc;
 use docent_commands::error::{CliError, Result};
+use jiff::tz::TimeZone;
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
+use mysql_async::{Column, Conn, DriverError, Error, IoError, OptsBuilder, Row, SslOpts, Value};
 use std::io;
 
-/// A `DATETIME` may hold UTC or the server's local time. The earlier clock misses no row of either.
-const CLOCK_QUERY: &str = "SELECT 1000 * TIMESTAMPDIFF(SECOND, '1970-01-01', LEAST(NOW(), UTC_TIMESTAMP()))";
+const CLOCK_QUERY: &str = "SELECT 1000 * UNIX_TIMESTAMP(), @@read_only";
+/// The character set of columns that hold bytes, and the length of a UUID in them.
+const BINARY_CHARACTER_SET: u16 = 63;
+const UUID_BYTES: u32 = 16;
 /// Without the last two, the server would cut `GROUP_CONCAT`, and perhaps the whole result, without an error.
 const SESSION_SETTINGS: &str =
     "SET NAMES utf8mb4, time_zone = '+00:00', group_concat_max_len = 16777216, sql_select_limit = 18446744073709551615";
@@ -19,6 +24,44 @@ const TRANSIENT_CODES: [u16; 8] = [1040, 1053, 1205, 1213, 1317, 1927, 1969, 302
 
 /// Connects, and reads all rows of a query. The kind of an error that may pass is `Unavailable`.
 pub(crate) async fn read(address: &DatabaseAddress, request: &QueryRequest<'_>) -> Result<RowSpool> {
+    let mut connection = connect(address).await?;
+    let spool = copy_rows(&mut connection, request).await?;
+    connection.disconnect().await.map_err(to_cli_error)?;
+    Ok(spool)
+}
+
+/// Connects, and asks how current the server's rows are.
+pub(crate) async fn read_position(address: &DatabaseAddress) -> Result<SourcePosition> {
+    let mut connection = connect(address).await?;
+    let clock: Option<(i64, String)> = connection.query_first(CLOCK_QUERY).await.map_err(to_cli_error)?;
+    let Some((now_ms, read_only)) = clock else { return Err(CliError::failed("the server did not tell its time")) };
+    let mut position = SourcePosition::for_primary(now_ms);
+    let channels: Result<Vec<Row>, Error> = connection.query("SHOW REPLICA STATUS").await;
+    match channels {
+        Ok(channels) => {
+            for channel in &channels {
+                let applied_ms = replica_lag_s(channel).map_or(0, |lag_s| now_ms - i64::from(lag_s) * 1_000);
+                if applied_ms < position.applied_ms {
+                    position = SourcePosition { now_ms, applied_ms, replication: ReplicationState::Behind };
+                }
+            }
+        }
+        // The statement needs a privilege that the account on a primary can do without.
+        Err(Error::Server(_)) if matches!(read_only.as_str(), "0" | "OFF") => {}
+        Err(Error::Server(_)) => position.replication = ReplicationState::Unknown,
+        Err(error) => return Err(to_cli_error(error)),
+    }
+    connection.disconnect().await.map_err(to_cli_error)?;
+    Ok(position)
+}
+
+/// Returns `None` if the replication has stopped. MySQL and MariaDB name the column differently.
+fn replica_lag_s(channel: &Row) -> Option<u32> {
+    let names = ["Seconds_Behind_Source", "Seconds_Behind_Master"];
+    names.into_iter().find_map(|name| channel.get_opt::<u32, &str>(name))?.ok()
+}
+
+async fn connect(address: &DatabaseAddress) -> Result<Conn> {
     let options = OptsBuilder::default()
         .ip_or_hostname(address.host.as_str())
         .tcp_port(address.port)
@@ -31,15 +74,11 @@ pub(crate) async fn read(address: &DatabaseAddress, request: &QueryRequest<'_>) 
     let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, Conn::new(options)).await else {
         return Err(CliError::unreachable("connecting timed out"));
     };
-    let mut connection = connected.map_err(to_cli_error)?;
-    let spool = copy_rows(&mut connection, request).await?;
-    connection.disconnect().await.map_err(to_cli_error)?;
-    Ok(spool)
+    connected.map_err(to_cli_error)
 }
 
 async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<RowSpool> {
-    let server_now_ms: Option<i64> = connection.query_first(CLOCK_QUERY).await.map_err(to_cli_error)?;
-    let statement = request.statement(server_now_ms.unwrap_or(0));
+    let statement = request.statement();
     // MariaDB runs only the first of the two comments, and MySQL only the second.
     let settings = format!(
         "{SESSION_SETTINGS} /*M! , max_statement_time = {} */ /*!50708 , max_execution_time = {} */",
@@ -54,14 +93,15 @@ async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<
     // Preparing also proves that the text is one statement, and so cannot make the session writable first.
     let columns = connection.prep(statement.as_str()).await.map_err(to_cli_error)?.columns();
     let names: Vec<String> = columns.iter().map(|column| column.name_str().into_owned()).collect();
-    let mut spool = RowSpool::create(&names)?;
+    let has_local_times = columns.iter().any(|column| column.column_type() == ColumnType::MYSQL_TYPE_DATETIME);
+    let mut spool = RowSpool::create(&names, has_local_times)?;
     let mut rows = connection.query_iter(statement.as_str()).await.map_err(to_cli_error)?;
     let mut line = Vec::new();
     while let Some(row) = rows.next().await.map_err(to_cli_error)? {
         line.clear();
         for (index, column) in row.columns_ref().iter().enumerate() {
             match row.as_ref(index) {
-                Some(Value::Bytes(bytes)) => push_value(&mut line, column.column_type(), bytes),
+                Some(Value::Bytes(bytes)) => push_value(&mut line, column, bytes, request.time_zone),
                 // The only other value of the text protocol is NULL.
                 _ => push_cell(&mut line, b""),
             }
@@ -72,8 +112,8 @@ async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<
     Ok(spool)
 }
 
-fn push_value(line: &mut Vec<u8>, column_type: ColumnType, bytes: &[u8]) {
-    match column_type {
+fn push_value(line: &mut Vec<u8>, column: &Column, bytes: &[u8], time_zone: Option<&TimeZone>) {
+    match column.column_type() {
         ColumnType::MYSQL_TYPE_BIT => {
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
             push_cell(line, number.to_string().as_bytes());
@@ -84,15 +124,31 @@ fn push_value(line: &mut Vec<u8>, column_type: ColumnType, bytes: &[u8]) {
         {
             push_cell(line, b"");
         }
+        ColumnType::MYSQL_TYPE_DATETIME => match time_zone.and_then(|zone| to_utc(bytes, zone)) {
+            Some(time) => push_cell(line, time.as_bytes()),
+            None => push_cell(line, bytes),
+        },
+        ColumnType::MYSQL_TYPE_STRING | ColumnType::MYSQL_TYPE_VAR_STRING | ColumnType::MYSQL_TYPE_BLOB
+            if is_binary(column, bytes) =>
+        {
+            let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            push_cell(line, digits.as_bytes());
+        }
         _ => push_cell(line, bytes),
     }
+}
+
+/// Some applications keep text in binary columns, whereas the bytes of a UUID are valid text only by chance.
+fn is_binary(column: &Column, bytes: &[u8]) -> bool {
+    let is_uuid = column.column_length() == UUID_BYTES && bytes.len() == UUID_BYTES as usize;
+    column.character_set() == BINARY_CHARACTER_SET && (is_uuid || std::str::from_utf8(bytes).is_err())
 }
 
 fn tls_options(mode: &TlsMode) -> Option<SslOpts> {
     match mode {
         TlsMode::Disabled => None,
         TlsMode::Unverified => Some(SslOpts::default().with_danger_accept_invalid_certs(true)),
-        TlsMode::Verified(certificates) => {
+        TlsMode::Verified(certificates) | TlsMode::VerifiedIssuer(certificates) => {
             let roots = certificates.der_certificates().iter().map(|der| der.to_vec().into()).collect::<Vec<_>>();
             Some(SslOpts::default().with_disable_built_in_roots(true).with_root_certs(roots))
         }

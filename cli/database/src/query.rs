@@ -1,9 +1,10 @@
 //! The text of a query, and the time that replaces its `:since`.
 
+use crate::time_zone::earliest_reading;
 use docent_commands::error::{CliError, Result};
 use docent_commands::settings_file;
-use docent_runtime::{Clock, SystemClock};
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,17 +20,17 @@ pub(crate) struct SqlQuery {
 /// One run of a query.
 pub(crate) struct QueryRequest<'a> {
     pub(crate) query: &'a SqlQuery,
-    /// The time from which changes are needed, by this machine's clock. `None` asks for all rows.
+    /// The time from which changes are needed, by the server's clock. `None` asks for all rows.
     pub(crate) since_ms: Option<i64>,
+    /// The zone of the times that have none, if the user has named it.
+    pub(crate) time_zone: Option<&'a TimeZone>,
     pub(crate) timeout: Duration,
 }
 
 impl QueryRequest<'_> {
-    /// Returns the statement for a server whose clock has just shown `server_now_ms`. Rows are stamped by that clock,
-    /// so `:since` is moved by its difference from ours.
-    pub(crate) fn statement(&self, server_now_ms: i64) -> String {
-        let skew_ms = server_now_ms.saturating_sub(SystemClock::default().now_ms());
-        self.query.with_since(self.since_ms.map_or(0, |since_ms| since_ms.saturating_add(skew_ms)))
+    /// Returns the statement to run.
+    pub(crate) fn statement(&self) -> String {
+        self.query.with_since(self.since_ms.map_or(0, |since_ms| earliest_reading(since_ms, self.time_zone)))
     }
 }
 
@@ -91,8 +92,8 @@ mod tests {
     fn since_follows_the_clock_of_the_server() {
         const DAY_MS: i64 = 86_400_000;
         let query = SqlQuery::from_flag("q", Some(":since")).unwrap().unwrap();
-        let since_ms = Some(SystemClock::default().now_ms() - DAY_MS / 2);
-        let request = QueryRequest { query: &query, since_ms, timeout: Duration::ZERO };
-        assert!(request.statement(10 * DAY_MS).starts_with("'1970-01-10 "));
+        let since_ms = Some(10 * DAY_MS);
+        let request = QueryRequest { query: &query, since_ms, time_zone: None, timeout: Duration::ZERO };
+        assert_eq!(request.statement(), "'1970-01-10 12:00:00'");
     }
 }

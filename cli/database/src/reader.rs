@@ -1,16 +1,36 @@
 //! Runs the queries of a command. Each has its own connection, so there is none to repair after a failover.
 
 use crate::address::{DatabaseAddress, DatabaseEngine};
+use crate::position::SourcePosition;
 use crate::query::{QueryRequest, SqlQuery};
-use crate::spool::RowSpool;
-use crate::{mysql, postgres};
+use crate::{mysql, postgres, time_zone};
 use docent_commands::database_flags::{DatabaseFlags, DatabaseRows, QueryRows};
 use docent_commands::error::{CliError, Result};
+use docent_commands::import::reconciliation::stable_hash;
 use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+use jiff::tz::TimeZone;
 use std::time::Duration;
 
 /// The length to which an address is cut in the import registry, whose entries are short.
 const MAX_ADDRESS_BYTES: usize = 400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum QueryKind {
+    Items,
+    Users,
+    Events,
+}
+
+impl QueryKind {
+    pub(crate) fn flag(self) -> &'static str {
+        match self {
+            QueryKind::Items => "--items-query",
+            QueryKind::Users => "--users-query",
+            QueryKind::Events => "--events-query",
+        }
+    }
+}
 
 /// A database and its queries.
 pub(crate) struct DatabaseReader {
@@ -18,6 +38,7 @@ pub(crate) struct DatabaseReader {
     items: Option<SqlQuery>,
     users: Option<SqlQuery>,
     events: Option<SqlQuery>,
+    time_zone: Option<TimeZone>,
     timeout: Duration,
 }
 
@@ -34,6 +55,7 @@ impl DatabaseReader {
             items,
             users: SqlQuery::from_flag("users-query", flags.users_query.as_deref())?,
             events: SqlQuery::from_flag("events-query", flags.events_query.as_deref())?,
+            time_zone: flags.time_zone.as_deref().map(time_zone::parse).transpose()?,
             timeout: Duration::from_secs(flags.query_timeout),
         })
     }
@@ -46,35 +68,62 @@ impl DatabaseReader {
         format!("{} #{}", &address[..address.floor_char_boundary(MAX_ADDRESS_BYTES)], &hash[..8])
     }
 
-    /// Reads the results of all queries, or fails. `since_ms` is by this machine's clock, and `None` asks for all rows.
-    pub(crate) async fn read(&self, since_ms: Option<i64>) -> Result<DatabaseRows> {
+    /// Returns the id that marks this connector's lines. Another query has another, and so removes none of them.
+    pub(crate) fn connector_id(&self) -> u64 {
+        let query = self.events.as_ref().map_or("", |query| query.text.as_str());
+        stable_hash(&format!("{} {query}", self.address))
+    }
+
+    /// Returns true if the query of users may select their consent.
+    pub(crate) fn may_read_consent(&self) -> bool {
+        self.users
+            .as_ref()
+            .is_some_and(|query| query.text.contains('*') || query.text.to_lowercase().contains("consent"))
+    }
+
+    /// Reads all rows of all queries, or fails.
+    pub(crate) async fn read_all(&self) -> Result<DatabaseRows> {
         // The items come last, so that they include every new product that an order names.
-        let events = self.read_query(self.events.as_ref(), since_ms).await?;
-        let users = self.read_query(self.users.as_ref(), since_ms).await?;
-        let items = self.read_query(self.items.as_ref(), None).await?;
+        let events = self.read(QueryKind::Events, None).await?;
+        let users = self.read(QueryKind::Users, None).await?;
+        let items = self.read(QueryKind::Items, None).await?;
         Ok(DatabaseRows { items, users, events })
     }
 
-    async fn read_query(&self, query: Option<&SqlQuery>, since_ms: Option<i64>) -> Result<Option<QueryRows>> {
+    /// Runs a query if the command has it. `since_ms` is by the server's clock, and `None` asks for all rows.
+    pub(crate) async fn read(&self, kind: QueryKind, since_ms: Option<i64>) -> Result<Option<QueryRows>> {
+        let query = match kind {
+            QueryKind::Items => &self.items,
+            QueryKind::Users => &self.users,
+            QueryKind::Events => &self.events,
+        };
         let Some(query) = query else { return Ok(None) };
-        match self.run(&QueryRequest { query, since_ms, timeout: self.timeout }).await {
-            Ok(spool) => spool.finish(query.name).map(Some),
-            Err(mut failure) => {
-                failure.error.message =
-                    format!("--{} failed on {}: {}", query.name, self.address, failure.error.message);
-                Err(failure)
-            }
-        }
+        let request = QueryRequest { query, since_ms, time_zone: self.time_zone.as_ref(), timeout: self.timeout };
+        let reading = match self.address.engine {
+            DatabaseEngine::Postgres => postgres::read(&self.address, &request).boxed_local(),
+            DatabaseEngine::Mysql => mysql::read(&self.address, &request).boxed_local(),
+        };
+        let spool = self.run(kind.flag(), reading).await?;
+        spool.finish(query.name).map(Some)
     }
 
-    async fn run(&self, request: &QueryRequest<'_>) -> Result<RowSpool> {
+    /// Asks the server how current its rows are.
+    pub(crate) async fn read_position(&self) -> Result<SourcePosition> {
         let reading = match self.address.engine {
-            DatabaseEngine::Postgres => postgres::read(&self.address, request).boxed_local(),
-            DatabaseEngine::Mysql => mysql::read(&self.address, request).boxed_local(),
+            DatabaseEngine::Postgres => postgres::read_position(&self.address).boxed_local(),
+            DatabaseEngine::Mysql => mysql::read_position(&self.address).boxed_local(),
         };
-        match tokio::time::timeout(self.timeout, reading).await {
+        self.run("connecting", reading).await
+    }
+
+    async fn run<T>(&self, action: &str, reading: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
+        let result = match tokio::time::timeout(self.timeout, reading).await {
             Ok(result) => result,
             Err(_) => Err(CliError::unreachable("the query timed out").with_hint("allow more with --query-timeout")),
-        }
+        };
+        result.map_err(|mut failure| {
+            failure.error.message = format!("{action} failed on {}: {}", self.address, failure.error.message);
+            failure
+        })
     }
 }

@@ -12,6 +12,7 @@ pub(crate) struct RowSpool {
     table: TemporaryFileWriter,
     header: Vec<u8>,
     row_count: u64,
+    has_local_times: bool,
 }
 
 impl RowSpool {
@@ -19,7 +20,7 @@ impl RowSpool {
     ///
     /// # Errors
     /// There is no column, two have the same name, or the file cannot be written.
-    pub(crate) fn create(column_names: &[String]) -> Result<RowSpool> {
+    pub(crate) fn create(column_names: &[String], has_local_times: bool) -> Result<RowSpool> {
         if column_names.is_empty() {
             return Err(CliError::usage("the statement returns no columns").with_hint("write a SELECT"));
         }
@@ -34,7 +35,7 @@ impl RowSpool {
         header.push(b'\n');
         let mut table = TemporaryFileWriter::create()?;
         table.append(&header)?;
-        Ok(RowSpool { table, header, row_count: 0 })
+        Ok(RowSpool { table, header, row_count: 0, has_local_times })
     }
 
     /// Adds one row of CSV, which ends with a line break.
@@ -52,6 +53,7 @@ impl RowSpool {
             table: self.table.finish(now_ms)?.to_input(name)?,
             header: header.finish(now_ms)?.to_input(name)?,
             row_count: self.row_count,
+            has_local_times: self.has_local_times,
         })
     }
 }

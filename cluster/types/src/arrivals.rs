@@ -10,6 +10,7 @@ pub const MAX_CONNECTORS: usize = 32;
 /// The name under which the events of a collection are retired like a connector.
 pub const EVENTS_SOURCE_NAME: &str = "events";
 
+const MAX_REASON_BYTES: usize = 300;
 const MAX_REMEMBERED_DAYS: usize = 28;
 /// Data that arrived on fewer days may have been a single import or a trial.
 const MIN_REGULAR_DAYS: usize = 4;
@@ -81,6 +82,8 @@ pub struct ConnectorState {
     pub is_failing: bool,
     /// The days on which single runs have ended.
     pub runs: ArrivalDays,
+    /// See [`ConnectorUpdate::reason`].
+    pub reason: String,
 }
 
 impl ConnectorState {
@@ -99,10 +102,12 @@ pub struct ConnectorUpdate {
     pub is_failing: bool,
     /// Forgets the connector until it reports again.
     pub is_retired: bool,
+    /// Why the connector is failing, or empty. Everyone who may read the status sees it.
+    pub reason: String,
 }
 
 impl ConnectorUpdate {
-    /// Checks the name.
+    /// Checks the name and the reason.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
@@ -110,6 +115,10 @@ impl ConnectorUpdate {
         if !(1..=MAX_SOURCE_BYTES).contains(&self.name.len()) || self.name.contains(is_forbidden_in_name) {
             let message = format!("name must have 1 to {MAX_SOURCE_BYTES} bytes, without quotes or control characters");
             return Err(Error::invalid("name", message));
+        }
+        if self.reason.len() > MAX_REASON_BYTES || self.reason.contains(is_forbidden_in_name) {
+            let message = format!("reason may have {MAX_REASON_BYTES} bytes, without quotes or control characters");
+            return Err(Error::invalid("reason", message));
         }
         if self.name == EVENTS_SOURCE_NAME && !self.is_retired {
             return Err(Error::invalid("name", format!("the name {EVENTS_SOURCE_NAME} is reserved")));

@@ -4,7 +4,9 @@
 //! empty. No release accepts that key from a client, so no logged event has the mark by accident. Clients see the entry
 //! as `docent.source = browser`, and an import of an export turns that into the mark again.
 
+use crate::connector_mark::ConnectorMark;
 use crate::event::Event;
+use crate::order_line::REVISION_KEY;
 
 /// The key of the mark in a stored context. It sorts before all other keys.
 pub const BROWSER_MARK_KEY: &str = "";
@@ -84,6 +86,10 @@ impl Event {
     /// Replaces the mark by the entry that clients see.
     pub fn present_source(&mut self) {
         self.context.remove(LATER_IMPORTS_KEY);
+        // A connector's mark is a hash of plain ids, which a pseudonymous export must not have.
+        if ConnectorMark::read(&self.context).is_some() {
+            self.context.insert(REVISION_KEY.to_owned(), String::new());
+        }
         if self.context.remove(BROWSER_MARK_KEY).is_some() {
             self.context.insert(PUBLIC_KEY.to_owned(), PUBLIC_VALUE.to_owned());
         }

@@ -81,6 +81,7 @@ pub mod cluster_time;
 pub mod codec;
 pub mod collection;
 pub mod command;
+pub mod connector_mark;
 pub mod context;
 pub mod currency;
 pub mod error;

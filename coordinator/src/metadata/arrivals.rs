@@ -30,6 +30,7 @@ impl CollectionEditor<'_> {
         connector.reported_ms = now_ms;
         connector.interval_s = update.interval_s;
         connector.is_failing = update.is_failing;
+        connector.reason = update.reason;
         if update.interval_s == 0 {
             connector.runs.record(now_ms / DAY_MS);
         }

@@ -22,8 +22,8 @@ impl From<v1::Import> for ImportEntry {
 
 impl From<v1::UpdateConnectorRequest> for ConnectorUpdate {
     fn from(request: v1::UpdateConnectorRequest) -> ConnectorUpdate {
-        let v1::UpdateConnectorRequest { name, interval_s, is_failing, is_retired } = request;
-        ConnectorUpdate { name, interval_s, is_failing, is_retired }
+        let v1::UpdateConnectorRequest { name, interval_s, is_failing, is_retired, reason } = request;
+        ConnectorUpdate { name, interval_s, is_failing, is_retired, reason }
     }
 }
 

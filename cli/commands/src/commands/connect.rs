@@ -5,6 +5,7 @@ use crate::commands::import::{EventFlags, EventFormatFlag, MAX_CONCURRENT_BATCHE
 use crate::database_flags::ConnectDatabaseArgs;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::import::registry;
 use crate::output;
 use docent_client::GrpcClient;
 use docent_ingest::columns;
@@ -216,6 +217,7 @@ async fn retire(flags: &GlobalFlags, name: &str) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let request = v1::UpdateConnectorRequest { name: name.to_owned(), is_retired: true, ..Default::default() };
     cluster.call_at_most_once(GrpcClient::update_connector, request).await?;
+    registry::retire_connector(&cluster, name).await?;
     if flags.is_json() {
         output::print_json(&serde_json::json!({ "retired": name }));
     } else {

@@ -56,6 +56,9 @@ fn import_json(import: &v1::Import) -> Value {
 fn import_row(import: &v1::Import) -> Vec<String> {
     let state = match (import.undone_ms, import.finished_ms) {
         (Some(ms), _) => format!("undone {}", output::format_time(ms)),
+        (None, Some(ms)) if import.source.starts_with(registry::CONNECTOR_SOURCE_PREFIX) => {
+            format!("followed until {}", output::format_time(ms))
+        }
         (None, Some(_)) => "complete".to_owned(),
         (None, None) => "unfinished".to_owned(),
     };

@@ -7,6 +7,7 @@ use docent_runtime::{Clock, Deadline, SystemClock};
 use docent_types::arrivals::is_forbidden_in_name;
 use docent_types::import::MAX_SOURCE_BYTES;
 use docent_types::{ErrorKind, Result};
+use std::convert::Infallible;
 use std::time::Duration;
 
 /// The minimum time between two equal reports, each of which changes the cluster's metadata.
@@ -22,13 +23,27 @@ pub struct ConnectorHealthReporter {
     interval_s: u32,
     failure_count: u64,
     reported_ms: i64,
+    reason: String,
 }
 
 impl ConnectorHealthReporter {
     /// Creates the reporter of a connector that makes an attempt after each pause of `interval`.
     pub fn new(name: String, interval: Duration) -> ConnectorHealthReporter {
         let interval_s = u32::try_from(interval.as_secs()).unwrap_or(u32::MAX).max(MIN_REPORT_INTERVAL_S);
-        ConnectorHealthReporter { name, interval_s, failure_count: 0, reported_ms: 0 }
+        ConnectorHealthReporter { name, interval_s, failure_count: 0, reported_ms: 0, reason: String::new() }
+    }
+
+    /// Sets the cause that the status gives while the connector is failing. It must not quote the source's data.
+    pub fn set_reason(&mut self, reason: &str) {
+        self.reason = reason.replace(is_forbidden_in_name, "_");
+    }
+
+    /// Repeats the connector's condition while an attempt runs, so that a long one is not taken for its death.
+    pub async fn keep_reporting(&mut self, cluster: &ClusterClient) -> Infallible {
+        loop {
+            tokio::time::sleep(Duration::from_secs(MIN_REPORT_INTERVAL_S.into())).await;
+            self.report(cluster).await;
+        }
     }
 
     /// Counts an attempt, and reports if that is due or the connector's condition has changed.
@@ -45,8 +60,19 @@ impl ConnectorHealthReporter {
         if is_recent && is_failing == was_failing {
             return;
         }
-        self.reported_ms = now_ms;
-        if let Err(error) = send_report(cluster, &self.name, self.interval_s, is_failing).await {
+        self.report(cluster).await;
+    }
+
+    async fn report(&mut self, cluster: &ClusterClient) {
+        self.reported_ms = SystemClock::default().now_ms();
+        let request = v1::UpdateConnectorRequest {
+            name: self.name.clone(),
+            interval_s: self.interval_s,
+            is_failing: self.failure_count >= MIN_FAILED_ATTEMPTS,
+            is_retired: false,
+            reason: self.reason.clone(),
+        };
+        if let Err(error) = send_report(cluster, request).await {
             tracing::warn!("cannot report this connector's condition to the cluster: {error}");
         }
     }
@@ -54,8 +80,18 @@ impl ConnectorHealthReporter {
 
 /// Reports that a single run has succeeded. The cluster expects another only if there have been several.
 pub async fn report_run(cluster: &ClusterClient, name: &str) {
-    if let Err(error) = send_report(cluster, name, 0, false).await {
+    let request = v1::UpdateConnectorRequest { name: name.to_owned(), ..Default::default() };
+    if let Err(error) = send_report(cluster, request).await {
         output::print_note(format!("`docent status` will not know of this run: {}", error.message));
+    }
+}
+
+/// Makes the status forget a connector, if it knows it.
+pub async fn retire(cluster: &ClusterClient, name: &str) -> Result<()> {
+    let request = v1::UpdateConnectorRequest { name: name.to_owned(), is_retired: true, ..Default::default() };
+    match send_report(cluster, request).await {
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
@@ -72,9 +108,9 @@ pub(super) fn import_name(source: &str) -> String {
     name
 }
 
-async fn send_report(cluster: &ClusterClient, name: &str, interval_s: u32, is_failing: bool) -> Result<()> {
-    let name = name[..name.floor_char_boundary(MAX_SOURCE_BYTES)].replace(is_forbidden_in_name, "_");
-    let request = v1::UpdateConnectorRequest { name, interval_s, is_failing, is_retired: false };
+async fn send_report(cluster: &ClusterClient, mut request: v1::UpdateConnectorRequest) -> Result<()> {
+    let name_bytes = request.name.floor_char_boundary(MAX_SOURCE_BYTES);
+    request.name = request.name[..name_bytes].replace(is_forbidden_in_name, "_");
     let call = cluster.call_idempotent(GrpcClient::update_connector, request);
     match Deadline::after(REPORT_TIMEOUT).run_with_timeout("the report", call).await {
         // A cluster watches connectors only once its upgrade from 0.2.0 is finalized.

@@ -16,6 +16,7 @@
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
 //! | [`change_filter`] | sending only the records that differ, for a source that is polled |
+//! | [`reconciliation`] | removing the lines that a connector's source no longer has |
 //! | [`registry`] | the cluster's import registry |
 //! | [`connector_health`] | telling the cluster that a connector or a regular import still works |
 //! | [`undo`] | undoing an import by its number |
@@ -33,6 +34,7 @@ pub mod event_preview;
 pub mod generated;
 pub mod inputs;
 pub mod pipeline;
+pub mod reconciliation;
 pub mod registry;
 pub mod report;
 pub mod sender;

@@ -13,7 +13,8 @@ use docent_types::import::MAX_SOURCE_BYTES;
 use std::collections::BTreeMap;
 use tokio::sync::OnceCell;
 
-/// The start of the `source` of a database connector's entry, whose `finished_ms` is the connector's position.
+/// The start of the `source` of a database connector's entry, whose `finished_ms` is the connector's position. Its
+/// `started_ms` and its counts are those of the last reconciliation.
 pub const CONNECTOR_SOURCE_PREFIX: &str = "connect database ";
 
 /// Adds an import to the registry or updates its entry, and returns the entry with its number.
@@ -36,6 +37,21 @@ pub async fn list_connectors(cluster: &ClusterClient) -> Result<Vec<v1::Import>,
         }
     }
     Ok(newest_by_source.into_values().filter(|import| import.undone_ms.is_none()).collect())
+}
+
+/// Takes the entry of the database connector that reports under `name` out of the status.
+pub async fn retire_connector(cluster: &ClusterClient, name: &str) -> Result<(), Error> {
+    for entry in list_connectors(cluster).await? {
+        if connector_name(&entry.source) == name {
+            record_import(cluster, v1::Import { undone_ms: Some(SystemClock::default().now_ms()), ..entry }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name under which the database connector with this `source` reports its condition.
+pub fn connector_name(source: &str) -> &str {
+    source.trim_start_matches("connect ")
 }
 
 /// The registry entry of a running import. It is created with the first batch of events or items, so that a mistyped

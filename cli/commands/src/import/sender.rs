@@ -1,6 +1,7 @@
 //! Sends one batch to the cluster over gRPC.
 
 use crate::import::change_filter::ChangeFilter;
+use crate::import::reconciliation::LineTracker;
 use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
@@ -43,6 +44,8 @@ pub struct ImportTarget<'a> {
     pub type_rules: &'a [TypeRule],
     /// Set for a connector's poll. Events and updates that would change nothing are not sent, and count as duplicates.
     pub changes: Option<&'a ChangeFilter>,
+    /// Set for a connector's poll, whose lines get its mark.
+    pub lines: Option<&'a LineTracker>,
 }
 
 /// The maximum number of users whose events are deleted concurrently.
@@ -62,6 +65,7 @@ impl<'a> ImportTarget<'a> {
             registry_entry: None,
             type_rules: &[],
             changes: None,
+            lines: None,
         }
     }
 
@@ -136,6 +140,11 @@ impl<'a> ImportTarget<'a> {
 impl BatchSender<v1::Event> for ImportTarget<'_> {
     fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
+            if let Some(lines) = self.lines {
+                let marked: Vec<v1::Event> = batch.iter().map(|event| lines.mark(event.clone())).collect();
+                let target = ImportTarget { lines: None, ..*self };
+                return target.send_batch(node, marked.as_slice()).await;
+            }
             if let Some(changes) = self.changes {
                 let unfiltered = ImportTarget { changes: None, ..*self };
                 return changes.send_changes::<v1::Event>(&unfiltered, node, batch).await;

@@ -168,11 +168,15 @@ impl CatalogChanges {
         report: &mut ImportReport,
     ) -> Result<CatalogChanges> {
         let listed = read_listed_items(files.to_vec(), options.clone()).await?;
-        refuse_doubtful_lines(&listed.doubtful_lines, report)?;
+        // The rows of a connector's query cannot be garbled, so one without an id stands for no item.
+        let is_poll = target.changes.is_some();
+        if !is_poll || listed.doubtful_lines.len() >= MAX_DOUBTFUL_LINES {
+            refuse_doubtful_lines(&listed.doubtful_lines, report)?;
+        }
         let mut changes = CatalogChanges::compare(target, &listed, options.now_ms).await?;
-        report.add_plan_notes(vec![changes.describe()]);
+        report.add_plan_notes(vec![changes.describe(if is_poll { "items-query" } else { "--whole-catalog" })]);
         // Any visitor can create stubs, which must not stop a connector whose ids the catalog already has.
-        if target.changes.is_some() && changes.counts.described.listed > 0 {
+        if is_poll && changes.counts.described.listed > 0 {
             changes.counts.stubs = ShownCounts::default();
         }
         if is_confirmed {
@@ -234,10 +238,10 @@ impl CatalogChanges {
         self.missing.push(MissingItem { item_id: item.item_id.to_string(), expires_ms });
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, label: &str) -> String {
         let ShownCounts { listed, missing } = self.counts.all();
         let shown = output::pluralize(listed + missing, "shown item");
-        let mut note = format!("--whole-catalog: the import hides {} of {shown}", output::format_count(missing));
+        let mut note = format!("{label}: the import hides {} of {shown}", output::format_count(missing));
         if missing > 0 {
             let examples: Vec<&str> = self.missing.iter().take(EXAMPLE_COUNT).map(|item| &*item.item_id).collect();
             let stubs = output::format_count(self.counts.stubs.missing);
@@ -300,7 +304,7 @@ impl CatalogChanges {
         }
         let warnings = ImportWarnings::default();
         let total = items.len() as u64;
-        warnings.record_many("the item is hidden until a later file has it", total);
+        warnings.record_many("the item is hidden until the source has it again", total);
         let source = MissingItemSource { items: items.into_iter(), total, warnings };
         // These updates must neither remove other fields nor restore an item that was deleted meanwhile.
         let target = ImportTarget { replace: false, restore_deleted: false, ..*target };
@@ -340,7 +344,7 @@ impl ImportSource for MissingItemSource {
     type Record = EntityUpdate<v1::Item>;
 
     fn name(&self) -> &str {
-        "not in the file"
+        "missing items"
     }
 
     fn total_size(&self) -> u64 {

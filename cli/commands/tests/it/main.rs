@@ -20,6 +20,7 @@ mod import_change_filter;
 mod import_command_line;
 mod import_event_preview;
 mod import_pipeline;
+mod import_reconciliation;
 mod import_report;
 mod import_sender;
 mod import_sql;

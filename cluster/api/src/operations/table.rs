@@ -1264,6 +1264,12 @@ operations! {
             permission: write(&[Ingest, Catalog, Operate]),
             rpcs: ["UpdateConnector"],
         }
+        /// Streams the keys of the lines that a database connector has stored, and removes the named ones.
+        ScanConnectorLines {
+            name: "scan_connector_lines",
+            permission: stream(&[Ingest]),
+            rpcs: ["ScanConnectorLines"],
+        }
         /// Stores exported events, even of users who have since opted out. It also needs `override_consent`.
         ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
         /// Stores exported users with their consent, blocks and aliases. An opt-out also needs `set_consent`.

@@ -2,6 +2,7 @@
 //! to items.
 
 mod catalog_probe;
+mod connector_lines;
 mod order_catalog;
 mod records;
 mod undo;

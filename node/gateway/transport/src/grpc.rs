@@ -612,6 +612,14 @@ impl Docent for GrpcService {
         to_grpc_response(result, |()| v1::UpdateConnectorResponse {})
     }
 
+    async fn scan_connector_lines(
+        &self,
+        request: v1::ScanConnectorLinesRequest,
+    ) -> GrpcResult<GrpcStream<v1::ConnectorLinePage>> {
+        let result = self.gateway.imports().scan_connector_lines(request.connector_id, request.removed_keys).await;
+        to_grpc_stream(result, |lines| v1::ConnectorLinePage { lines })
+    }
+
     async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {
         let result = self.gateway.imports().list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })

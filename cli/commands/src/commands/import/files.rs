@@ -341,6 +341,8 @@ where
     let mut source = preview_attributes(source, timestamp_parser, target.cluster, target.is_dry_run).await?;
     source.add_plan_note(if target.replace {
         "--replace: stored fields that the file does not have are removed"
+    } else if target.changes.is_some() {
+        "fields that the query lacks are kept; an empty text or a NULL removes a value"
     } else {
         "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
     });

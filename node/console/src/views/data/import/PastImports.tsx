@@ -77,5 +77,8 @@ function ImportStateBadge({ run }: { run: ImportRow }) {
   if (run.upload?.state === "running") {
     return <Badge tone="accent">Importing</Badge>;
   }
+  if (run.source.startsWith("connect database ")) {
+    return <Badge>Connector</Badge>;
+  }
   return run.finished_ms == null ? <Badge tone="warning">Not finished</Badge> : <Badge tone="good">Finished</Badge>;
 }

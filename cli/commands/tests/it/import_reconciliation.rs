@@ -1,0 +1,45 @@
+//! The unit tests of `src/import/reconciliation.rs`.
+
+use docent_commands::import::reconciliation::LineTracker;
+use docent_proto::v1::{ConnectorLine, Event};
+use docent_types::DAY_MS;
+use docent_types::connector_mark::ConnectorMark;
+use docent_types::order_line::REVISION_KEY;
+
+fn track(tracker: &LineTracker, day: i64) -> ConnectorLine {
+    let time_ms = day * DAY_MS;
+    let context = [(REVISION_KEY.to_owned(), String::new())].into();
+    let event = tracker.mark(Event { timestamp_ms: Some(time_ms), context, ..Event::default() });
+    ConnectorLine { key: ConnectorMark::read(&event.context).expect("a line is marked").line_key, time_ms }
+}
+
+/// Stores a line on each of 100 days, and returns the days whose lines a reconciliation would remove.
+fn deleted_days(is_returned: impl Fn(i64) -> bool) -> Vec<i64> {
+    let stored: Vec<ConnectorLine> = (1..=100).map(|day| track(&LineTracker::new(1), day)).collect();
+    let tracker = LineTracker::new(1);
+    for day in (1..=100).filter(|day| is_returned(*day)) {
+        track(&tracker, day);
+    }
+    let deleted = tracker.finish().find_deleted(stored.clone(), 100 * DAY_MS);
+    stored.iter().filter(|line| deleted.contains(&line.key)).map(|line| line.time_ms / DAY_MS).collect()
+}
+
+#[test]
+fn deleted_lines_are_found_and_archived_ones_stay() {
+    assert_eq!(deleted_days(|day| day != 2 && day != 100), [2, 100]);
+    assert_eq!(deleted_days(|day| day > 50 && day != 70), [70]);
+    assert_eq!(deleted_days(|day| day == 1 || day == 20 || (day > 50 && day != 70)), [70]);
+    assert!(deleted_days(|_| false).is_empty());
+}
+
+#[test]
+fn a_large_removal_or_an_incomplete_read_needs_confirmation() {
+    let tracker = LineTracker::new(1);
+    for day in 1..=1_000 {
+        track(&tracker, day);
+    }
+    let returned = tracker.finish();
+    for (deleted_count, rejected_count, expected) in [(20, 0, false), (21, 0, true), (1, 1, true), (0, 1, false)] {
+        assert_eq!(returned.reason_to_confirm(deleted_count, rejected_count).is_some(), expected);
+    }
+}

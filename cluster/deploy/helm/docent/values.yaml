@@ -131,6 +131,21 @@ backup:
   # A PersistentVolumeClaim with the access mode ReadWriteMany.
   claimName: ""
 
+# Follows PostgreSQL or MySQL, as docs/databases.md describes.
+databaseConnector:
+  enabled: false
+  # A Secret with the database's URL and password as `url`, an API key of the roles `catalog` and `ingest` as `key`, and
+  # the CA of the nodes' certificates as `ca.pem`. All its keys are files in /etc/docent/connector.
+  secretName: ""
+  itemsQuery: ""
+  eventsQuery: ""
+  usersQuery: ""
+  # Such as [--time-zone=Europe/Berlin].
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
 # For the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -264,9 +264,10 @@ fn is_log_long_enough(options: &RaftOptions, new_entries: u64, new_bytes: u64, l
 }
 
 /// Returns the size above which the log since the last snapshot is replaced early. It grows with the state and with the
-/// rate of writes, so neither small bursts nor steady writes cause frequent snapshots.
+/// rate of writes, so neither small bursts nor steady writes cause frequent snapshots. A log that even the smallest
+/// state may have is never worth one.
 fn burst_threshold_bytes(options: &RaftOptions, state_bytes: u64, window_bytes: u64) -> u64 {
-    let worthwhile_bytes = state_bytes.max(options.snapshot_bytes) / BURST_STATE_DIVISOR;
+    let worthwhile_bytes = (state_bytes / BURST_STATE_DIVISOR).max(options.snapshot_bytes);
     worthwhile_bytes.max(window_bytes.saturating_mul(MIN_BURST_WINDOWS))
 }
 
@@ -340,6 +341,7 @@ mod tests {
         assert!(is_burst(400 << 20, 100 << 10), "light traffic should not keep the log of an import");
         assert!(!is_burst(400 << 20, 10 << 20), "the import is still running");
         assert!(!is_burst(10 << 30, 0), "the snapshot would cost too much for what it frees");
+        assert_eq!(burst_threshold_bytes(&options, 100 << 20, 0), options.snapshot_bytes);
     }
 
     #[test]

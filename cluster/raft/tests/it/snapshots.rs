@@ -194,9 +194,11 @@ async fn a_log_of_large_entries_is_purged_by_its_bytes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_of_a_burst_is_replaced_by_a_snapshot_from_which_the_state_can_be_rebuilt() {
-    let cluster = RaftTestCluster::new(RaftOptions { snapshot_bytes: 1 << 20, compaction_interval_ms: 5, ..options() });
+    let cluster =
+        RaftTestCluster::new(RaftOptions { snapshot_bytes: 64 << 10, compaction_interval_ms: 5, ..options() });
     let mut nodes = cluster.start_all(1).await;
-    propose(&nodes, "before").await;
+    // Under steady writes, a state of this size may have a log of 256 KiB.
+    propose(&nodes, &"s".repeat(512 << 10)).await;
     nodes[0].group.snapshot_now().await.unwrap();
     let last = propose(&nodes, &"x".repeat(100 << 10)).await;
     nodes[0].wait("the log to be purged", |status| status.purged_index >= Some(last.index)).await;

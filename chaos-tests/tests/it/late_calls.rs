@@ -162,6 +162,41 @@ fn a_refund_belongs_to_the_order_that_it_names() {
 }
 
 #[test]
+fn an_order_counts_once_by_file_backend_and_collector_and_a_changed_vote_arrives() {
+    let shop = TestShop::start();
+    let expect_revenue = |revenue: f64| {
+        crate::experiments::poll_until(|| shop.get("results"), |report| report["total"]["shop_revenue"] == revenue);
+    };
+    let purchase = json!({
+        "user_id": "ann", "item_id": "lamp", "type": "purchase", "value": 40, "session_id": "visit",
+        "context": { "order_id": "A" },
+    });
+    shop.client.ingest(&[purchase, json!({ "user_id": "publishable:v", "item_id": "lamp" })]).unwrap();
+    let stored = shop.get("users/ann/events")["events"][0].clone();
+    assert_eq!(stored["context"], json!({ "order_id": "A" }));
+    let time = stored["timestamp"].to_string();
+
+    shop.track("Order Completed", &json!({ "order_id": "A", "products": [{ "product_id": "lamp", "price": 40 }] }));
+    let header = "order_id,user_id,item_id,quantity,price,status,timestamp";
+    shop.import("csv", &format!("{header}\nA,ann,lamp,1,40,paid,{time}\n"));
+    let header = format!("line_id,visitor_id,{header}");
+    shop.import("csv", &format!("{header}\n1,v,A,ann,lamp,1,40,paid,{time}\n2,invented,B,ann,,1,5,paid,{time}\n"));
+    expect_revenue(45.0);
+    assert_eq!(shop.get("users/ann")["merged"], json!(["publishable:v"]));
+    assert!(!shop.exists("items/docent.unknown_product"));
+
+    shop.track("Order Refunded", &json!({ "order_id": "A", "total": 10 }));
+    expect_revenue(35.0);
+    shop.import("csv", &format!("{header}\n1,v,A,ann,,1,40,cancelled,{time}\n"));
+    expect_revenue(5.0);
+
+    for vote in ["like", "dislike"] {
+        shop.import("csv", &format!("event_id,user_id,item_id,type\n1,ben,lamp,{vote}\n"));
+        assert_eq!(shop.get("users/ben/events")["events"][0]["type"], vote);
+    }
+}
+
+#[test]
 fn an_undo_leaves_what_later_writes_confirmed() {
     let shop = TestShop::start();
     shop.import("items", "item_id,title,price\na,A,1\nb,B,2\nc,C,3\nput,Put,4\njunk,Junk,5\n");

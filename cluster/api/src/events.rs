@@ -22,8 +22,8 @@ pub struct IngestEventsRequest {
     /// The seen items of lists, at most 10,000. Each item also counts towards the limit of `events`.
     #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
     pub impressions: Vec<ListImpressions>,
-    /// Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
-    /// rating. Default: false, which reports it as a duplicate.
+    /// Whether an event replaces a stored event that has the same id and another item, type, value or time, such as a
+    /// corrected rating. Default: false, which reports it as a duplicate.
     #[serde(default)]
     pub replace: bool,
     /// Whether the write may wait up to a second to share its cost with others. The response still comes only when the

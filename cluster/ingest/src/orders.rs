@@ -31,9 +31,11 @@ use docent_proto::v1::Event;
 use docent_types::order_line::{REMOVED_KEY, REVISION_KEY};
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
-pub(crate) const ORDER_FIELDS: [FieldSynonyms; 19] = [
+pub(crate) const ORDER_FIELDS: [FieldSynonyms; 24] = [
     ("order_id", &[]),
     ("user_id", &[]),
+    ("visitor_id", &[]),
+    ("store", &[]),
     ("item_id", &[]),
     ("sku", &[]),
     ("title", &[]),
@@ -44,6 +46,8 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 19] = [
     ("total", &[]),
     ("status", &[]),
     ("cancelled", &[]),
+    ("returned", &[]),
+    ("refunded", &[]),
     ("returned_quantity", &[]),
     ("line_id", &[]),
     ("event_id", &[]),
@@ -51,6 +55,7 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 19] = [
     // A joined table of orders has these beside the line's own.
     ("header_status", &[]),
     ("header_cancelled", &[]),
+    ("header_returned", &[]),
     ("header_updated_at", &[]),
 ];
 

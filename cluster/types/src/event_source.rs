@@ -90,6 +90,7 @@ impl Event {
         if ConnectorMark::read(&self.context).is_some() {
             self.context.insert(REVISION_KEY.to_owned(), String::new());
         }
+        self.context.remove(crate::order_line::ORDER_SESSION_KEY);
         if self.context.remove(BROWSER_MARK_KEY).is_some() {
             self.context.insert(PUBLIC_KEY.to_owned(), PUBLIC_VALUE.to_owned());
         }

@@ -20,6 +20,7 @@ use docent_shard::layout::record::{EventRecord, decode};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::history_items::MAX_HISTORY_IDS;
+use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,7 +152,7 @@ impl UserActivity {
     /// Returns the item of each event with one of these sequence numbers.
     pub fn items_of_events(&self, sequences: RangeInclusive<u64>) -> impl Iterator<Item = &str> {
         let events = self.events.iter().filter(move |event| sequences.contains(&event.sequence.log_index));
-        events.map(|event| self.item_id(event))
+        events.map(|event| self.item_id(event)).filter(|item_id| *item_id != UNKNOWN_PRODUCT_ID)
     }
 
     /// Returns the approximate size of the allocations, in bytes.

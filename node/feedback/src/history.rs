@@ -107,7 +107,8 @@ pub struct UserHistoryView {
     pub ignored_items: Option<IgnoredItems>,
     /// Empty unless the user has a recent impression event, or a recent like with a recommendation id.
     pub exposure: RecentExposureEvents,
-    /// True if the user has refunds. Only then does the history depend on [`EventInterpretation::products`].
+    /// True if the user has refunds or copies of an order. Only then does the history depend on
+    /// [`EventInterpretation::products`].
     pub has_refunds: bool,
 }
 

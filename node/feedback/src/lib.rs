@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `meaning` | **what one event means:** its signal, its role in an order, and its list |
-//! | `orders` | **what was kept:** the matching of cancellations and returns with purchases |
+//! | `orders` | **what was kept:** the matching of refunds with purchases, and of the copies of an order |
 //! | [`attribution`] | **what led to what:** the credit of a click, and its window |
 //! | [`activity`] | a user's classified events, which new ones update |
 //! | `sales` | a user's clicks and net revenue under those rules |

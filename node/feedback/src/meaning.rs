@@ -4,7 +4,7 @@ use docent_placement::hash::fingerprint;
 use docent_placement::list_nonce;
 use docent_shard::layout::record::EventRecord;
 use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
-use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
+use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, UNKNOWN_PRODUCT_ID};
 use docent_types::schema::{EventType, FeedbackKind, Schema};
 
 /// What an event does to an order. Events with the same time take effect in this order.
@@ -31,7 +31,9 @@ pub(crate) enum OrderTypes<'a> {
 impl OrderTypes<'_> {
     /// Returns `None` for an event that has nothing to do with an order. A purchase with a negative value is a return.
     pub(crate) fn role(self, event: &EventRecord<'_>, schema: &Schema) -> Option<OrderRole> {
-        if self.is_purchase(event.event_type, schema) {
+        if matches!(self, OrderTypes::Preference) && event.item_id == UNKNOWN_PRODUCT_ID {
+            None
+        } else if self.is_purchase(event.event_type, schema) {
             let is_negative = event.value.is_some_and(|value| value < 0.0);
             Some(if is_negative { OrderRole::Return } else { OrderRole::Purchase })
         } else if !self.is_refund(event.event_type, schema) {
@@ -84,7 +86,7 @@ impl<'a> ClassifiedEvent<'a> {
         let is_negative_purchase =
             order_role == Some(OrderRole::Return) && order_types.is_purchase(record.event_type, schema);
         let event_type = if is_negative_purchase { RETURN_TYPE } else { record.event_type };
-        let declared = schema.feedback_type(event_type);
+        let declared = schema.feedback_type(event_type).filter(|_| record.item_id != UNKNOWN_PRODUCT_ID);
         let signal = declared.map_or(0.0, |declared| declared.signal(record.value));
         ClassifiedEvent { record, event_type, signal, order_role, declared }
     }

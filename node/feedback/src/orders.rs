@@ -3,13 +3,18 @@
 //! A *refund* is a cancellation or a return. It applies to the purchase of its product in the order that it names, or
 //! else to the latest earlier one that is not known to be of another order. Without a value, it refunds all of it.
 
+mod copies;
+
 use crate::meaning::{ClassifiedEvent, OrderRole};
 use docent_placement::hash::fingerprint;
 use docent_shard::layout::record::EventRecord;
 use docent_shard::users::early_refunds::EarlyRefunds;
-use docent_shard::users::order_lines::find_time;
+use docent_shard::users::order_lines::{find_entry, find_time};
+use docent_types::context::UNDATED_KEY;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
-use docent_types::order_line::ORDERED_MS_KEY;
+use docent_types::order_line::{
+    MAX_RETURN_FEE_SHARE, NO_PRODUCT_ID_KEY, ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource, STORE_KEY,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
@@ -23,6 +28,9 @@ pub(crate) struct OrderReference {
     pub(crate) order_id: Option<u64>,
     /// The session, which is the order for the collector and for many backends, but may also be a visit.
     pub(crate) session_id: Option<u64>,
+    /// The session as which an import would store `order_id`.
+    order_session: Option<u64>,
+    pub(crate) store: Option<u64>,
     /// True if the event certainly names an order.
     pub(crate) is_explicit: bool,
     /// For a refund that has replaced its own purchase, the time of the order in milliseconds since 1970.
@@ -34,33 +42,44 @@ impl OrderReference {
         let order_id = event.context.iter().find(|(key, _)| *key == ORDER_ID_KEY).map(|(_, id)| fingerprint(id));
         let is_explicit = order_id.is_some() || event.context.contains(&SESSION_IS_ORDER);
         let ordered_ms = find_time(&event.context, ORDERED_MS_KEY);
-        OrderReference { order_id, session_id: event.session_id.map(fingerprint), is_explicit, ordered_ms }
+        OrderReference {
+            order_id,
+            session_id: event.session_id.map(fingerprint),
+            order_session: find_entry(&event.context, ORDER_SESSION_KEY).map(fingerprint),
+            store: find_entry(&event.context, STORE_KEY).map(fingerprint),
+            is_explicit,
+            ordered_ms,
+        }
     }
 
     /// Returns the order's id or else its session.
     pub(crate) fn name(&self) -> Option<u64> {
-        self.order_id.or(self.session_id)
+        self.order_session.or(self.order_id).or(self.session_id)
+    }
+
+    /// Returns the name that the order has in every source.
+    fn shared_name(&self) -> Option<u64> {
+        self.order_session.or(self.session_id)
+    }
+
+    fn has_other_store(&self, other: &OrderReference) -> bool {
+        self.store.is_some() && other.store.is_some() && self.store != other.store
     }
 
     fn names(&self) -> impl Iterator<Item = u64> {
-        self.order_id.into_iter().chain(self.session_id)
+        self.order_id.into_iter().chain(self.session_id).chain(self.order_session)
     }
 
     fn is_same_order(&self, other: &OrderReference) -> bool {
+        if self.has_other_store(other) {
+            return false;
+        }
         if self.order_id.is_some() && other.order_id.is_some() {
             return self.order_id == other.order_id;
         }
-        self.session_id.is_some() && self.session_id == other.session_id
+        let has_same_session = self.session_id.is_some() && self.session_id == other.session_id;
+        has_same_session || (self.shared_name().is_some() && self.shared_name() == other.shared_name())
     }
-}
-
-/// How an event was reported. A shop may report one order line in several ways, such as from the page and from the
-/// backend, or as `checkout` and as `purchase`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ReportSource {
-    /// The fingerprint of the event's type.
-    event_type: u64,
-    is_from_browser: bool,
 }
 
 /// A purchase or a refund.
@@ -71,7 +90,12 @@ pub(crate) struct OrderEvent {
     /// The fingerprint of the item's own id, which tells the variants of a product apart.
     pub(crate) item: u64,
     pub(crate) value: Option<f32>,
-    source: ReportSource,
+    /// The fingerprint of the event's type.
+    event_type: u64,
+    source: OrderSource,
+    is_undated: bool,
+    names_list: bool,
+    lacks_product_id: bool,
     pub(crate) order: OrderReference,
     /// True if the whole order was refunded before this event arrived.
     pub(crate) is_refunded_early: bool,
@@ -82,18 +106,20 @@ impl OrderEvent {
     pub(crate) fn new(event: &ClassifiedEvent<'_>, early_refunds: &EarlyRefunds) -> Option<OrderEvent> {
         let role = event.order_role?;
         let record = event.record;
+        let order_session = find_entry(&record.context, ORDER_SESSION_KEY);
         Some(OrderEvent {
             role,
             timestamp_ms: record.timestamp_ms,
             item: fingerprint(record.item_id),
             // Shops set the total of a cancelled line to 0, which must not mean that nothing is cancelled.
             value: record.value.filter(|value| role != OrderRole::Cancellation || *value != 0.0),
-            source: ReportSource {
-                event_type: fingerprint(record.event_type),
-                is_from_browser: record.is_from_browser(),
-            },
+            event_type: fingerprint(record.event_type),
+            source: OrderSource::of(|key| find_entry(&record.context, key), record.import.is_some()),
+            is_undated: find_entry(&record.context, UNDATED_KEY).is_some(),
+            names_list: record.recommendation_id.is_some(),
+            lacks_product_id: find_entry(&record.context, NO_PRODUCT_ID_KEY).is_some(),
             order: OrderReference::from_event(record),
-            is_refunded_early: record.session_id.is_some_and(|id| early_refunds.contains(id)),
+            is_refunded_early: record.session_id.into_iter().chain(order_session).any(|id| early_refunds.contains(id)),
         })
     }
 
@@ -106,7 +132,15 @@ impl OrderEvent {
     fn may_refund(&self, purchase: &OrderEvent) -> bool {
         // A line that has replaced its own purchase must not refund the other lines that were ordered with it.
         let is_other_line = self.order.ordered_ms.is_some_and(|ordered_ms| purchase.timestamp_ms >= ordered_ms);
-        purchase.order.is_same_order(&self.order) && !is_other_line
+        let is_own_copy = self.order.ordered_ms.is_some()
+            && self.source != purchase.source
+            && copies::may_be_one_order(self, purchase);
+        purchase.order.is_same_order(&self.order) && !is_other_line && !is_own_copy
+    }
+
+    /// Returns false if the events may be two reports of one line, such as a `checkout` and a `purchase`.
+    fn is_reported_like(&self, other: &OrderEvent) -> bool {
+        self.source == other.source && self.event_type == other.event_type
     }
 }
 
@@ -126,12 +160,14 @@ impl UserOrders {
         self.0.clear();
     }
 
+    /// Returns true if there is a refund, or an order that has come in several ways.
     pub(crate) fn has_refunds(&self) -> bool {
         self.0.iter().any(|(_, event)| event.role != OrderRole::Purchase || event.is_refunded_early)
+            || copies::has_copies(&self.0)
     }
 
-    /// Applies the refunds. `product_of` returns a number that the events of one product share, and is called only if
-    /// there are refunds. The result does not depend on the order in which the events arrived.
+    /// Applies the refunds, and leaves one copy of each line. `product_of` returns a number that the events of one
+    /// product share, and is called only if [`Self::has_refunds`]. The order of arrival does not matter.
     pub(crate) fn match_refunds(&self, product_of: &dyn Fn(usize) -> u64) -> RefundEffects {
         let mut effects = RefundEffects::default();
         if !self.has_refunds() {
@@ -144,13 +180,36 @@ impl UserOrders {
         events.sort_by_key(|ProductOrderEvent { product, event, .. }| {
             (*product, event.timestamp_ms, event.role, event.item, event.value.map(f32::to_bits), event.order.name())
         });
+        let mut lines = Vec::new();
+        let mut returns = Vec::new();
         for product_events in events.chunk_by(|a, b| a.product == b.product) {
-            effects.add_product(product_events);
+            effects.add_product(product_events, &mut lines, &mut returns);
+        }
+        copies::count_once(&mut lines);
+
+        let mut kept_products = BTreeSet::new();
+        for line in lines.iter().filter(|line| line.event.role == OrderRole::Purchase) {
+            if line.is_kept && !line.is_return_fee() {
+                kept_products.insert(line.product);
+            } else {
+                effects.void_events.insert(line.index);
+            }
+            if line.is_kept {
+                effects.net_values.insert(line.index, line.net_value());
+            }
+        }
+        for ProductOrderEvent { product, index, .. } in returns {
+            if kept_products.contains(&product) {
+                effects.void_events.insert(index);
+            } else {
+                effects.returned_products.insert(product);
+            }
         }
         effects
     }
 }
 
+#[derive(Clone, Copy)]
 struct ProductOrderEvent<'a> {
     product: u64,
     index: usize,
@@ -160,33 +219,39 @@ struct ProductOrderEvent<'a> {
 /// What a user's refunds have done to their events. Events are named by the caller's indexes.
 #[derive(Debug, Default)]
 pub(crate) struct RefundEffects {
-    /// The events that count neither as a sale nor as feedback: purchases that are refunded in full, cancellations,
+    /// The events that are no feedback: purchases that were taken back, further copies of a purchase, cancellations,
     /// and returns that do not speak against their product.
     pub(crate) void_events: BTreeSet<usize>,
     /// The products of which the user has kept nothing after a return. No like of them counts, not even a later one,
     /// because people look at what they have sent back.
     pub(crate) returned_products: BTreeSet<u64>,
-    /// The amounts that were deducted from the purchases that still stand.
-    partial_refunds: BTreeMap<usize, f64>,
+    /// What the shop has kept of each price. Of a void purchase, that can only be the fee for its return.
+    net_values: BTreeMap<usize, f64>,
 }
 
 impl RefundEffects {
-    /// Returns what is left of an event's value, or `None` if the event is void.
+    /// Returns what is left of an event's value, or `None` if it is no sale.
     pub(crate) fn net_value(&self, index: usize, value: f64) -> Option<f64> {
-        if self.void_events.contains(&index) {
-            return None;
+        if let Some(net_value) = self.net_values.get(&index) {
+            return Some(*net_value);
         }
-        Some(value - self.partial_refunds.get(&index).unwrap_or(&0.0))
+        (!self.void_events.contains(&index)).then_some(value)
     }
 
-    /// Adds the effects among the chronological events of one product.
-    fn add_product(&mut self, events: &[ProductOrderEvent<'_>]) {
+    /// Applies the refunds among the chronological events of one product. It adds the product's order lines to `lines`,
+    /// and to `returns` the refunds that speak against it unless something was kept.
+    fn add_product<'e>(
+        &mut self,
+        events: &[ProductOrderEvent<'e>],
+        lines: &mut Vec<PurchaseBalance<'e>>,
+        returns: &mut Vec<ProductOrderEvent<'e>>,
+    ) {
         let mut purchases = Vec::new();
         let mut refunds = Vec::new();
         let mut cancelled = CancelledLines::default();
         for entry in events {
             if entry.event.role == OrderRole::Purchase {
-                purchases.push(PurchaseBalance::new(entry.index, entry.event));
+                purchases.push(PurchaseBalance::new(entry));
             } else {
                 refunds.push(entry);
             }
@@ -210,20 +275,16 @@ impl RefundEffects {
             }
         }
 
-        for purchase in &purchases {
-            if !purchase.is_kept {
-                self.void_events.insert(purchase.index);
-            } else if purchase.refunded > 0.0 {
-                self.partial_refunds.insert(purchase.index, purchase.refunded);
+        lines.append(&mut purchases);
+        for refund in refunds {
+            if refund.event.order.ordered_ms.is_some() {
+                lines.push(PurchaseBalance::new(refund));
             }
-        }
-        let has_kept_any = purchases.iter().any(|purchase| purchase.is_kept);
-        for &ProductOrderEvent { product, index, event } in refunds {
-            let is_repayment = cancelled.is_repaid_by(event, without_purchase.contains(&index));
-            if event.role == OrderRole::Cancellation || is_repayment || has_kept_any {
-                self.void_events.insert(index);
+            let is_repayment = cancelled.is_repaid_by(refund.event, without_purchase.contains(&refund.index));
+            if refund.event.role == OrderRole::Cancellation || is_repayment {
+                self.void_events.insert(refund.index);
             } else {
-                self.returned_products.insert(product);
+                returns.push(*refund);
             }
         }
     }
@@ -246,24 +307,57 @@ impl CancelledLines {
     }
 }
 
-/// A purchase, and how much of it was refunded.
+/// A purchase, or a refund that has replaced its own purchase, and how much of it was refunded.
 struct PurchaseBalance<'a> {
     index: usize,
+    product: u64,
     event: &'a OrderEvent,
     price: f64,
     refunded: f64,
-    /// False once it is refunded in full.
+    /// False once it is refunded in full, or another copy counts instead.
     is_kept: bool,
+    has_return: bool,
+    /// The source and the amount of the latest refund.
+    last_refund: Option<(OrderSource, f64)>,
 }
 
-impl PurchaseBalance<'_> {
-    fn new(index: usize, event: &OrderEvent) -> PurchaseBalance<'_> {
-        let mut balance =
-            PurchaseBalance { index, event, price: event.amount().unwrap_or(0.0), refunded: 0.0, is_kept: true };
-        if event.is_refunded_early {
+impl<'a> PurchaseBalance<'a> {
+    fn new(entry: &ProductOrderEvent<'a>) -> PurchaseBalance<'a> {
+        let ProductOrderEvent { product, index, event } = *entry;
+        let price = event.amount().unwrap_or(0.0);
+        let mut balance = PurchaseBalance {
+            index,
+            product,
+            event,
+            price,
+            refunded: 0.0,
+            is_kept: true,
+            has_return: false,
+            last_refund: None,
+        };
+        if event.is_refunded_early || event.role != OrderRole::Purchase {
             balance.refund(None);
         }
         balance
+    }
+
+    fn net_value(&self) -> f64 {
+        self.price - self.refunded
+    }
+
+    /// Returns true if the product came back, and the shop has kept only a fee.
+    fn is_return_fee(&self) -> bool {
+        self.has_return && self.net_value() < self.price * (MAX_RETURN_FEE_SHARE - FULL_REFUND_TOLERANCE)
+    }
+
+    /// Deducts a refund, unless another source has reported it. Returns the part that exceeds the balance.
+    fn apply(&mut self, refund: &OrderEvent) -> f64 {
+        if self.last_refund.is_some_and(|(source, amount)| source != refund.source && Some(amount) == refund.amount()) {
+            return 0.0;
+        }
+        self.last_refund = refund.amount().map(|amount| (refund.source, amount));
+        self.has_return |= refund.role == OrderRole::Return;
+        self.refund(refund.amount())
     }
 
     /// Refunds `amount`, or else the whole price. Returns the part of the amount that exceeds the balance.
@@ -281,9 +375,13 @@ fn refund_named_order(purchases: &mut [PurchaseBalance<'_>], refund: &OrderEvent
     let nearby = nearby_purchases(purchases, refund).iter_mut();
     let mut lines = Vec::from_iter(nearby.filter(|purchase| refund.may_refund(purchase.event)));
     let has_lines = !lines.is_empty();
+    // A source refunds its own copy of the order. Another one may have other prices, or be net of this refund already.
+    if lines.iter().any(|line| line.event.source == refund.source) {
+        lines.retain(|line| [refund.source, OrderSource::Browser].contains(&line.event.source));
+    }
     while let Some(refunded) = refund_best_line(&mut lines, refund) {
         // Another report of the same line would otherwise look like a second unit that was kept.
-        lines.retain(|line| line.event.item == refunded.item && line.event.source != refunded.source);
+        lines.retain(|line| line.event.item == refunded.item && !line.event.is_reported_like(refunded));
     }
     has_lines
 }
@@ -298,9 +396,9 @@ fn refund_best_line<'e>(lines: &mut [&mut PurchaseBalance<'e>], refund: &OrderEv
     })?;
     let refunded = best.event;
     // One refund may cover several lines of the same item.
-    let mut excess = best.refund(refund.amount());
+    let mut excess = best.apply(refund);
     for line in lines {
-        if excess > 0.0 && line.event.item == refund.item && line.event.source == refunded.source {
+        if excess > 0.0 && line.event.item == refund.item && line.event.is_reported_like(refunded) {
             excess = line.refund(Some(excess));
         }
     }
@@ -315,7 +413,7 @@ fn refund_latest_purchase(purchases: &mut [PurchaseBalance<'_>], refund: &OrderE
     });
     // Of several maxima, this returns the last.
     let Some(latest) = eligible.max_by_key(|purchase| purchase.event.item == refund.item) else { return false };
-    latest.refund(refund.amount());
+    latest.apply(refund);
     true
 }
 

@@ -1,17 +1,23 @@
-//! Reads the items that a user has bought, for the list of items to buy again.
+//! Reads the items that a user has bought, for the list of items to buy again and for the export of lists.
 
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::history::EventInterpretation;
 use crate::user_events::UserEvents;
+use docent_placement::hash::fingerprint;
 use docent_shard::layout::record::check_stored_id;
-use docent_types::ItemId;
+use docent_shard::{StateView, UserShard};
 use docent_types::error::Result;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{ScoredItem, compare_by_rank};
-use std::collections::BTreeMap;
+use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::schema::Schema;
+use docent_types::{ItemId, UserId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The age at which a purchase counts half as much as the user's newest one: 90 days.
 const HALF_WEIGHT_AGE_MS: f64 = 90.0 * 86_400_000.0;
+/// In an export of lists, two purchases of an item within this time are taken to be one.
+const SAME_PURCHASE_MS: i64 = 60_000;
 
 /// Returns up to 1,000 items that a user has bought, best first, scored by the number and recency of the purchases.
 /// If `event_types` is given, events of those types count as purchases instead.
@@ -25,6 +31,46 @@ pub fn purchased_items(
         purchases.add(activity, event);
     }
     purchases.finish()
+}
+
+/// Removes from a user's lists the purchases that were taken back. A refund rarely names the list of its purchase.
+///
+/// # Errors
+/// Fails if the store cannot be read or a record is corrupt.
+pub fn drop_refunded_purchases(
+    shard: &UserShard,
+    view: &dyn StateView,
+    user_id: &UserId,
+    schema: &Schema,
+    lists: &mut [RecommendationWithEvents],
+) -> Result<()> {
+    if !lists
+        .iter()
+        .flat_map(|list| &list.attributed_events)
+        .flatten()
+        .any(|event| schema.is_purchase(&event.event_type))
+    {
+        return Ok(());
+    }
+    let activity = UserActivity::read_all(shard, view, user_id, schema)?;
+    let mut user = UserEvents::new();
+    for event in activity.events().iter().filter(|event| event.order_role().is_some()) {
+        user.add_from(&activity, event, schema, event.is_purchase());
+    }
+    user.correct_signals(&fingerprint);
+    // Another copy of the order may be the one that counts, and have a slightly different time.
+    let kept_events = user.events.iter().filter(|event| event.fields && !event.is_void);
+    let kept = BTreeSet::from_iter(kept_events.map(|event| (user.item_ids.of(event), event.timestamp_ms)));
+    for list in lists {
+        for (item, events) in list.recommendation.items.iter().zip(&mut list.attributed_events) {
+            events.retain(|event| {
+                let earliest = (item.item_id.as_str(), event.timestamp_ms.saturating_sub(SAME_PURCHASE_MS));
+                let latest = (item.item_id.as_str(), event.timestamp_ms.saturating_add(SAME_PURCHASE_MS));
+                !schema.is_purchase(&event.event_type) || kept.range(earliest..=latest).next().is_some()
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Groups one user's purchases by item.

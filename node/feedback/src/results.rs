@@ -95,14 +95,14 @@ impl DependentEvents {
 /// What the purchases of one order have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum OrderIdentity {
-    Named(u64),
+    Named { name: u64, store: Option<u64> },
     Time(i64),
 }
 
 impl OrderIdentity {
     fn of(purchase: &OrderEvent) -> OrderIdentity {
         match purchase.order.name() {
-            Some(name) => OrderIdentity::Named(name),
+            Some(name) => OrderIdentity::Named { name, store: purchase.order.store },
             None => OrderIdentity::Time(purchase.timestamp_ms),
         }
     }
@@ -315,7 +315,7 @@ fn count_sales(events: &[DependentEvent]) -> ResultTable {
     for sale in sales {
         let timestamp_ms = sale.purchase.timestamp_ms;
         let mut keys = vec![total_key(timestamp_ms, OriginId::SHOP)];
-        if sale.purchase.value.is_none() {
+        if sale.purchase.value.is_none() && sale.revenue == 0.0 {
             keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
         }
         if let Some(currency) = events[sale.index].currency {

@@ -1,9 +1,11 @@
 //! Interprets the events of a basket by the same rules as a user's stored events.
 
 use docent_types::ItemId;
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
+use docent_types::order_line::{CANCELLATION_TYPE, MAX_RETURN_FEE_SHARE};
 use docent_types::query::{BasketEvent, EventSignal};
 use docent_types::schema::Schema;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An event of a basket with its meaning and its time filled in.
 pub(crate) struct BasketSignal<'a> {
@@ -31,11 +33,43 @@ pub(crate) fn signals<'a>(
     schema: &Schema,
     now_ms: i64,
 ) -> impl Iterator<Item = BasketSignal<'a>> {
-    events.iter().rev().zip(0_i64..).map(move |(event, seconds_ago)| BasketSignal {
+    let void_events = find_void_events(events, schema);
+    let counted = events.iter().enumerate().rev().filter(move |(index, _)| !void_events.contains(index));
+    counted.zip(0_i64..).map(move |((_, event), seconds_ago)| BasketSignal {
         event,
         weight: event.event_type.as_ref().map_or(1.0, |name| schema.signal(name, event.value)),
         timestamp_ms: event.timestamp_ms.unwrap_or(now_ms - 1_000 * seconds_ago),
     })
+}
+
+/// Returns the indexes of the purchases that were taken back, and of the returns after which something was kept. The
+/// events of a request name no orders, so a refund applies to the last purchase of its item that precedes it.
+fn find_void_events(events: &[BasketEvent], schema: &Schema) -> BTreeSet<usize> {
+    let mut void_events = BTreeSet::new();
+    let mut purchases_by_item: BTreeMap<&ItemId, Vec<usize>> = BTreeMap::new();
+    for (index, event) in events.iter().enumerate() {
+        let Some(name) = event.event_type.as_deref() else { continue };
+        if schema.is_purchase(name) {
+            purchases_by_item.entry(&event.item_id).or_default().push(index);
+            continue;
+        }
+        let is_return = DEFAULT_REFUND_TYPES.contains(&name) && schema.signal(name, event.value) < 0.0;
+        if (is_return || name == CANCELLATION_TYPE)
+            && let Some(purchases) = purchases_by_item.get_mut(&event.item_id)
+            && let Some(&purchase) = purchases.last()
+        {
+            let is_partial = event.value.zip(events[purchase].value).is_some_and(|(amount, price)| {
+                amount != 0.0 && f64::from(amount.abs()) <= f64::from(price) * (1.0 - MAX_RETURN_FEE_SHARE)
+            });
+            if !is_partial {
+                void_events.extend(purchases.pop());
+            }
+            if !purchases.is_empty() {
+                void_events.insert(index);
+            }
+        }
+    }
+    void_events
 }
 
 /// Returns the items that a basket excludes from its response: those without an event type and, unless `include_seen`
@@ -64,13 +98,8 @@ pub(crate) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64,
 
 /// Returns the items of a basket's last `limit` likes, newest first. An event without a type counts as a like.
 pub(crate) fn newest_likes(events: &[BasketEvent], schema: &Schema, limit: usize) -> Vec<ItemId> {
-    events
-        .iter()
-        .rev()
-        .filter(|event| event.event_type.as_ref().is_none_or(|name| schema.signal(name, event.value) > 0.0))
-        .take(limit)
-        .map(|event| event.item_id.clone())
-        .collect()
+    let likes = signals(events, schema, 0).filter(|signal| signal.weight > 0.0);
+    likes.take(limit).map(|like| like.event.item_id.clone()).collect()
 }
 
 #[cfg(test)]
@@ -85,6 +114,13 @@ mod tests {
             timestamp_ms: None,
         });
         !hidden_items(&events.collect::<Vec<_>>(), &Schema::default(), 1_000_000, false).is_empty()
+    }
+
+    #[test]
+    fn a_cancellation_takes_back_one_purchase_of_the_request() {
+        assert!(!is_hidden(&["purchase", "cancel"]));
+        assert!(is_hidden(&["purchase", "purchase", "cancel"]));
+        assert!(is_hidden(&["purchase", "return"]));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::replicas::local_replica::{ItemReplicaState, LocalReplicas, UserReplic
 use crate::replicas::user_snapshots;
 use bytes::Bytes;
 use docent_feedback::history::read_history;
+use docent_feedback::purchases::drop_refunded_purchases;
 use docent_proto::internal::shard::{ExportKind, ExportPage, ExportShardRequest};
 use docent_rpc::RpcHandler;
 use docent_rpc::peer_client::ChunkStream;
@@ -19,6 +20,7 @@ use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::schema::Schema;
 use docent_types::{Keyspace, Result, Slot, SlotRange, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -88,7 +90,8 @@ impl ExportService {
             }
             ExportKind::StoredRecommendations { since_ms } => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
-                Ok(stored_recommendation_pages(view, replica.slots, users, since_ms))
+                let schema = self.user_queries.in_collection(request.shard.collection)?.schema();
+                Ok(stored_recommendation_pages(view, replica.slots, users, schema, since_ms))
             }
             ExportKind::StoreRows => Ok(store_row_pages(view, replica.slots)),
             ExportKind::UserIds => Ok(user_id_pages(view, replica.slots)),
@@ -267,6 +270,7 @@ fn stored_recommendation_pages(
     view: Arc<dyn StateView>,
     slots: SlotRange,
     users: Arc<UserReplicaState>,
+    schema: Arc<Schema>,
     since_ms: i64,
 ) -> ChunkStream {
     let user_ids = {
@@ -278,7 +282,8 @@ fn stored_recommendation_pages(
     };
     let pages = user_ids.map(move |user_id: Result<UserId>| {
         let user_id = user_id?;
-        let stored = users.machine.stored_recommendations(&user_id).read_for_export(&*view, since_ms)?;
+        let mut stored = users.machine.stored_recommendations(&user_id).read_for_export(&*view, since_ms)?;
+        drop_refunded_purchases(&users.machine, &*view, &user_id, &schema, &mut stored)?;
         Ok(paginate_recommendations(user_id, stored))
     });
     flatten_pages(pages.boxed())

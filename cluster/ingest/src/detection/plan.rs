@@ -291,7 +291,15 @@ impl TableSample {
             [self.named(names::USER), self.synonyms_of(&EVENT_FIELDS, "user_id"), self.named(names::CUSTOMER_NAME)];
         let mut customers = customers.concat();
         customers.retain(|column| !self.has_flag_words(*column));
+        // Without a column of customers beside it, `visitor_id` is the customer.
+        let visitors = self.named("visitorid");
+        if plan.column_of("user_id").is_some() || customers.iter().any(|column| !visitors.contains(column)) {
+            self.choose(&mut plan, "visitor_id", visitors);
+        }
         self.choose(&mut plan, "user_id", customers);
+        if plan.column_of("order_id").is_some() {
+            self.choose(&mut plan, "store", self.named(names::ORDER_STORE));
+        }
         for (field, names) in [
             ("item_id", names::ITEM),
             ("sku", names::SKU),
@@ -300,9 +308,13 @@ impl TableSample {
             ("quantity", names::QUANTITY),
             ("returned_quantity", names::RETURNED_QUANTITY),
             ("status", names::STATUS),
+            // The name of each such column says whether it cancels or returns.
             ("cancelled", names::CANCELLED),
+            ("returned", names::CANCELLED),
+            ("refunded", names::CANCELLED),
             ("header_status", "headerstatus"),
-            ("header_cancelled", "headercancelled headerreturned"),
+            ("header_cancelled", "headercancelled"),
+            ("header_returned", "headerreturned"),
             ("header_updated_at", "headerupdatedat"),
         ] {
             self.choose(&mut plan, field, self.named(names));

@@ -291,6 +291,13 @@ fn header_columns(lines: &TableSample, header: &TableSample, has_orders: bool) -
         let alias = if lines.order_column(field).is_none() { only_alias } else { second_alias };
         columns.extend(header.order_column(field).map(|column| (column, alias)));
     }
+    if let Some(column) = header.order_column("returned") {
+        let status = OrderStatus::of_mark_column(&header.names[column]);
+        if Some(status) != mark_status {
+            columns
+                .push((column, if status == OrderStatus::Returned { "header_returned" } else { "header_cancelled" }));
+        }
+    }
     // Cancelling an order often leaves the rows of its lines untouched.
     columns.extend(header.named(names::UPDATED).first().map(|column| (*column, "header_updated_at")));
     columns

@@ -12,7 +12,7 @@ use crate::row::{EntityUpdate, ImportSource, SourceRow, check_item};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::item::Item;
-use docent_types::order_line::PRODUCT_KEY;
+use docent_types::order_line::{PRODUCT_KEY, UNKNOWN_PRODUCT_ID};
 use std::collections::{HashMap, HashSet};
 
 /// The attribute of an item whose title came from an order, and its value.
@@ -119,7 +119,7 @@ impl CatalogMatcher {
     /// The rows have too many different products.
     pub fn add_row(&mut self, row: &OrderRow) -> Result<()> {
         let Ok(Some(OrderLine { event, product, categories })) = &row.record else { return Ok(()) };
-        if is_removal(event) || self.products.contains_key(product) {
+        if is_removal(event) || event.item_id == UNKNOWN_PRODUCT_ID || self.products.contains_key(product) {
             return Ok(());
         }
         for key in lookup_keys(product) {
@@ -261,7 +261,7 @@ impl CatalogMatcher {
 
     fn resolve_line(&self, line: OrderLine, warnings: &ImportWarnings) -> v1::Event {
         let OrderLine { mut event, product, .. } = line;
-        if is_removal(&event) {
+        if is_removal(&event) || event.item_id == UNKNOWN_PRODUCT_ID {
             return event;
         }
         let problem = match self.find(&product) {

@@ -1,7 +1,7 @@
 //! Makes a purchase, a cancellation, a return or a removal of each row of a file of orders (decision 0153).
 
 use super::frequent_customers::FrequentCustomers;
-use super::values::{OrderStatus, is_guest, names_credit, parse_number};
+use super::values::{OrderStatus, is_guest, is_visitor_id, names_credit, parse_number};
 use super::{ORDER_FIELDS, OrderLine, OrderRow, ProductReference, into_removal};
 use crate::cells;
 use crate::columns::{self, ColumnMapping};
@@ -19,12 +19,14 @@ use crate::table::{RowChange, TableReader, is_missing, simplify};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
+use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::currency::CurrencyCode;
 use docent_types::event::validate_timestamp;
 use docent_types::experiment::SESSION_IS_ORDER;
 use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
 use docent_types::order_line::{
-    CANCELLATION_TYPE, LINE_ID_PREFIX, MOVED_TO_OTHER_USER, ORDERED_MS_KEY, REMOVED_KEY, RETURN_TYPE, REVISION_KEY,
+    CANCELLATION_TYPE, LINE_ID_PREFIX, MOVED_TO_OTHER_USER, NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, OrderSource,
+    REMOVED_KEY, RETURN_TYPE, REVISION_KEY, STORE_KEY, UNKNOWN_PRODUCT_ID, VISITOR_KEY,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,6 +44,10 @@ pub(crate) struct CurrentOrder {
     time: String,
     status: OrderStatus,
     cancelled: String,
+    returned: String,
+    refunded: String,
+    store: String,
+    visitor: String,
     /// Whether a row after the first had a status, which shows that each line has its own.
     has_line_statuses: bool,
     /// How often each hash of a line has occurred in this order, so that lines of one product get different ids.
@@ -137,16 +143,25 @@ impl OrderLineSource {
         self.columns.has_field("line_id") || self.columns.has_field("event_id")
     }
 
+    /// Returns true if the row's event id does not depend on its product.
+    fn has_key(&self, cells: &[String]) -> bool {
+        !self.cell(cells, "line_id").is_empty() || !self.cell(cells, "event_id").is_empty()
+    }
+
     /// Continues the current order with a row, or starts another.
     fn track_order(&mut self, cells: &[String]) -> Result<(), RejectReason> {
-        let fields = ["order_id", "user_id", "timestamp", "cancelled"];
-        let [order_id, customer, time, cancelled] = fields.map(|field| self.cell(cells, field));
-        if let Some(field) = fields.into_iter().find(|field| self.cell(cells, field).len() > MAX_ID_BYTES) {
+        let fields = ["order_id", "user_id", "timestamp", "store", "cancelled", "returned", "refunded"];
+        let values = fields.map(|field| self.cell(cells, field));
+        let [order_id, customer, time, store, cancelled, returned, refunded] = values;
+        if let Some((field, _)) = fields.into_iter().zip(values).find(|(_, value)| value.len() > MAX_ID_BYTES) {
             self.order = CurrentOrder::default();
             return Err(RejectReason::for_field(field, format!("has more than {MAX_ID_BYTES} bytes")));
         }
         let is_continued = if !order_id.is_empty() {
-            order_id == self.order.order_id
+            // Numbers may count from 1 for each customer or store. A row with only another time is a guest's.
+            let is_other_customer = customer != self.order.customer
+                && (!customer.is_empty() || (!time.is_empty() && time != self.order.time));
+            order_id == self.order.order_id && !is_other_customer && (store.is_empty() || store == self.order.store)
         } else if self.order.order_id.is_empty() {
             customer == self.order.customer && time == self.order.time
         } else {
@@ -160,8 +175,17 @@ impl OrderLineSource {
         if !customer.is_empty() {
             customer.clone_into(&mut self.order.customer);
         }
-        if !time.is_empty() {
+        if !time.is_empty() && time != self.order.time {
+            // Two guests may have the same order number, and must not share a visitor.
+            self.order.visitor.clear();
             time.clone_into(&mut self.order.time);
+        }
+        if !store.is_empty() {
+            store.clone_into(&mut self.order.store);
+        }
+        let visitor = self.cell(cells, "visitor_id");
+        if !visitor.is_empty() {
+            self.track_visitor(visitor);
         }
         // Only a row whose status is left empty shares the cancellation of the row before. Otherwise it is the line's.
         let status = self.cell(cells, "status");
@@ -170,10 +194,26 @@ impl OrderLineSource {
         if !inherits_status {
             self.order.status = OrderStatus::parse(status);
         }
-        if !inherits_status || !cancelled.is_empty() {
-            cancelled.clone_into(&mut self.order.cancelled);
+        let order = &mut self.order;
+        for (cell, mark) in
+            [(cancelled, &mut order.cancelled), (returned, &mut order.returned), (refunded, &mut order.refunded)]
+        {
+            if !inherits_status || !cell.is_empty() {
+                cell.clone_into(mark);
+            }
         }
         Ok(())
+    }
+
+    /// A bad cookie must not cost the shop its order, so it rejects no line.
+    fn track_visitor(&mut self, cell: &str) {
+        let visitor = cell.strip_prefix(VISITOR_ID_PREFIX).unwrap_or(cell);
+        if is_visitor_id(visitor) {
+            visitor.clone_into(&mut self.order.visitor);
+        } else {
+            self.order.visitor.clear();
+            self.file.warnings.record("the visitor_id is not used, because it is no id of the script tag");
+        }
     }
 
     fn check_cell_count(&self, cells: &[String], is_continued: bool) -> Result<(), RejectReason> {
@@ -312,7 +352,7 @@ impl OrderLineSource {
         // If only the key is logged, Debezium writes null or 0 for the other columns.
         let lacks = |field: &str| matches!(self.cell(cells, field), "" | "0");
         let lacks_time = self.columns.has_field("timestamp") && lacks("timestamp");
-        let lacks_product = lacks("item_id") && lacks("sku") && lacks("title");
+        let lacks_product = !self.has_key(cells) && lacks("item_id") && lacks("sku") && lacks("title");
         if lacks_product || (lacks("user_id") && (lacks("order_id") || lacks_time)) {
             return Err(RejectReason::for_line(
                 "the deleted order line is incomplete; have the database log whole rows, as with REPLICA IDENTITY FULL",
@@ -346,16 +386,50 @@ impl OrderLineSource {
         // A line without a customer and without money corrects the stock. Its text is a remark such as "damaged".
         let is_by_guest = event.user_id.is_empty();
         let is_stock_correction = is_by_guest && amount.map_or(quantity < 0.0, |amount| amount == 0.0);
-        let product = self.read_product(cells, is_stock_correction);
+        let mut product = self.read_product(cells, is_stock_correction);
+        let lacks_id = product.id.is_empty() && (self.columns.has_field("item_id") || product.own_id().is_empty());
+        if lacks_id && self.has_key(cells) {
+            event.context.insert(NO_PRODUCT_ID_KEY.to_owned(), "1".to_owned());
+            if product.own_id().is_empty() {
+                warnings.record("the line has no product, so it keeps the item that it had, or counts only as revenue");
+                UNKNOWN_PRODUCT_ID.clone_into(&mut product.id);
+            }
+        }
         if product.own_id().is_empty() {
-            return Err(RejectReason::for_field("item_id", "the line has no product id, SKU or title"));
+            return Err(RejectReason::for_field("item_id", "the line has no product id, SKU or title, and no line_id"));
         }
         // The event's id is derived before the product is looked up, so that a changed catalog adds nothing twice.
         product.own_id().clone_into(&mut event.item_id);
         event.event_id = self.identify_line(cells, &event, ordered_ms, is_negative);
         event.context.insert(REVISION_KEY.to_owned(), self.read_revision(cells));
+        self.add_origin(&mut event, cells);
         let event = self.file.complete_event(event, false, line).record?;
         Ok(OrderLine { event, product, categories: self.cell(cells, "categories").to_owned() })
+    }
+
+    /// Adds the visitor, the store, and what [`Self::identify_line`] has derived the event's id from.
+    fn add_origin(&self, event: &mut Event, cells: &[String]) {
+        let CurrentOrder { store, visitor, .. } = &self.order;
+        if !visitor.is_empty() {
+            if event.user_id.is_empty() {
+                event.user_id = format!("{VISITOR_ID_PREFIX}{visitor}");
+            } else {
+                event.context.insert(VISITOR_KEY.to_owned(), visitor.clone());
+            }
+        }
+        let has_store = !store.is_empty();
+        if has_store {
+            event.context.insert(STORE_KEY.to_owned(), store.clone());
+        }
+        let has_line_id = !self.cell(cells, "line_id").is_empty();
+        let source = match (has_store, has_line_id) {
+            _ if !self.cell(cells, "event_id").is_empty() => OrderSource::TableWithEventIds,
+            (true, true) => OrderSource::TableWithStoresAndLineIds,
+            (false, true) => OrderSource::TableWithLineIds,
+            (true, false) => OrderSource::TableWithStores,
+            (false, false) => OrderSource::Table,
+        };
+        event.context.extend(source.context_entry());
     }
 
     /// Returns the value of [`REVISION_KEY`], which is the last change of the line or of its order.
@@ -406,8 +480,13 @@ impl OrderLineSource {
     fn read_refund_marks(&self, cells: &[String]) -> RefundMarks {
         let mut statuses = vec![self.order.status, OrderStatus::parse(self.cell(cells, "header_status"))];
         let mut time_ms = None;
-        let marks =
-            [("cancelled", self.order.cancelled.as_str()), ("header_cancelled", self.cell(cells, "header_cancelled"))];
+        let marks = [
+            ("cancelled", self.order.cancelled.as_str()),
+            ("returned", self.order.returned.as_str()),
+            ("refunded", self.order.refunded.as_str()),
+            ("header_cancelled", self.cell(cells, "header_cancelled")),
+            ("header_returned", self.cell(cells, "header_returned")),
+        ];
         for (field, cell) in marks.into_iter().filter(|(_, cell)| !cell.is_empty()) {
             let flag = cells::parse_flag(cell.trim_end_matches(".0"));
             let mut marked_ms = None;
@@ -500,6 +579,8 @@ impl OrderLineSource {
         hasher.update(&[u8::from(is_negative)]);
         if event.session_id.is_empty() {
             hash_field(&mut hasher, event.user_id.as_bytes());
+        } else if !self.order.store.is_empty() {
+            hash_field(&mut hasher, self.order.store.as_bytes());
         }
         // Tills start their numbers anew, and exports those of their rows.
         let lacks_order = event.session_id.is_empty();

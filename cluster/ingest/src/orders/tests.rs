@@ -318,3 +318,24 @@ fn items_that_only_orders_have_titled_do_not_count_as_the_catalog() {
     assert!(!from_orders.iter().any(is_described_by_catalog));
     assert!(FakeCluster::with_catalog().items.iter().all(is_described_by_catalog));
 }
+
+#[test]
+fn a_guests_line_belongs_to_its_visitor_unless_the_cookie_is_no_id() {
+    let cluster = FakeCluster::default().import(
+        "order_id,email,visitor_id,sku,qty\n1,,v1,A,1\n1,,,B,1\n2,,<a b>,A,1\n3,,undefined,A,1\n4,kim,v2,A,1\n",
+    );
+    let users = Vec::from_iter(cluster.events.iter().map(|event| event.user_id.as_str()));
+    assert_eq!(users, ["publishable:v1", "publishable:v1", "session:2", "session:3", "kim"]);
+    assert_eq!(cluster.events[4].context[docent_types::order_line::VISITOR_KEY], "v2");
+}
+
+#[test]
+fn equal_numbers_of_two_stores_stay_apart_and_every_column_of_marks_is_read() {
+    let cluster = FakeCluster::default().import(
+        "store,order_id,line_id,user_id,date,sku,qty,price,cancelled_at,returned_at\n\
+         Leeds,1,1,kim,2024-05-20,A,1,5,2024-05-21,\n\
+         York,1,1,kim,2024-05-20,A,1,5,,2024-05-22\n\
+         Hull,1,1,kim,2024-05-20,A,1,5,,\n",
+    );
+    assert_eq!(cluster.event_summary(), "kim cancel A 5, kim return A 5, kim purchase A 5");
+}

@@ -2,7 +2,9 @@
 
 use crate::cells;
 use crate::table::simplify;
+use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::guest::is_missing_account;
+use docent_types::limits::MAX_ID_BYTES;
 use serde::{Deserialize, Serialize};
 
 /// What has become of an order or of one of its lines.
@@ -88,6 +90,12 @@ pub(super) fn parse_number(cell: &str) -> Option<f32> {
 /// Returns true for what shops write as the customer of an order without an account.
 pub(super) fn is_guest(customer: &str) -> bool {
     matches!(customer, "" | "0" | "0.0" | "-1") || is_missing_account(customer)
+}
+
+/// Returns true if a cookie's value can be an id of the script tag. A shopper can put anything there.
+pub(super) fn is_visitor_id(value: &str) -> bool {
+    let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    is_plain && value.len() <= MAX_ID_BYTES - VISITOR_ID_PREFIX.len() && !is_guest(value)
 }
 
 #[cfg(test)]

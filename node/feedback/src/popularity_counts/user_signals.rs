@@ -9,6 +9,7 @@ use crate::signals::{DepthEvidence, history_depth};
 use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::goal::EventTypeRoles;
+use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +36,7 @@ impl UserSignals {
     ) -> UserSignals {
         let types = Vec::from_iter(activity.type_names().map(|name| TypeRoles::new(name, schema, roles)));
         let mut events = activity.counted_events(max_sequence);
-        events.retain(|event| event.timestamp_ms <= latest_event_ms);
+        events.retain(|event| event.timestamp_ms <= latest_event_ms && activity.item_id(event) != UNKNOWN_PRODUCT_ID);
         let items = Vec::from_iter(events.iter().map(|event| item_number(activity.item_id(event))));
         let mut orders = UserOrders::default();
         for (index, event) in events.iter().enumerate() {

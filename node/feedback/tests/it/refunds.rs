@@ -8,6 +8,7 @@ use docent_feedback::purchases::purchased_items;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::history_items::HistorySelector;
+use docent_types::order_line::{ORDERED_MS_KEY, OrderSource, STORE_KEY};
 use docent_types::schema::{EventType, FeedbackKind, HidePolicy};
 
 /// By this day, no purchase hides its item any more.
@@ -148,4 +149,68 @@ fn a_repayment_is_no_dislike_even_if_it_names_no_order() {
     let customer = shirt_buyer([plain_event(2, "cancel", "shirt/m"), plain_event(3, "refund", "shirt/m")]);
     assert_no_sale(&customer);
     assert_likes_shirts(&customer);
+}
+
+/// Returns a line of the order `first` as each source stores it.
+fn copies(event_type: &str, value: f32) -> [Event; 4] {
+    let backend = order_event(1, event_type, "shirt/m", "first", Some(value));
+    let [keyed, unkeyed, collected] =
+        [OrderSource::TableWithLineIds, OrderSource::Table, OrderSource::Collector].map(|source| {
+            let mut event = Event { context: source.context_entry().into_iter().collect(), ..backend.clone() };
+            event.import = source.is_table().then_some(1);
+            if source.is_table() && event_type != "purchase" {
+                event.context.insert(ORDERED_MS_KEY.to_owned(), event.timestamp_ms.to_string());
+            }
+            event
+        });
+    [keyed, unkeyed, backend, collected]
+}
+
+fn clicker(events: impl IntoIterator<Item = Event>) -> Customer {
+    Customer::new(click_events(0, "shirt/s", 0).into_iter().chain(events))
+}
+
+#[test]
+fn an_order_counts_once_however_it_came_and_any_source_takes_it_back() {
+    assert_one_sale(&clicker(copies("purchase", 40.0)), "shirt/m", 40.0);
+    for event_type in ["cancel", "return"] {
+        for (source, refund) in copies(event_type, 40.0).into_iter().enumerate() {
+            let mut events = Vec::from(copies("purchase", 40.0));
+            // The state of a table's line replaces its purchase.
+            if refund.import.is_some() {
+                events.remove(source);
+            }
+            events.push(refund);
+            assert_no_sale(&clicker(events));
+        }
+    }
+}
+
+#[test]
+fn the_table_has_the_price_and_a_refund_that_several_sources_know_is_deducted_once() {
+    let [table, _, backend, _] = copies("purchase", 40.0);
+    let [net_table, _, unit, _] = copies("purchase", 20.0);
+    let [_, _, refund, collected_refund] = copies("refund", 20.0);
+    assert_one_sale(&clicker([table.clone(), unit.clone()]), "shirt/m", 40.0);
+    assert_one_sale(&clicker([table.clone(), unit.clone(), unit]), "shirt/m", 40.0);
+    assert_one_sale(&clicker([net_table, backend, refund.clone()]), "shirt/m", 20.0);
+    assert_one_sale(&clicker([table, refund, collected_refund]), "shirt/m", 20.0);
+}
+
+#[test]
+fn a_number_that_repeats_on_another_day_or_in_another_store_is_another_order() {
+    let [mut first, mut second, ..] = copies("purchase", 40.0);
+    let later = Event { timestamp_ms: 2 * second.timestamp_ms, ..second.clone() };
+    assert_eq!(clicker([first.clone(), later]).experiment(), (2, 80.0));
+    first.context.insert(STORE_KEY.to_owned(), "Leeds".to_owned());
+    second.context.insert(STORE_KEY.to_owned(), "York".to_owned());
+    assert_eq!(clicker([first, second]).experiment(), (2, 80.0));
+}
+
+#[test]
+fn a_return_less_a_fee_leaves_the_fee_as_revenue_but_is_not_kept() {
+    let customer = shirt_buyer([order_event(5, "return", "shirt/m", "first", Some(35.0))]);
+    assert_eq!(customer.experiment(), (1, 5.0));
+    assert!(purchased(&customer).is_empty());
+    assert_eq!(customer.training_likes(), []);
 }

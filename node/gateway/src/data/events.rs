@@ -9,6 +9,8 @@ pub mod collected;
 mod guests;
 mod impressions;
 mod json;
+mod order_visitors;
+mod replacement;
 
 use crate::data::deferred_writes::defer_append;
 use crate::data::merge::ClusterUserShards;
@@ -40,6 +42,9 @@ use docent_types::event_source::{BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, ORDER_ID_KEY};
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
+use docent_types::order_line::{
+    NO_PRODUCT_ID_KEY, ORDER_SESSION_KEY, ORDER_SOURCES_FORMAT, UNKNOWN_PRODUCT_ID, VISITOR_KEY,
+};
 use docent_types::pseudonym::parse_exported;
 use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
@@ -188,6 +193,7 @@ struct EventConverter<'a> {
     schema: Arc<Schema>,
     /// This node's clock.
     now_ms: i64,
+    can_store_order_session: bool,
     previous_user: LastConversion<UserId>,
     previous_session: LastConversion<Arc<str>>,
     previous_type: Arc<str>,
@@ -223,6 +229,7 @@ impl<'a> EventConverter<'a> {
             browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
             schema: gateway.current_schema(),
             now_ms,
+            can_store_order_session: gateway.newest_metadata().format() >= ORDER_SOURCES_FORMAT,
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),
             previous_type: DEFAULT_EVENT_TYPE.into(),
@@ -275,12 +282,21 @@ impl<'a> EventConverter<'a> {
             context: input.context,
             import: input.import,
         };
-        event.context.remove(LATER_IMPORTS_KEY);
+        for key in [LATER_IMPORTS_KEY, ORDER_SESSION_KEY, VISITOR_KEY] {
+            event.context.remove(key);
+        }
         event.validate(self.now_ms)?;
         if self.browser_scope.is_some() || event.is_relayed_from_browser() {
             event.set_browser_mark(self.browser_mark(&event));
         }
         self.rename_unless_packable(&mut event)?;
+        // The event's own session may be a visit, and a shard cannot compare a plain order id with a pseudonym.
+        if self.can_store_order_session
+            && let Some(order_id) = event.context.get(ORDER_ID_KEY)
+            && let Ok(session_id) = self.ids.pseudonymize_session_id(order_id)
+        {
+            event.context.insert(ORDER_SESSION_KEY.to_owned(), session_id.to_string());
+        }
         Ok(event)
     }
 
@@ -299,7 +315,7 @@ impl<'a> EventConverter<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IngestMode {
     Append,
-    /// Like `Append`, but replaces a stored event that has the same id and a different value.
+    /// Like `Append`, but replaces a stored event that has the same id and another item, type, value or time.
     Replace,
     /// The events come from another cluster's export.
     FromExport,
@@ -415,7 +431,7 @@ impl<'a> EventIngester<'a> {
     /// Ingests a batch of events.
     ///
     /// An event whose id is already stored is a duplicate. With `should_replace`, it replaces the stored event if its
-    /// value differs. Stricter rules apply to browsers, which get no results.
+    /// item, type, value or time differs. Stricter rules apply to browsers, which get no results.
     ///
     /// # Errors
     /// `Invalid` for more than 10,000 events. `Overloaded` or `Unavailable` if every event failed that way, in which
@@ -453,6 +469,7 @@ impl<'a> EventIngester<'a> {
         let retention = EventRetention::from_schema(schema);
         let mut converter = EventConverter::new(self.gateway, &view, now_ms);
         converter.is_from_export = mode == IngestMode::FromExport;
+        let order_visitors = order_visitors::find_in(&inputs, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
                 Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
@@ -492,6 +509,11 @@ impl<'a> EventIngester<'a> {
 
         let freshness_sample = valid_events.last().map(|(batch_index, event)| (*batch_index, event.user_id.clone()));
         let params = IngestParams { mode, received_ms: now_ms };
+        for (_, event) in &mut valid_events {
+            if event.context.contains_key(NO_PRODUCT_ID_KEY) && event.is_line_state() {
+                self.add_replacement_rules(event, params);
+            }
+        }
         let mut new_items = BTreeSet::new();
         for (batch_index, result) in self.pack_and_append(valid_events, params, deadline).await? {
             if result.outcome == IngestOutcome::Accepted && mode != IngestMode::FromExport {
@@ -503,9 +525,10 @@ impl<'a> EventIngester<'a> {
             self.create_stubs(new_items, import.is_some(), deadline.at_most(MAX_STUB_CREATION_WAIT)).await;
         }
 
-        let Some(results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
+        let Some(mut results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
             return Err(Error::new(ErrorKind::Internal, "an event of the batch has no result"));
         };
+        let merge_warning = self.merge_order_visitors(order_visitors, &mut results, deadline).await;
         for run in results.chunk_by(|a, b| a.outcome.name() == b.outcome.name()) {
             metrics::counter!("docent_events_total", "outcome" => run[0].outcome.name()).increment(run.len() as u64);
         }
@@ -522,6 +545,7 @@ impl<'a> EventIngester<'a> {
         }
         let mut warnings = flagged_events.to_warnings(schema, &results);
         converter.add_placeholder_warnings(&mut warnings);
+        warnings.extend(merge_warning);
         Ok(IngestResponse { results, warnings })
     }
 
@@ -551,7 +575,7 @@ impl<'a> EventIngester<'a> {
         events
             .iter()
             .zip(is_known)
-            .filter(|(_, is_known)| !is_known)
+            .filter(|((_, event), is_known)| !is_known && event.item_id.as_str() != UNKNOWN_PRODUCT_ID)
             .map(|((batch_index, event), _)| (*batch_index, event.item_id.clone()))
             .collect()
     }
@@ -611,7 +635,8 @@ impl<'a> EventIngester<'a> {
             let blocked_users = self.finish_blocking_merges(&round_result.pending, deadline).await;
             let mut direct = IndexedEvents::new();
             let mut forwarded = Vec::new();
-            for pending in round_result.pending {
+            for mut pending in round_result.pending {
+                self.add_replacement_rules(&mut pending.event, params);
                 if let Some(error) = blocked_users.get(&pending.event.user_id) {
                     finished.extend(fail_all(&[pending.batch_index], error));
                 } else if matches!(pending.route, EventRoute::Forwarded(_)) {
@@ -768,6 +793,12 @@ impl<'a> EventIngester<'a> {
                         EventRoute::Direct
                     }
                     EventOutcome::ValueDiffers if params.mode == IngestMode::Replace => EventRoute::Direct,
+                    // The shard has compared only the values so far.
+                    EventOutcome::Duplicate
+                        if !event.is_line_state() && self.lacks_replacement_rules(event, params) =>
+                    {
+                        EventRoute::Direct
+                    }
                     outcome => {
                         result.finished.push(to_indexed_result(batch_index, outcome, position));
                         continue;

@@ -7,7 +7,10 @@ use docent_types::Result;
 use docent_types::context::UNDATED_KEY;
 use docent_types::event::EventOutcome;
 use docent_types::event_source::LATER_IMPORTS_KEY;
-use docent_types::order_line::{MOVED_TO_OTHER_USER, ORDERED_MS_KEY, PRODUCT_KEY, REMOVED_KEY, REVISION_KEY};
+use docent_types::order_line::{
+    MOVED_TO_OTHER_USER, NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, PRODUCT_KEY, REMOVED_KEY, REPLACEMENT_RULES_KEY,
+    REVISION_KEY, UNKNOWN_PRODUCT_ID,
+};
 
 /// What an event's context says about the order line whose state it is.
 #[derive(Clone, Copy)]
@@ -19,6 +22,8 @@ pub(crate) struct LineState {
     pub(crate) is_removed: bool,
     /// Whether the line is removed because it now belongs to another user.
     pub(crate) is_moved: bool,
+    /// Whether the line has lost its product id, and keeps the item that it had.
+    keeps_item: bool,
 }
 
 impl LineState {
@@ -31,6 +36,8 @@ impl LineState {
             ordered_ms: source_time_ms(context, timestamp_ms),
             is_removed: removal.is_some(),
             is_moved: removal == Some(MOVED_TO_OTHER_USER),
+            keeps_item: find_entry(context, NO_PRODUCT_ID_KEY).is_some()
+                && find_entry(context, REPLACEMENT_RULES_KEY).is_some(),
         })
     }
 
@@ -53,7 +60,7 @@ impl LineState {
             return Ok(Some(EventOutcome::Accepted));
         }
 
-        let revised = if is_outdated { stored.clone() } else { revise(&stored, event) };
+        let revised = if is_outdated { stored.clone() } else { revise(&stored, event, self.keeps_item) };
         let is_changed = without_bookkeeping(&revised) != without_bookkeeping(&stored);
         if is_changed && !may_collect {
             return Ok(Some(EventOutcome::NotCollected));
@@ -77,7 +84,7 @@ pub(crate) fn source_time_ms(context: &[(&str, &str)], timestamp_ms: i64) -> i64
 }
 
 /// Returns `event` with what only the stored one knows. Its context is not sorted.
-fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>) -> EventRecord<'a> {
+fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>, keeps_item: bool) -> EventRecord<'a> {
     // The event keeps its first import, so that undoing the correcting one does not delete it.
     let mut revised = EventRecord { import: stored.import, sequence: stored.sequence, ..event.clone() };
     if find_entry(&event.context, UNDATED_KEY).is_some() {
@@ -88,6 +95,12 @@ fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>) -> EventRecord<
     if is_unmatched && find_entry(&stored.context, PRODUCT_KEY) == Some(event.item_id) {
         revised.item_id = stored.item_id;
         revised.context.push((PRODUCT_KEY, event.item_id));
+    }
+    // A line that never had a product id follows its SKU or title for as long as it has one.
+    let had_product_id = find_entry(&stored.context, NO_PRODUCT_ID_KEY).is_none();
+    if keeps_item && (event.item_id == UNKNOWN_PRODUCT_ID || had_product_id) {
+        revised.item_id = stored.item_id;
+        revised.context.retain(|(key, _)| *key != NO_PRODUCT_ID_KEY);
     }
     if revised.recommendation_id.is_none() && revised.item_id == stored.item_id {
         revised.recommendation_id = stored.recommendation_id;
@@ -102,7 +115,8 @@ fn without_bookkeeping<'a>(event: &EventRecord<'a>) -> EventRecord<'a> {
     content
 }
 
-fn find_entry<'a>(context: &[(&'a str, &'a str)], wanted: &str) -> Option<&'a str> {
+/// Returns the value of an entry of a context.
+pub fn find_entry<'a>(context: &[(&'a str, &'a str)], wanted: &str) -> Option<&'a str> {
     context.iter().find(|(key, _)| *key == wanted).map(|(_, value)| *value)
 }
 

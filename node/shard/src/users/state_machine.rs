@@ -8,7 +8,7 @@ use crate::lifecycle::{restore, split};
 use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::{self, ErasureHasher, UserErasures};
 use crate::users::impressions::{ReportOutcome, add_impressions};
-use crate::users::order_lines::{LineState, source_time_ms};
+use crate::users::order_lines::{LineState, find_entry, source_time_ms};
 use crate::users::{purge, stored_results};
 use crate::writes::idempotency;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use docent_types::command::{SOURCE_APPEND_RECEIVED_MS, UserCommand, UserOutcome}
 use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
-use docent_types::order_line::REVISION_KEY;
+use docent_types::order_line::{COMPARE_TIMES, REPLACEMENT_RULES_KEY, REVISION_KEY};
 use docent_types::packed_impressions::{PackedItem, packed_record_id};
 use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
 use docent_types::{ItemId, Keyspace, Slot, UserId};
@@ -338,6 +338,8 @@ impl UserShard {
             let event_id = event.event_id;
             let event_key = key::event_from_text(&state.event_prefix, event_id);
             let mut record = EventRecord::from_event(event, EventSequence { log_index, offset });
+            let rules = find_entry(&record.context, REPLACEMENT_RULES_KEY);
+            record.context.retain(|(key, _)| *key != REPLACEMENT_RULES_KEY);
             if let Some(line) = line {
                 record.context.retain(|entry| *entry != (REVISION_KEY, ""));
                 if let Some(outcome) = line.apply(tx, &event_key, &record, may_collect)? {
@@ -358,7 +360,7 @@ impl UserShard {
             if !may_collect {
                 // An event that was stored before the opt-out is still there, so a retry of it is a duplicate.
                 let outcome = if tx.contains(&event_key)? {
-                    handle_duplicate(tx, event_key, record, policy, may_collect)?
+                    handle_duplicate(tx, event_key, record, policy, rules, may_collect)?
                 } else {
                     EventOutcome::NotCollected
                 };
@@ -381,7 +383,7 @@ impl UserShard {
                 EventOutcome::Accepted
             } else {
                 let event_key = key::event_from_text(&state.event_prefix, event_id);
-                handle_duplicate(tx, event_key, record, policy, may_collect)?
+                handle_duplicate(tx, event_key, record, policy, rules, may_collect)?
             };
             if outcome == EventOutcome::Accepted {
                 state.is_changed = true;
@@ -688,6 +690,7 @@ fn handle_duplicate(
     key: Vec<u8>,
     event: EventRecord<'_>,
     policy: AppendPolicy,
+    rules: Option<&str>,
     may_collect: bool,
 ) -> Result<EventOutcome> {
     let Some(stored_bytes) = tx.get(&key)? else { return Ok(EventOutcome::Duplicate) };
@@ -697,7 +700,9 @@ fn handle_duplicate(
         stored = stored.with_later_imports(later_imports.as_deref());
         tx.put(key.clone(), encode(&stored));
     }
-    if policy == AppendPolicy::FromExport || !has_different_value(&stored, &event) {
+    let is_changed =
+        has_different_value(&stored, &event) || rules.is_some_and(|rules| differs_by_rules(&stored, &event, rules));
+    if policy == AppendPolicy::FromExport || !is_changed {
         return Ok(EventOutcome::Duplicate);
     }
     if policy != AppendPolicy::ReplaceChanged {
@@ -711,6 +716,16 @@ fn handle_duplicate(
     let corrected = EventRecord { import: stored.import, sequence: stored.sequence, ..event };
     tx.put(key, encode(&corrected.with_later_imports(stored.later_imports())));
     Ok(EventOutcome::Accepted)
+}
+
+/// Compares two events with one id as the value of [`REPLACEMENT_RULES_KEY`] asks.
+fn differs_by_rules(stored: &EventRecord<'_>, event: &EventRecord<'_>, rules: &str) -> bool {
+    // Many exports drop the milliseconds.
+    let has_other_time = rules == COMPARE_TIMES && stored.timestamp_ms.abs_diff(event.timestamp_ms) >= 1_000;
+    has_other_time
+        || stored.item_id != event.item_id
+        || stored.event_type != event.event_type
+        || stored.value != event.value
 }
 
 /// Returns the later imports of a stored event after a `duplicate` of it, or `None` if they stay the same.

@@ -6,7 +6,7 @@ use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::context::UNDATED_KEY;
 use docent_types::event::EventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::order_line::{ORDERED_MS_KEY, REMOVED_KEY, REVISION_KEY};
+use docent_types::order_line::{NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REPLACEMENT_RULES_KEY, REVISION_KEY};
 use docent_types::user::Consent;
 
 fn with(mut event: Event, key: &str, value: &str) -> Event {
@@ -71,4 +71,18 @@ fn after_an_opt_out_a_line_can_be_removed_but_not_changed() {
     let consent = Consent { collect: false, ..Consent::default() };
     apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(1), consent }], 1);
     assert_eq!(send(&mut state, vec![line(2, ""), removal(""), line(1, "")]), [NotCollected, Accepted, NotCollected]);
+}
+
+#[test]
+fn only_the_gateways_rules_keep_the_item_of_a_line_and_replace_that_of_another_event() {
+    let mut state = InMemoryView::default();
+    let without_id = with(line(2, ""), NO_PRODUCT_ID_KEY, "1");
+    let events = vec![line(1, ""), with(without_id.clone(), REPLACEMENT_RULES_KEY, ""), without_id];
+    assert_eq!(send(&mut state, events), [Accepted, Duplicate, Accepted]);
+
+    let changed = event(1, 1, 3, 2, None, 100);
+    let with_rules = with(changed.clone(), REPLACEMENT_RULES_KEY, "");
+    assert_eq!(send(&mut state, vec![changed, with_rules.clone(), with_rules]), [Duplicate, Accepted, Duplicate]);
+    let (events, _) = user_shard().events_after(&state, &user_id(1), None, (1, usize::MAX)).unwrap();
+    assert!(!events[0].context.contains_key(REPLACEMENT_RULES_KEY));
 }

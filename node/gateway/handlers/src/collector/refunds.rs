@@ -11,8 +11,10 @@ use docent_gateway::data::users::UserAccess;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::id::user_or_visitor;
+use docent_types::order_line::{ORDER_SESSION_KEY, OrderSource};
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The number of events that are read at a time.
@@ -36,6 +38,7 @@ impl CollectorHandlers<'_> {
                 self.store_early_refund(&refund).await?;
                 unused.for_message(refund.message_index).add(UnusedReason::UnknownOrder);
             }
+            let purchases = share_refund(purchases, refund.refunded_amount);
             stored_count += self.store_tracked_events(&[refund.with_items_of(purchases)], unused).await?;
         }
         Ok(stored_count)
@@ -77,7 +80,10 @@ impl CollectorHandlers<'_> {
         for _ in 0..MAX_PAGES {
             let (mut events, next) =
                 UserAccess::new(self.gateway).read_events(&user_id, after, PAGE_EVENTS, deadline).await?;
-            events.retain(|event| event.session_id.as_ref() == Some(&order_id));
+            events.retain(|event| {
+                let order_session = event.context.get(ORDER_SESSION_KEY).map(String::as_str);
+                order_session == Some(&*order_id) || event.session_id.as_ref() == Some(&order_id)
+            });
             events.retain(|event| is_purchase_type(schema, &event.event_type));
             purchases.append(&mut events);
             if next.is_none() || purchases.len() >= MAX_PRODUCTS {
@@ -88,4 +94,30 @@ impl CollectorHandlers<'_> {
         purchases.truncate(MAX_PRODUCTS);
         Ok(purchases)
     }
+}
+
+/// Gives each purchase the value that is refunded of it. An amount below the order's is shared in proportion to prices.
+fn share_refund(mut purchases: Vec<Event>, amount: Option<f64>) -> Vec<Event> {
+    let Some(amount) = amount.filter(|amount| *amount > 0.0) else { return purchases };
+    // An order that has come in several ways is stored several times, and only its most complete copy is used.
+    let mut totals: BTreeMap<OrderSource, f64> = BTreeMap::new();
+    for purchase in &purchases {
+        *totals.entry(source_of(purchase)).or_default() += f64::from(purchase.value.unwrap_or(0.0).max(0.0));
+    }
+    // What a page claims must not decide what the shop has refunded.
+    if totals.len() > 1 {
+        totals.remove(&OrderSource::Browser);
+    }
+    let Some((source, total)) = totals.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)) else { return purchases };
+    if amount < total {
+        purchases.retain(|purchase| source_of(purchase) == source && purchase.value > Some(0.0));
+        for purchase in &mut purchases {
+            purchase.value = purchase.value.map(|value| (f64::from(value) * amount / total) as f32);
+        }
+    }
+    purchases
+}
+
+fn source_of(event: &Event) -> OrderSource {
+    OrderSource::of(|key| event.context.get(key).map(String::as_str), event.import.is_some())
 }

@@ -12,6 +12,7 @@ use docent_types::currency::{CURRENCY_KEY, CurrencyCode};
 use docent_types::event::Event;
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, SESSION_IS_ORDER};
 use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::order_line::{CANCELLATION_TYPE, OrderSource};
 use docent_types::schema::attribute::parse_number;
 use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::{EventType, Schema};
@@ -42,6 +43,8 @@ pub struct TrackedEvent {
     /// The fields that all events share. The event id is that of the message.
     shared: EventInput,
     items: Vec<TrackedItem>,
+    /// The amount of a refund that names an order but no item.
+    pub(super) refunded_amount: Option<f64>,
 }
 
 #[derive(Debug)]
@@ -260,14 +263,24 @@ pub(super) fn translate_without_items(
         let (key, value) = SESSION_IS_ORDER;
         shared.context.insert(key.to_owned(), value.to_owned());
     }
-    TrackedEvent { message_index: message.index, shared, items: Vec::new() }
+    if has_order(message) {
+        shared.context.extend(OrderSource::Collector.context_entry());
+    }
+    // A cancellation takes back the whole order, also if a discount has made its total less than its lines.
+    let mut refunded_amount = None;
+    if is_refund_of_whole_order(message, mapping) && mapping.event_type.as_deref() != Some(CANCELLATION_TYPE) {
+        refunded_amount = reader.read(properties, ORDER_AMOUNT_KEYS, to_number).map(f64::abs);
+    }
+    TrackedEvent { message_index: message.index, shared, items: Vec::new(), refunded_amount }
 }
 
 fn is_refund_with_order(message: &CollectorMessage<'_>, mapping: &CollectorMapping) -> bool {
     let is_refund = mapping.event_type.as_deref().is_some_and(|name| DEFAULT_REFUND_TYPES.contains(&name));
-    let properties = &message.fields["properties"];
-    let has_order = first_set(properties, ORDER_KEYS).is_some_and(|(_, order_id)| id_text(order_id).is_some());
-    is_refund && has_order
+    is_refund && has_order(message)
+}
+
+fn has_order(message: &CollectorMessage<'_>) -> bool {
+    first_set(&message.fields["properties"], ORDER_KEYS).is_some_and(|(_, order_id)| id_text(order_id).is_some())
 }
 
 /// Returns true for a refund or a cancellation that names an order but no item.

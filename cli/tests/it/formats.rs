@@ -93,6 +93,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(docent_types::command::DeletionReason);
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
+    inner!(docent_types::order_owner::HeldOrder);
     inner!(docent_types::query::WindowScore);
     inner!(docent_types::list_kind::ListKind, docent_types::list_kind::FallbackReason);
     inner!(docent_types::anonymity::SimilarityEvidence);
@@ -270,6 +271,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_types::history_items::HistoryItems>(),
         layout::<docent_types::results::ShardResults>(),
         layout::<docent_types::query::HidingEvent>(),
+        layout::<docent_types::order_owner::OrderMatch>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),

@@ -5,6 +5,7 @@
 //! update cannot change it (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012).
 
 use docent_types::item::ItemState;
+use docent_types::order_owner::{NamedOrder, OrderHolder, OrderKey};
 use docent_types::user::User;
 use docent_types::{Slot, codec};
 use siphasher::sip::SipHasher24;
@@ -52,6 +53,16 @@ impl SlotHasher {
         hasher.write(&[SEPARATOR]);
         hasher.write(id.as_bytes());
         hasher.finish()
+    }
+
+    /// Returns the key of an order. Erasure marks store it, so the function must never change.
+    pub fn order_key(&self, order: NamedOrder<'_>) -> OrderKey {
+        OrderKey(self.erasure_hash(order.name).wrapping_add(order.ordered_s))
+    }
+
+    /// Returns what stands for a user in the index of orders.
+    pub fn order_holder(&self, user_id: &str) -> OrderHolder {
+        OrderHolder { slot: self.slot(user_id), hash: self.erasure_hash(user_id) as u32, is_erased: false }
     }
 }
 

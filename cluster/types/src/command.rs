@@ -232,6 +232,9 @@ pub enum UserCommand {
     /// Applies an erasure or an expiry, and adds what the deleted events contributed to the results to the totals in
     /// `slot`. The leader wraps it around all other commands. Since format 34.
     KeepResults { slot: Slot, contributions: Vec<UserContribution>, command: Box<UserCommand> },
+    /// Applies the erasure of `user_id`, and lists the user's orders in the erasure mark. The leader wraps it around
+    /// all other commands, including [`UserCommand::KeepResults`]. Since format 35.
+    MarkErasedOrders { user_id: UserId, command: Box<UserCommand> },
 }
 
 impl UserCommand {

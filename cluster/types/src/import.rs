@@ -17,6 +17,9 @@ pub const MAX_SOURCE_BYTES: usize = 512;
 /// The start of the [`ImportEntry::source`] of `docent import items`. Such an import has no events, so undoing it needs
 /// neither a scan of all events nor the permission for one.
 pub const ITEMS_SOURCE_PREFIX: &str = "items ";
+/// The start of the `source` of a database connector's entry, whose `finished_ms` is the connector's position. Its
+/// `started_ms` and its counts are those of the last reconciliation.
+pub const CONNECTOR_SOURCE_PREFIX: &str = "connect database ";
 /// How many of the latest imports that changed an item can be undone for it. All replicas must use the same value.
 pub const UNDO_DEPTH: usize = 10;
 /// The maximum number of fields that one update may remove. A sparse table has more columns than one item may have

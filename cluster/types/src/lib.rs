@@ -11,6 +11,7 @@
 //! | [`event_source`] | the mark of the events that browsers have sent |
 //! | [`packed_impressions`] | the impressions of one list as one event |
 //! | [`order_line`] | the marks of the events that are states of an order line |
+//! | [`order_owner`] | the search for the users who have an order |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
@@ -103,6 +104,7 @@ pub mod metadata;
 pub mod model_import;
 pub mod model_updates;
 pub mod order_line;
+pub mod order_owner;
 pub mod packed_impressions;
 pub mod placement;
 pub mod product;

@@ -16,6 +16,7 @@ use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::results::{LiveResults, ResultRules};
 use crate::queries::audience::AudienceReader;
+use crate::queries::order_search::OrderSearch;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::queries::{listing, replica_blocks};
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
@@ -237,6 +238,19 @@ impl ShardService {
                     users.machine.export_user(view, &user_id, after.as_ref())
                 });
                 Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
+            }
+            ShardRequest::SearchOrders { shard, keys } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let orders = users.services.get::<OrderSearch>();
+                let matches = Box::pin(orders.search(&replica, users.machine, keys, self.threads, deadline)).await?;
+                Ok(ShardResponse::OrderMatches(matches))
+            }
+            ShardRequest::ReadOrders { shard, reads } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    users.machine.read_orders(view, &reads)
+                });
+                Ok(ShardResponse::HeldOrders(read.await?))
             }
             ShardRequest::ListShardRevisions => {
                 let replicas = self.replicas.owning_slots();
@@ -499,7 +513,13 @@ impl ShardService {
             UserCommandView::Owned(erasure) if matches!(erasure.innermost(), UserCommand::DeleteUser { .. }) => {
                 let collection = self.collections.get(shard.collection)?;
                 let rules = ResultRules::current(&collection, &users);
-                let wrapped = Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
+                let mut wrapped =
+                    Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
+                if let UserCommand::DeleteUser { user_id, .. } = erasure.innermost()
+                    && collection.view().cluster.format() >= docent_types::order_owner::ORDER_OWNERS_FORMAT
+                {
+                    wrapped = UserCommand::MarkErasedOrders { user_id: user_id.clone(), command: Box::new(wrapped) };
+                }
                 codec::encode(&wrapped)
             }
             _ => rejected.remove_from(ShardRequest::user_command(body)?)?,

@@ -23,6 +23,7 @@ use docent_types::item::ItemState;
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
+use docent_types::order_owner::{HeldOrder, OrderKey, OrderMatch, OrderRead};
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
@@ -238,6 +239,10 @@ pub enum ShardRequest {
     ReadResults { shard: ShardId, query: ResultsQuery },
     /// Finds the event that hides an item from a user; leader only. It needs [`HIDING_EVENT_FORMAT`].
     FindHidingEvent { shard: ShardId, user_id: UserId, item_id: ItemId },
+    /// Finds the users who may have orders at or near these keys; leader only. Since format 35.
+    SearchOrders { shard: ShardId, keys: Vec<OrderKey> },
+    /// Reads orders that a search has found; leader only. `reads` is sorted. Since format 35.
+    ReadOrders { shard: ShardId, reads: Vec<OrderRead> },
 }
 
 /// The first format that has [`ShardRequest::FindHidingEvent`].
@@ -574,6 +579,10 @@ pub enum ShardResponse {
     Results(ShardResults),
     /// Reply to `FindHidingEvent`.
     HidingEvent(Option<HidingEvent>),
+    /// Reply to `SearchOrders`.
+    OrderMatches(Vec<OrderMatch>),
+    /// Reply to `ReadOrders`, for as many of the first reads as fit.
+    HeldOrders(Vec<HeldOrder>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

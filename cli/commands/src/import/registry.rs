@@ -13,9 +13,7 @@ use docent_types::import::MAX_SOURCE_BYTES;
 use std::collections::BTreeMap;
 use tokio::sync::OnceCell;
 
-/// The start of the `source` of a database connector's entry, whose `finished_ms` is the connector's position. Its
-/// `started_ms` and its counts are those of the last reconciliation.
-pub const CONNECTOR_SOURCE_PREFIX: &str = "connect database ";
+pub use docent_types::import::CONNECTOR_SOURCE_PREFIX;
 
 /// Adds an import to the registry or updates its entry, and returns the entry with its number.
 pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Result<v1::Import, Error> {

@@ -9,6 +9,7 @@ pub mod collected;
 mod guests;
 mod impressions;
 mod json;
+mod order_owners;
 mod order_visitors;
 mod replacement;
 
@@ -515,7 +516,7 @@ impl<'a> EventIngester<'a> {
             }
         }
         let mut new_items = BTreeSet::new();
-        for (batch_index, result) in self.pack_and_append(valid_events, params, deadline).await? {
+        for (batch_index, result) in self.append_with_one_owner(valid_events, params, deadline).await? {
             if result.outcome == IngestOutcome::Accepted && mode != IngestMode::FromExport {
                 new_items.extend(unknown_items.get(&batch_index).cloned());
             }

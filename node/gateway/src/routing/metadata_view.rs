@@ -46,6 +46,10 @@ impl MetadataView {
         self.hasher.slot(id)
     }
 
+    pub(crate) fn hasher(&self) -> &SlotHasher {
+        &self.hasher
+    }
+
     /// Returns the shard that owns an item.
     pub fn item_shard(&self, item_id: &ItemId) -> Result<ShardId> {
         self.shard_for_id(Keyspace::Items, item_id.as_str())

@@ -8,6 +8,7 @@
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
 //! | [`order_lines`] | the replacement and removal of the event of an order line |
+//! | [`order_owners`] | the index of orders, and the orders in erasure marks |
 //! | `impressions` | additions to the packed impressions of a list, and removals from them |
 //! | [`early_refunds`] | refunds that arrive before their order |
 //! | `event_deletion` | the deletion of chosen events, and the marks that reject their repetitions |
@@ -36,6 +37,7 @@ mod import;
 mod impressions;
 pub mod merge;
 pub mod order_lines;
+pub mod order_owners;
 mod profiles;
 pub mod purge;
 pub mod recommendation_store;

@@ -82,8 +82,11 @@ impl UserShard {
         command: impl Into<UserCommandView<'a>>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let command = command.into();
-        // The command inside `KeepResults` comes through here again, and passes the checks below.
-        if let UserCommandView::Owned(command @ (UserCommand::Split(_) | UserCommand::KeepResults { .. })) = command {
+        // The command inside a leader's wrapper comes through here again, and passes the checks below.
+        if let UserCommandView::Owned(
+            command @ (UserCommand::Split(_) | UserCommand::KeepResults { .. } | UserCommand::MarkErasedOrders { .. }),
+        ) = command
+        {
             return self.execute(tx, log_index, command);
         }
         let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
@@ -211,6 +214,9 @@ impl UserShard {
             }
             UserCommand::KeepResults { slot, contributions, command } => {
                 self.apply_and_keep_results(tx, log_index, slot, contributions, *command)
+            }
+            UserCommand::MarkErasedOrders { user_id, command } => {
+                self.apply_and_mark_orders(tx, log_index, &user_id, *command)
             }
             UserCommand::ExpireEvents { events, progress, empty_users } => {
                 self.expire_events(tx, events, empty_users, &progress)

@@ -11,6 +11,7 @@ mod listing;
 mod merges;
 mod model;
 mod order_lines;
+mod order_owners;
 mod recommendation_store;
 mod rereads;
 mod restore;

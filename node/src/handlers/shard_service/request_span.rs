@@ -30,6 +30,8 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::ScanAudience(scan) => record("scan_audience", &[scan.page.shard]),
         ShardRequest::ReadHistoryItems(read) => record("read_history_items", &[read.shard]),
         ShardRequest::FindHidingEvent { shard, .. } => record("find_hiding_event", &[*shard]),
+        ShardRequest::SearchOrders { shard, .. } => record("search_orders", &[*shard]),
+        ShardRequest::ReadOrders { shard, .. } => record("read_orders", &[*shard]),
         ShardRequest::ListPurchases(list) => record("list_purchases", &[list.shard]),
         ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
         ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),

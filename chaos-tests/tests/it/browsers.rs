@@ -136,6 +136,27 @@ fn a_publishable_key_reaches_no_known_user_and_learns_no_outcome() {
 }
 
 #[test]
+fn a_merged_visitor_is_renewed_unless_the_id_can_be_guessed_or_the_account_has_opted_out() {
+    let shop = BrowserTestCluster::start();
+    let browser = shop.browser(&shop.create_key(&["--publishable"]));
+    let is_renewed = |visitor: &str| {
+        let page = must(browser.post("/v1/recommend:rows", &json!({ "user_id": visitor, "rows": [{ "n": 1 }] })));
+        page["results"][0]["answer"]["renew_visitor"] == true
+    };
+    let cookie = "5e".repeat(16);
+    for visitor in [cookie.as_str(), "17"] {
+        assert_eq!(send_events(&browser, json!([{ "user_id": visitor, "item_id": "sofa" }])).0, 200);
+        assert!(!is_renewed(visitor));
+        must(shop.admin.post("/v1/users/ann/merge", &json!({ "from": format!("publishable:{visitor}") })));
+    }
+    eventually("the page is told to renew its visitor", || is_renewed(&cookie));
+    assert!(!is_renewed("17"));
+
+    must(shop.admin.put("/v1/users/ann/consent", &json!({ "collect": true, "recommend": true, "train": false })));
+    assert!(!is_renewed(&cookie));
+}
+
+#[test]
 fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
     let shop = BrowserTestCluster::start();
     let signing_key = shop.create_key(&["--signing"]);

@@ -205,6 +205,9 @@ pub struct RecommendResponse {
     pub backfilled: u32,
     /// Parts of the request that had no effect, and the reason for a short list.
     pub warnings: Vec<String>,
+    /// Tells the script tag to make a new visitor id, because its id was merged into an account. Only rows have it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renew_visitor: bool,
 }
 
 /// Time that a query spent in one stage, waiting included.
@@ -552,6 +555,7 @@ impl RecommendResponse {
             cursor: response.cursor,
             backfilled: response.backfilled,
             warnings: response.warnings,
+            renew_visitor: response.renew_visitor,
         }
     }
 }

@@ -421,6 +421,10 @@ pub struct RecommendResponse {
     pub cursor: Option<String>,
     /// Parts of the request that had no effect, and the reason for a short list.
     pub warnings: Vec<String>,
+    /// True if the user's id is an alias that the caller may not follow. No client receives this.
+    pub is_for_alias: bool,
+    /// True if the page should replace its visitor's id.
+    pub renew_visitor: bool,
 }
 
 /// Explains why one item is or is not in a user's list.

@@ -172,6 +172,19 @@ describe("a row in a page of another origin", () => {
     });
   });
 
+  it("goes on as a new visitor after a merge", async () => {
+    const { page } = await openShop(scriptTag('data-consent="granted"'));
+    await eventually(async () => assert.ok((await storedEvents(page)).includes("impression 1")));
+    const [merged] = await page.context().cookies(shopOrigin);
+    await backend.users.merge("customer", { from: `publishable:${merged.value}` });
+    await page.reload();
+    await eventually(async () => {
+      const [cookie] = await page.context().cookies(shopOrigin);
+      assert.notEqual(cookie.value, merged.value);
+      assert.ok((await storedEvents(page)).includes("impression 1"));
+    });
+  });
+
   it("shows the page's fallback if Docent cannot answer, but not for a scenario without a row", async () => {
     const element = `<docent-row data-key="${key}" data-scenario="no-row"><p>Our offers</p></docent-row>`;
     const { page } = await openShop(`<script src="${cluster.url}/row.js"></script>${element}`);

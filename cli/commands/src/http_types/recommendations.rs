@@ -29,6 +29,7 @@ pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTyp
         cursor: non_empty(&response.cursor),
         backfilled: response.backfilled,
         warnings: response.warnings.clone(),
+        renew_visitor: false,
     })
 }
 

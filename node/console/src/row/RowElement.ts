@@ -7,7 +7,7 @@ import type { RowQuery } from "./lists";
 import { type PageRow, pageRows, scheduleLoad } from "./page";
 import { renderRow } from "./render";
 import styles from "./row.css?inline";
-import { consentListeners, readVisitorId } from "./visitor";
+import { consentListeners, readVisitorId, renewVisitorId } from "./visitor";
 
 const OPTIONS = ["key", "scenario", "item", "cart", "store", "user", "heading", "link", "currency", "reasons"];
 
@@ -86,6 +86,9 @@ export class RowElement extends HTMLElement implements PageRow {
       onList: (list) => {
         if (requestNumber === this.#requestCount) {
           this.#showList(list, connection, userId);
+        }
+        if (list.renew_visitor && userId !== undefined) {
+          renewVisitorId(userId);
         }
       },
       onError: (error) => {

@@ -4,7 +4,7 @@ const COOKIE_NAME = "docent_visitor";
 const COOKIE_LIFETIME_SECONDS = 180 * 24 * 3600;
 const COOKIE_PATTERN = new RegExp(`(?:^|; )${COOKIE_NAME}=([0-9a-f]{32})(?:;|$)`);
 
-/** These are called when the page has stated the visitor's consent. */
+/** These are called when the page has stated the visitor's consent, and when the id was renewed. */
 export const consentListeners = new Set<() => void>();
 
 /** Returns 128 random bits in hexadecimal. `crypto.randomUUID` is missing on pages without HTTPS. */
@@ -20,6 +20,14 @@ export function readVisitorId(): string | undefined {
     // A sandboxed frame has no cookies.
     return undefined;
   }
+}
+
+/** Replaces an id under which Docent stores nothing more, unless another tab or a withdrawal of consent came first. */
+export function renewVisitorId(mergedId: string): void {
+  if (readVisitorId() === mergedId) {
+    writeCookie(randomId(), COOKIE_LIFETIME_SECONDS);
+  }
+  consentListeners.forEach((listener) => listener());
 }
 
 /** Applies `<html data-docent-consent>` now and whenever it is set. Without the attribute, the last choice stands. */

@@ -5,14 +5,17 @@
 //! can name, and `data::events::browser` has the rules for events.
 
 use crate::RecommendHandlers;
+use docent_gateway::data::users::UserAccess;
 use docent_gateway::identity::browser::{check_browser_limit, permission_denied, redact_error, refuse_server_field};
 use docent_gateway::identity::principal::Principal;
 use docent_pipeline::session::SessionToken;
+use docent_runtime::Deadline;
 use docent_types::Result;
 use docent_types::api_key::REASON_ATTRIBUTE;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::request_options::REQUEST_OPTIONS;
 use docent_types::rules::BusinessRules;
+use docent_types::user::Consent;
 
 /// The most items that a browser may request with `n`, or send as `candidates`.
 const MAX_BROWSER_ITEMS: usize = 100;
@@ -22,6 +25,8 @@ const MAX_BROWSER_EXCLUDED_ITEMS: usize = 1_000;
 const MAX_BROWSER_QUERIES: usize = 10;
 /// The request options that a browser may set.
 const BROWSER_OPTIONS: [&str; 4] = ["n", "window", "shown", "store"];
+/// The number of hexadecimal digits in a visitor id of the script tag.
+const TAG_VISITOR_ID_DIGITS: usize = 32;
 
 impl RecommendHandlers<'_> {
     /// Checks a request for a list, if the caller is a browser.
@@ -92,6 +97,19 @@ impl RecommendHandlers<'_> {
                 .map_err(|error| error.with_field_prefix(&format!("queries[{index}]")))?;
         }
         Ok(())
+    }
+
+    /// Returns true if a page may be told to replace this id of a merged visitor (decision 0178). The id must look like
+    /// the script tag's, which nobody can guess, and the account must have no opt-out, which a new id would escape.
+    pub(crate) async fn may_renew_visitor(self, visitor: &str, deadline: Deadline) -> bool {
+        if visitor.len() != TAG_VISITOR_ID_DIGITS || !visitor.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return false;
+        }
+        let Ok(user_id) = self.gateway.id_translator().identify_user(visitor) else { return false };
+        // A failed read must not cost the rows. The visitor's next page asks again.
+        let deadline = deadline.at_most(deadline.remaining() / 2);
+        let person = UserAccess::new(self.gateway).read_person(&user_id, deadline).await;
+        matches!(person, Ok(Some(person)) if person.consent == Consent::default())
     }
 
     /// Removes from the result of a request what a browser may not see, if the caller is one.

@@ -51,7 +51,7 @@ impl<'a> RecommendHandlers<'a> {
                 let page_model = docent_pipeline::page_model(&backend, &valid_rows, deadline).await;
 
                 let row_count = rows.len();
-                let mut results = Vec::with_capacity(row_count);
+                let mut results: Vec<Result<RecommendResponse>> = Vec::with_capacity(row_count);
                 for row in rows {
                     // A row that waits for a shard must leave time for the rows after it.
                     let is_last = results.len() + 1 == row_count;
@@ -61,6 +61,12 @@ impl<'a> RecommendHandlers<'a> {
                         Err(error) => Err(error),
                     };
                     results.push(self.redact_for_browser(result));
+                }
+                let alias_row = results.iter_mut().flatten().find(|response| response.is_for_alias);
+                if let Some(response) = alias_row
+                    && let Some(visitor) = &page.user_id
+                {
+                    response.renew_visitor = self.may_renew_visitor(visitor.as_str(), deadline).await;
                 }
                 Ok(results)
             };

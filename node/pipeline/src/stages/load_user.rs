@@ -46,6 +46,8 @@ pub(crate) struct ResolvedUser {
     pub(crate) log_position: LogPosition,
     /// True if the user's shard has a record of the user.
     pub(crate) is_known: bool,
+    /// True if the id is an alias that the caller may not follow.
+    pub(crate) is_alias: bool,
     pub(crate) consent: Consent,
     /// The items that were shown too often without a positive event, each with its number of visits.
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
@@ -137,6 +139,7 @@ pub(crate) async fn load_user(
         id: resolved_id,
         log_position: state.position,
         is_known: state.is_known,
+        is_alias: state.merged_into.is_some(),
         consent: state.consent,
         fatigued_items: state.fatigued,
         earlier_purchases: state.earlier_purchases,

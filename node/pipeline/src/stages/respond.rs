@@ -59,6 +59,8 @@ pub(crate) fn build_response(
         experiment: credited_arm(context, &query.user).map(ArmAssignment::to_ref),
         cursor,
         warnings: report.warnings,
+        is_for_alias: query.user.resolved.as_ref().is_some_and(|user| user.is_alias),
+        renew_visitor: false,
     }
 }
 

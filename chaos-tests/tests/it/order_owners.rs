@@ -53,4 +53,16 @@ fn an_order_has_one_owner_through_a_merge_erasures_a_split_and_a_kill() {
     assert_eq!(["session:A0", "session:A1", "session:A2", "fay"].map(event_count), [0; 4]);
     assert_eq!(["dan", "zoe"].map(event_count), [1; 2]);
     poll_until(|| must(client.get("/v1/results"))["total"]["shop_revenue"].as_f64(), |revenue| *revenue == Some(40.0));
+
+    // A merge changes an `event_id`, so the account's line does not replace the one that the merge has brought.
+    let import_with_event_id = |owner: &str, price: u32| {
+        let header = "event_id,order_id,user_id,item_id,quantity,price,status,timestamp";
+        let path = cluster.dir().join("keyed.csv");
+        std::fs::write(&path, format!("{header}\n17,B,{owner},mug,1,{price},paid,{ordered_s}\n")).unwrap();
+        cluster.run_cli(&["import", "csv", path.to_str().unwrap()]).unwrap();
+    };
+    import_with_event_id("gil", 5);
+    must(client.post("/v1/users/hal/merge", &json!({ "from": "gil" })));
+    import_with_event_id("hal", 7);
+    poll_until(|| must(client.get("/v1/results"))["total"]["shop_revenue"].as_f64(), |revenue| *revenue == Some(47.0));
 }

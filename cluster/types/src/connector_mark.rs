@@ -21,7 +21,11 @@ pub struct ConnectorMark {
 impl ConnectorMark {
     /// Returns the mark of an event's context, if it has one.
     pub fn read(context: &BTreeMap<String, String>) -> Option<ConnectorMark> {
-        let (connector_id, line_key) = context.get(REVISION_KEY)?.split_once('@')?;
+        ConnectorMark::parse(context.get(REVISION_KEY)?)
+    }
+
+    pub(crate) fn parse(revision: &str) -> Option<ConnectorMark> {
+        let (connector_id, line_key) = revision.split_once('@')?;
         Some(ConnectorMark {
             connector_id: u64::from_str_radix(connector_id, 16).ok()?,
             line_key: u64::from_str_radix(line_key, 16).ok()?,

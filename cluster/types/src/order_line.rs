@@ -1,5 +1,6 @@
 //! The entries of an event's context that make it the state of an order line (decision 0153).
 
+use crate::connector_mark::ConnectorMark;
 use crate::event::Event;
 use crate::experiment::ORDER_ID_KEY;
 
@@ -60,6 +61,11 @@ impl Event {
     pub fn is_line_removal(&self) -> bool {
         self.is_line_state() && self.context.contains_key(REMOVED_KEY)
     }
+
+    /// Returns the way in which a purchase or a refund has arrived.
+    pub fn order_source(&self) -> OrderSource {
+        OrderSource::of(|key| self.context.get(key).map(String::as_str), self.import.is_some())
+    }
 }
 
 /// The way in which a purchase or a refund has arrived, from the most reliable to the least (decision 0176).
@@ -70,7 +76,11 @@ pub enum OrderSource {
     TableWithStoresAndLineIds,
     TableWithLineIds,
     TableWithEventIds,
+    /// Such a line after a merge has changed its id. The table may also name it under the account, with its own id.
+    MergedTableWithEventIds,
     TableWithStores,
+    /// Any other line of a database connector, which belongs to no import.
+    Query,
     /// Any other import.
     Table,
     /// An event with `context.order_id`.
@@ -83,10 +93,11 @@ pub enum OrderSource {
 
 impl OrderSource {
     /// The values of [`ORDER_SOURCE_KEY`].
-    const MARKS: [(OrderSource, &'static str); 5] = [
+    const MARKS: [(OrderSource, &'static str); 6] = [
         (OrderSource::TableWithStoresAndLineIds, "store,line_id"),
         (OrderSource::TableWithLineIds, "line_id"),
         (OrderSource::TableWithEventIds, "event_id"),
+        (OrderSource::MergedTableWithEventIds, "merged_event_id"),
         (OrderSource::TableWithStores, "store"),
         (OrderSource::Collector, "collector"),
     ];
@@ -98,6 +109,8 @@ impl OrderSource {
             OrderSource::Browser
         } else if let Some((source, _)) = Self::MARKS.into_iter().find(|(_, name)| Some(*name) == mark) {
             source
+        } else if find_entry(REVISION_KEY).and_then(ConnectorMark::parse).is_some() {
+            OrderSource::Query
         } else if find_entry(ORDER_ID_KEY).is_some() {
             OrderSource::Backend
         } else if is_imported {

@@ -13,7 +13,7 @@ use docent_shard::users::order_lines::{find_entry, find_time};
 use docent_types::context::UNDATED_KEY;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
 use docent_types::order_line::{
-    MAX_RETURN_FEE_SHARE, NO_PRODUCT_ID_KEY, ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource, STORE_KEY,
+    MAX_RETURN_FEE_SHARE, NO_PRODUCT_ID_KEY, ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource, REVISION_KEY, STORE_KEY,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,6 +93,8 @@ pub(crate) struct OrderEvent {
     /// The fingerprint of the event's type.
     event_type: u64,
     source: OrderSource,
+    /// The import that first stored the event, or 0 for a line of a connector. A later state does not change it.
+    first_import: Option<u32>,
     is_undated: bool,
     names_list: bool,
     lacks_product_id: bool,
@@ -115,6 +117,7 @@ impl OrderEvent {
             value: record.value.filter(|value| role != OrderRole::Cancellation || *value != 0.0),
             event_type: fingerprint(record.event_type),
             source: OrderSource::of(|key| find_entry(&record.context, key), record.import.is_some()),
+            first_import: record.import.or_else(|| find_entry(&record.context, REVISION_KEY).map(|_| 0)),
             is_undated: find_entry(&record.context, UNDATED_KEY).is_some(),
             names_list: record.recommendation_id.is_some(),
             lacks_product_id: find_entry(&record.context, NO_PRODUCT_ID_KEY).is_some(),

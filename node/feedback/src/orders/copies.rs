@@ -123,7 +123,13 @@ impl ItemCopy<'_, '_> {
 
     fn can_absorb(&self, other: &OrderEvent, criterion: MatchCriterion) -> bool {
         let own = self.lines[0].event;
-        let is_comparable = criterion != MatchCriterion::Price || own.lacks_product_id || other.lacks_product_id;
+        let is_comparable = match criterion {
+            MatchCriterion::Item => true,
+            // Release 0.2.0 did not mark sources, so a line that has changed since seems to have another source than
+            // the other sizes in its order.
+            MatchCriterion::Product => own.first_import.is_none() || own.first_import != other.first_import,
+            MatchCriterion::Price => own.lacks_product_id || other.lacks_product_id,
+        };
         is_comparable && self.last_absorbed != Some(other.source) && may_be_one_order(own, other)
     }
 

@@ -5,7 +5,9 @@ use crate::support::user_id;
 use docent_feedback::history_items::history_items;
 use docent_feedback::popularity_counts::TimedFeedback;
 use docent_feedback::purchases::purchased_items;
+use docent_types::ItemId;
 use docent_types::command::UserCommand;
+use docent_types::connector_mark::ConnectorMark;
 use docent_types::event::Event;
 use docent_types::history_items::HistorySelector;
 use docent_types::order_line::{ORDERED_MS_KEY, OrderSource, STORE_KEY};
@@ -213,4 +215,21 @@ fn a_return_less_a_fee_leaves_the_fee_as_revenue_but_is_not_kept() {
     assert_eq!(customer.experiment(), (1, 5.0));
     assert!(purchased(&customer).is_empty());
     assert_eq!(customer.training_likes(), []);
+}
+
+#[test]
+fn a_connectors_line_without_a_key_outranks_an_export_and_a_backend() {
+    let [_, mut polled, ..] = copies("purchase", 30.0);
+    polled.import = None;
+    ConnectorMark { connector_id: 1, line_key: 2 }.write(&mut polled.context);
+    let [_, exported, backend, _] = copies("purchase", 40.0);
+    assert_eq!(clicker([exported, backend, polled]).experiment(), (1, 30.0));
+}
+
+#[test]
+fn returning_one_size_of_an_order_from_0_2_0_leaves_the_other() {
+    let [returned, ..] = copies("return", 40.0);
+    let [_, mut kept, ..] = copies("purchase", 40.0);
+    kept.item_id = ItemId::new("shirt/l").unwrap();
+    assert_eq!(clicker([kept, returned]).experiment(), (1, 40.0));
 }

@@ -100,7 +100,10 @@ fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>, keeps_item: boo
     let had_product_id = find_entry(&stored.context, NO_PRODUCT_ID_KEY).is_none();
     if keeps_item && (event.item_id == UNKNOWN_PRODUCT_ID || had_product_id) {
         revised.item_id = stored.item_id;
-        revised.context.retain(|(key, _)| *key != NO_PRODUCT_ID_KEY);
+        // Any other line needs the entry to be matched with its copies by price.
+        if had_product_id {
+            revised.context.retain(|(key, _)| *key != NO_PRODUCT_ID_KEY);
+        }
     }
     if revised.recommendation_id.is_none() && revised.item_id == stored.item_id {
         revised.recommendation_id = stored.recommendation_id;

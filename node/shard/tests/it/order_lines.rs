@@ -2,11 +2,14 @@
 
 use crate::support::{apply_users, event, event_counts_by_item, user_id, user_shard};
 use docent_shard::InMemoryView;
+use docent_types::ItemId;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::context::UNDATED_KEY;
 use docent_types::event::EventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::order_line::{NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REPLACEMENT_RULES_KEY, REVISION_KEY};
+use docent_types::order_line::{
+    NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REPLACEMENT_RULES_KEY, REVISION_KEY, UNKNOWN_PRODUCT_ID,
+};
 use docent_types::user::Consent;
 
 fn with(mut event: Event, key: &str, value: &str) -> Event {
@@ -85,4 +88,11 @@ fn only_the_gateways_rules_keep_the_item_of_a_line_and_replace_that_of_another_e
     assert_eq!(send(&mut state, vec![changed, with_rules.clone(), with_rules]), [Duplicate, Accepted, Duplicate]);
     let (events, _) = user_shard().events_after(&state, &user_id(1), None, (1, usize::MAX)).unwrap();
     assert!(!events[0].context.contains_key(REPLACEMENT_RULES_KEY));
+}
+
+#[test]
+fn reading_a_line_that_never_had_a_product_again_changes_nothing() {
+    let mut unknown = with(with(line(1, ""), NO_PRODUCT_ID_KEY, "1"), REPLACEMENT_RULES_KEY, "");
+    unknown.item_id = ItemId::new(UNKNOWN_PRODUCT_ID).unwrap();
+    assert_eq!(send(&mut InMemoryView::default(), vec![unknown.clone(), unknown]), [Accepted, Duplicate]);
 }

@@ -102,7 +102,7 @@ fn share_refund(mut purchases: Vec<Event>, amount: Option<f64>) -> Vec<Event> {
     // An order that has come in several ways is stored several times, and only its most complete copy is used.
     let mut totals: BTreeMap<OrderSource, f64> = BTreeMap::new();
     for purchase in &purchases {
-        *totals.entry(source_of(purchase)).or_default() += f64::from(purchase.value.unwrap_or(0.0).max(0.0));
+        *totals.entry(purchase.order_source()).or_default() += f64::from(purchase.value.unwrap_or(0.0).max(0.0));
     }
     // What a page claims must not decide what the shop has refunded.
     if totals.len() > 1 {
@@ -110,14 +110,10 @@ fn share_refund(mut purchases: Vec<Event>, amount: Option<f64>) -> Vec<Event> {
     }
     let Some((source, total)) = totals.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)) else { return purchases };
     if amount < total {
-        purchases.retain(|purchase| source_of(purchase) == source && purchase.value > Some(0.0));
+        purchases.retain(|purchase| purchase.order_source() == source && purchase.value > Some(0.0));
         for purchase in &mut purchases {
             purchase.value = purchase.value.map(|value| (f64::from(value) * amount / total) as f32);
         }
     }
     purchases
-}
-
-fn source_of(event: &Event) -> OrderSource {
-    OrderSource::of(|key| event.context.get(key).map(String::as_str), event.import.is_some())
 }

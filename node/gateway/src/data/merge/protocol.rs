@@ -15,6 +15,7 @@ use docent_types::merge::{
     MAX_REDIRECTS, MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
     too_many_redirects,
 };
+use docent_types::order_line::OrderSource;
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, UserId};
 use futures::future::{join_all, try_join_all};
@@ -311,8 +312,11 @@ pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<Eve
 }
 
 /// Returns a visitor's event as an event of the account.
-pub(crate) fn moved_event(shards: &impl UserShards, event: Event, account: &UserId) -> Result<Event> {
+pub(crate) fn moved_event(shards: &impl UserShards, mut event: Event, account: &UserId) -> Result<Event> {
     let event_id = shards.moved_event_id(&event.user_id, &event.event_id)?;
+    if event_id != event.event_id && event.order_source() == OrderSource::TableWithEventIds {
+        event.context.extend(OrderSource::MergedTableWithEventIds.context_entry());
+    }
     Ok(Event { event_id, user_id: account.clone(), ..event })
 }
 

@@ -5,7 +5,7 @@
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::event::Event;
 use docent_types::id::SESSION_USER_PREFIX;
-use docent_types::order_line::{REVISION_KEY, STORE_KEY};
+use docent_types::order_line::{NO_PRODUCT_ID_KEY, REVISION_KEY, STORE_KEY};
 use docent_types::order_owner::NamedOrder;
 use docent_types::{EventId, ItemId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,7 +113,11 @@ impl<'a> IncomingOrder<'a> {
         let items: BTreeSet<&ItemId> = items_by_id.values().copied().collect();
         let shares_item = self.events.iter().any(|event| items.contains(&event.item_id));
         let shares_id = self.events.iter().any(|event| items_by_id.contains_key(&event.event_id));
-        let shares_line = self.events.iter().any(|event| items_by_id.get(&event.event_id) == Some(&&event.item_id));
+        let shares_line = self.events.iter().any(|event| {
+            // The stored line has kept the item of a product that was deleted since.
+            let lacks_product = event.context.contains_key(NO_PRODUCT_ID_KEY) && self.has_precise_time();
+            items_by_id.get(&event.event_id).is_some_and(|item_id| lacks_product || **item_id == event.item_id)
+        });
         let import = self.events[0].import;
         let has_same_source = copy
             .events
@@ -214,6 +218,14 @@ mod tests {
         let report = Event { timestamp_ms: 9_000, context: BTreeMap::new(), ..line(VISITOR, "r", "") };
         assert_eq!(decide(&report, &[line(GUEST, "a", "")], &[]), [VISITOR, GUEST]);
         assert_eq!(decide(&line(GUEST, "a", ""), &[report], &[]), [VISITOR]);
+    }
+
+    #[test]
+    fn an_order_whose_product_is_deleted_follows_its_new_customer() {
+        let mut incoming = Event { item_id: ItemId::new("sku").unwrap(), ..line("ben", "a", "") };
+        assert_eq!(decide(&incoming, &[line("ada", "a", "")], &[]), ["ben"]);
+        incoming.context.insert(NO_PRODUCT_ID_KEY.to_owned(), "1".to_owned());
+        assert_eq!(decide(&incoming, &[line("ada", "a", "")], &[]), ["ben", "ada"]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use docent_ingest::row::EntityUpdate;
 use docent_proto::v1;
 use docent_shard::left_catalog_expiry_ms;
 use docent_types::Error;
+use docent_types::context::UNDATED_KEY;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -56,7 +57,9 @@ impl ComparableRecord for EntityUpdate<v1::User> {
 impl ComparableRecord for v1::Event {
     fn fingerprint(&self, hasher: &RandomState) -> RecordFingerprint {
         let texts = (&self.item_id, &self.r#type, &self.session_id, &self.recommendation_id, &self.context);
-        let numbers = (self.value.map(f32::to_bits), self.timestamp_ms, self.position);
+        // A row without a time gets that of each poll.
+        let stated_ms = self.timestamp_ms.filter(|_| !self.context.contains_key(UNDATED_KEY));
+        let numbers = (self.value.map(f32::to_bits), stated_ms, self.position);
         RecordFingerprint {
             key: hasher.hash_one(("event", &self.user_id, &self.event_id)),
             content: hasher.hash_one((texts, numbers)),

@@ -4,8 +4,9 @@ use docent_commands::import::change_filter::ChangeFilter;
 use docent_commands::import::sender::BatchSender;
 use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::EntityUpdate;
-use docent_proto::v1::Item;
+use docent_proto::v1::{Event, Item};
 use docent_types::Error;
+use docent_types::context::UNDATED_KEY;
 use futures::future::BoxFuture;
 
 struct AcceptingCluster;
@@ -55,5 +56,17 @@ async fn an_item_with_fields_from_another_source_is_not_sent_for_ever() {
     for expected in [1, 0, 0] {
         let stored = Item { description: "from a file".to_owned(), ..item("a") };
         assert_eq!(run_round(&mut filter, Some(stored), &["a"]).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_row_without_a_time_is_not_sent_by_every_poll() {
+    let mut filter = ChangeFilter::default();
+    for (polled_ms, expected) in [(1_000, 1), (2_000, 0)] {
+        let context = [(UNDATED_KEY.to_owned(), "1".to_owned())].into();
+        let batch = [Event { timestamp_ms: Some(polled_ms), context, ..Event::default() }];
+        filter.send_changes::<Event>(&AcceptingCluster, 0, &batch).await.expect("the cluster accepts all");
+        assert_eq!(filter.sent_count(), expected);
+        filter = filter.into_next_round();
     }
 }

@@ -93,8 +93,11 @@ impl UserShard {
         let time_ms = source_time_ms(&event.context, event.timestamp_ms);
         // A row that had no time when it was deleted may have one now.
         let row_hashes = [Some(self.row_hash(event.item_id, time_ms)), Some(self.row_hash(event.item_id, 0))];
+        // A row gets another item when its product is deleted, or when another variant stands for that product.
+        let id_hash = self.erasure_hasher.event_hash(event.event_id);
+        let mut marks = user.deleted_events.iter().filter(|mark| mark.row_hash.is_some() && time_ms <= mark.deleted_ms);
         let is_marked = user.deletion_overflow_ms.is_some_and(|overflow_ms| time_ms <= overflow_ms)
-            || user.deleted_events.iter().any(|mark| row_hashes.contains(&mark.row_hash) && time_ms <= mark.deleted_ms);
+            || marks.any(|mark| mark.id_hash == id_hash || row_hashes.contains(&mark.row_hash));
         if !is_marked {
             return Ok(false);
         }

@@ -52,6 +52,8 @@ fn a_deleted_row_returns_under_no_id_but_a_new_event_on_its_item_is_stored() {
         (undated_row(4, 1, 90), Erased),
         (row(4, 1, 5), Erased),
         (row(4, 2, 10), Erased),
+        (row(2, 3, 10), Erased),
+        (row(2, 3, 90), Accepted),
         (row(3, 2, 10), Duplicate),
         (row(4, 1, 90), Accepted),
         (row(4, 2, 11), Accepted),

@@ -18,7 +18,7 @@ pub(crate) fn is_about_consent(reason: &RejectReason) -> bool {
     matches!(reason.field.as_deref(), Some(CONSENT_FIELD | "collect" | "recommend" | "train"))
 }
 
-fn is_consent_column(name: &str) -> bool {
+pub(crate) fn is_consent_column(name: &str) -> bool {
     // The first test spares the keys of ordinary events an allocation.
     name.get(..CONSENT_FIELD.len()).is_some_and(|start| start.eq_ignore_ascii_case(CONSENT_FIELD))
         && matches!(simplify(name).as_str(), "consent" | "consentcollect" | "consentrecommend" | "consenttrain")

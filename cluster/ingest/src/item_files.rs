@@ -114,7 +114,7 @@ impl ItemFile {
         })
     }
 
-    /// Returns the items to look up, if the file would be read as a catalog but may have the rows of stores.
+    /// Returns the items to look up, if the file may be either a catalog or the rows of stores.
     ///
     /// # Errors
     /// The file cannot be read.

@@ -4,6 +4,7 @@
 
 use crate::columns::ATTRIBUTE_PREFIX;
 use crate::detection::ReadingPlan;
+use crate::item_fields::CONTENT_FIELDS;
 use crate::item_lists::{HISTORY_FIELD, IMPRESSION_TYPE};
 use crate::messages::{format_count, pluralize, shorten_quote};
 use crate::rating_scale::{RatingScaleAction, check_rating_scale, values_by_type};
@@ -41,7 +42,9 @@ impl ReadingCorrection {
 
     /// Returns true if the options are those of an import of items, and not of events.
     pub fn is_for_items(&self) -> bool {
-        self.map.iter().any(|(field, _)| field.starts_with(ATTRIBUTE_PREFIX))
+        self.map
+            .iter()
+            .any(|(field, _)| field.starts_with(ATTRIBUTE_PREFIX) || CONTENT_FIELDS.contains(&field.as_str()))
     }
 
     /// Returns the flags of `docent import`, quoted for a shell.
@@ -183,12 +186,25 @@ pub(crate) struct SuspectedStores {
     /// The attribute that the column would become in the catalog.
     pub(crate) attribute: String,
     pub(crate) codes: BTreeSet<String>,
+    /// The correction gives the opposite reading.
+    pub(crate) is_read_as_stores: bool,
     pub(crate) correction: ReadingCorrection,
 }
 
 impl SuspectedStores {
+    /// The rows of stores create no items, so a table none of whose items is known may be the catalog itself.
+    fn check_as_stores(&self, probed_count: usize, found: &[Item]) -> ReadingCheck {
+        let known_count = found.iter().filter(|item| is_described(item)).count();
+        let note = format!("the catalog has {known_count} of {}", pluralize(probed_count as u64, "sampled item"));
+        let doubt = (known_count == 0).then(|| DoubtfulReading {
+            reason: format!("the rows would apply to single stores and add no item to the catalog, but {note}"),
+            correction: Some(self.correction.clone()),
+        });
+        ReadingCheck { note, doubt }
+    }
+
     /// Doubts the table if the catalog has most of its items, and from a source that did not name these stores.
-    fn check(&self, probed_count: usize, found: &[Item]) -> ReadingCheck {
+    fn check_as_catalog(&self, probed_count: usize, found: &[Item]) -> ReadingCheck {
         let mut overwritten_count = 0;
         for item in found.iter().filter(|item| is_described(item)) {
             let has_store = item.attributes.get(&self.attribute).is_some_and(|code| self.codes.contains(code));
@@ -249,7 +265,10 @@ impl CatalogProbe {
     /// Judges the `found` items. `first_page` is the start of the catalog's listing.
     pub fn check(&self, found: &[Item], first_page: &[Item]) -> ReadingCheck {
         if let Some(stores) = &self.stores {
-            return stores.check(self.item_ids.len(), found);
+            if stores.is_read_as_stores {
+                return stores.check_as_stores(self.item_ids.len(), found);
+            }
+            return stores.check_as_catalog(self.item_ids.len(), found);
         }
         let found: BTreeMap<&str, &Item> = found.iter().map(|item| (item.item_id.as_str(), item)).collect();
         let note = format!(

@@ -34,13 +34,15 @@ pub fn check_reversals(events: &[&Event], schema: &Schema, plan: &ReadingPlan) -
     let TypeColumn { table, column } = plan.type_column.as_deref()?;
     let mut like_counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut reversal_counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let has_sales = events.iter().any(|event| event.r#type == "purchase");
     for history in read_histories(events, schema) {
         if let Some(name) = history.first_like {
             *like_counts.entry(name).or_default() += 1;
         }
-        // The start of a busy log has the returns of earlier loans, and not yet those of its own.
+        // The start of a busy log has the returns of earlier loans, and not yet those of its own. A shop's returns
+        // of earlier sales take back nothing in this file, and leaving them out would overstate its revenue.
         if let Some(name) = history.last_dislike
-            && (history.first_like.is_some() || name == RETURN_TYPE)
+            && (history.first_like.is_some() || (name == RETURN_TYPE && !has_sales))
         {
             *reversal_counts.entry(name).or_default() += 1;
         }

@@ -5,6 +5,7 @@ use super::plan::ReadingPlan;
 use super::sample::TableSample;
 use crate::cells::parse_flag;
 use crate::columns::{EVENT_FIELDS, is_rating_column};
+use crate::consent_columns::is_consent_column;
 use crate::events::EventDefaults;
 use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::messages::shorten_quote;
@@ -64,7 +65,9 @@ impl TableSample {
         let mut unused: Vec<usize> = (0..self.names.len().min(MAX_JUDGED_COLUMNS)).collect();
         unused.retain(|column| {
             let name = &self.names[*column];
-            !used.contains(column) && !name.is_empty() && !self.dialect.context_columns.contains(name)
+            // The context in Docent's own export is nested, so it is read although it is no planned column.
+            let is_read = used.contains(column) || name == "context" || is_consent_column(name);
+            !is_read && !name.is_empty() && !self.dialect.context_columns.contains(name)
         });
         unused
     }

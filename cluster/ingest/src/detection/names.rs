@@ -83,7 +83,7 @@ pub(super) const ID_STEMS: &str = "id sku code isbn ean gtin key name title";
 /// Parts of the names of columns that describe the circumstances of an event, and not its outcome.
 pub(super) const CONTEXT_STEMS: &str = "mobile device platform page weekend holiday gender logged verified premium \
     member promo discount sale gift stock return renew overdue reorder shuffle offline group variant position rank \
-    hour average avg predict model";
+    hour average avg predict model currency";
 
 pub(super) const STOCK: &str =
     "stock instock isinstock stockquantity stocklevel inventory onhand available availability quantity qty bestand";

@@ -9,7 +9,7 @@ use crate::columns::{ATTRIBUTE_PREFIX, ITEM_FIELDS, PROPERTY_FIELDS, strip_type_
 use crate::item_fields::CONTENT_FIELDS;
 use crate::plausibility::{CatalogProbe, ReadingCorrection, SuspectedStores};
 use docent_types::store_row::STORE_CODE;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 pub(super) const STORE_FIELD: &str = "attributes.store_code";
 
@@ -41,20 +41,27 @@ impl TableSample {
         }
 
         let name = &sample.names[store_column];
-        let correction = sample.map_as_store_rows(store_column, id_column);
+        let store_reading = sample.map_as_store_rows(store_column, id_column);
         // Under an unknown name, the second key may also be a size or a language.
-        if second_key == Some(store_column) && named.contains(&store_column) {
-            plan.map.retain(|(_, column)| correction.map.iter().all(|(_, remapped)| remapped != column));
-            plan.map.extend(correction.map);
+        let is_read_as_stores = second_key == Some(store_column) && named.contains(&store_column);
+        let correction = if is_read_as_stores { sample.map_as_catalog(plan) } else { store_reading.clone() };
+        if is_read_as_stores {
+            plan.map.retain(|(_, column)| store_reading.map.iter().all(|(_, remapped)| remapped != column));
+            plan.map.extend(store_reading.map);
             plan.notes.push(format!(
                 "items have a row for each {name}, which only requests for that store see; the catalog keeps its \
                  values, unless you map a column to title"
             ));
-            return;
+            if !has_content {
+                return;
+            }
         }
+        let mut codes: BTreeSet<String> = sample.values(store_column).map(str::to_owned).collect();
+        codes.extend(plan.constants.iter().filter(|(constant, _)| constant == name).map(|(_, code)| code.clone()));
         let stores = SuspectedStores {
             attribute: if mapped.is_some() { STORE_CODE } else { strip_type_suffix(name) }.to_owned(),
-            codes: sample.values(store_column).map(str::to_owned).collect(),
+            codes,
+            is_read_as_stores,
             correction,
         };
         plan.store_probe = Some(Box::new(CatalogProbe::for_stores(sample.values(id_column), stores)));
@@ -95,11 +102,25 @@ impl TableSample {
         })
     }
 
+    /// A table whose content the user has mapped is always read as a catalog.
+    fn map_as_catalog(&self, plan: &ReadingPlan) -> ReadingCorrection {
+        let mut correction = ReadingCorrection::default();
+        for field in CONTENT_FIELDS {
+            if let Some(column) = self.planned_column(plan, &ITEM_FIELDS, field) {
+                correction = correction.with_column(field, &self.names[column]);
+            }
+        }
+        correction
+    }
+
     /// Only attributes can differ by store, so a column such as `title` becomes the attribute `local_title`.
     fn map_as_store_rows(&self, store_column: usize, id_column: usize) -> ReadingCorrection {
         let mut content = [self.named(names::TITLE), self.named(names::CATEGORY)].concat();
         content.extend(CONTENT_FIELDS.iter().flat_map(|field| self.synonyms_of(&ITEM_FIELDS, field)));
-        let mut correction = ReadingCorrection::default().with_column(STORE_FIELD, &self.names[store_column]);
+        let mut correction = ReadingCorrection::default();
+        if self.given.column_of(STORE_FIELD).is_none() {
+            correction = correction.with_column(STORE_FIELD, &self.names[store_column]);
+        }
         for (column, name) in self.names.iter().enumerate() {
             if column != id_column && content.contains(&column) {
                 let field = format!("{ATTRIBUTE_PREFIX}local_{}", self.simple_names[column]);

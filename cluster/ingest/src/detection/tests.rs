@@ -323,6 +323,44 @@ fn items_with_a_row_for_each_store_leave_the_catalogs_titles_alone() {
 }
 
 #[test]
+fn a_first_catalog_with_a_row_for_each_warehouse_is_doubted() {
+    let (_dir, input) =
+        temp_input("sku,name,price,warehouse\na,Jug,3,east\na,Jug,3,west\nb,Cup,5,east\nb,Cup,5,west\n");
+    let plan = TableSample::read(&input, &dialect(&[]), UploadFormat::Csv).unwrap().plan_items();
+    let correction = plan.store_probe.unwrap().check(&[], &[]).doubt.unwrap().correction.unwrap();
+    assert_eq!(correction.to_flags(), "--map title=name");
+    assert!(correction.is_for_items());
+}
+
+#[test]
+fn context_consent_and_currency_are_no_verdicts() {
+    assert_eq!(suggested_flags(&reviews("consent", "yes", "no")), "");
+    assert_eq!(suggested_flags(&reviews("currency", "EUR", "JPY")), "");
+
+    let mut export = String::new();
+    for user in 0..100 {
+        let item = user % 2;
+        let weather = if item == 0 || user == 1 { "snow" } else { "sun" };
+        export +=
+            &serde_json::json!({ "user_id": user, "item_id": item, "context": { "weather": weather } }).to_string();
+        export.push('\n');
+    }
+    let (_dir, input) = temp_input(export);
+    let plan = TableSample::read(&input, &dialect(&[]), UploadFormat::Jsonl).unwrap().plan_events(&event_defaults());
+    assert_eq!(plan.doubt, None);
+}
+
+#[test]
+fn returns_of_earlier_loans_are_doubted_and_those_of_earlier_sales_are_not() {
+    for (first, is_doubted) in [("checkout", true), ("purchase", false)] {
+        let lines: String = (0..40).map(|user| format!("u{user},a,{first}\nu{user},b,return\n")).collect();
+        let (rows, plan) = read_events(&format!("user,item,type\n{lines}"), &[]);
+        let events: Vec<&Event> = rows.iter().map(|row| row.record.as_ref().unwrap()).collect();
+        assert_eq!(check_reversals(&events, &Schema::default(), &plan).is_some(), is_doubted, "{first}");
+    }
+}
+
+#[test]
 fn a_json_document_gets_one_error_with_the_command_that_converts_it() {
     for (text, command) in [
         ("[\n  {\n    \"id\": 1\n  }\n]\n", "jq -c '.[]' <"),

@@ -77,7 +77,9 @@ pub(super) async fn import(
     for file in files {
         let store_probe = file.store_probe(&read_options)?;
         let mut source = file.open(&read_options)?;
-        if let Some(probe) = store_probe {
+        if let Some(probe) = store_probe
+            && !report.has_unsent_items
+        {
             match catalog_probe::run(target.cluster, &probe).await {
                 Ok(check) => report.check_reading(source.name(), check.doubt.as_ref())?,
                 // A dry run works without a cluster.
@@ -92,8 +94,8 @@ pub(super) async fn import(
             source = changes.with_returns(source)?;
         }
         import_entities("items", source, &read_options.entity.timestamp_parser, target, options, report).await?;
+        report.has_unsent_items = target.is_dry_run;
     }
-    report.has_unsent_items = target.is_dry_run;
     if let Some(changes) = catalog_changes {
         let imported_rows = report.sources()[earlier_source_count..].iter().map(|source| source.counts.total()).sum();
         changes.hide_missing(imported_rows, target, options, report).await?;

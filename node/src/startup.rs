@@ -36,7 +36,6 @@ use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::scratch_space::DiskScratchSpace;
 use crate::models::staging::{CONCURRENT_BUILDS, ModelStager};
-use crate::queries::order_search::OrderSearch;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
@@ -112,7 +111,6 @@ fn service_state_factory(pool: Arc<CachePool<ActiveUserEntry>>) -> ServiceStateF
             .with(ShardPopularity::default())
             .with(ExperimentCountCache::default())
             .with(LiveResults::default())
-            .with(OrderSearch::default())
             .with(ReplicaSnapshots::default())
     })
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::time::{Duration, UNIX_EPOCH};
 
 #[test]
-fn an_order_has_one_owner_through_a_merge_erasures_a_split_and_a_kill() {
+fn an_order_has_one_owner_through_a_merge_erasures_a_split_a_kill_and_a_restore() {
     let options = TestClusterOptions {
         nodes: 1,
         replication: 1,
@@ -42,9 +42,15 @@ fn an_order_has_one_owner_through_a_merge_erasures_a_split_and_a_kill() {
     assert_eq!(["session:A0", "session:A1", "ben"].map(event_count), [0; 3]);
 
     must(client.post("/v1/users/eve/merge", &json!({ "from": "cleo" })));
+    import(&cluster, ["", "", ""]);
+    assert_eq!(["session:A1", "eve"].map(event_count), [0, 1]);
+    let backups = cluster.dir().join("backups").to_str().unwrap().to_owned();
+    cluster.run_cli(&["backup", "create", &backups, "--name", "b"]).unwrap();
+    must(client.delete("/v1/users/ben"));
     must(client.delete("/v1/users/ada"));
     must(client.delete("/v1/users/eve"));
     import(&cluster, ["", "", ""]);
+    cluster.run_cli(&["purge", "--wait", "--backup-dir", &backups]).unwrap();
     cluster.run_cli(&["shards", "split", "users", "--wait"]).unwrap();
     cluster.nodes[0].kill().unwrap();
     cluster.nodes[0].start().unwrap();
@@ -53,6 +59,13 @@ fn an_order_has_one_owner_through_a_merge_erasures_a_split_and_a_kill() {
     assert_eq!(["session:A0", "session:A1", "session:A2", "fay"].map(event_count), [0; 4]);
     assert_eq!(["dan", "zoe"].map(event_count), [1; 2]);
     poll_until(|| must(client.get("/v1/results"))["total"]["shop_revenue"].as_f64(), |revenue| *revenue == Some(40.0));
+
+    // The backup is older than the erasures, which the purge has listed beside it.
+    let restored = cluster.start_another(&options).unwrap();
+    restored.run_cli(&["backup", "restore", &format!("{backups}/b")]).unwrap();
+    import(&restored, ["", "", ""]);
+    let events = restored.run_cli(&["export", "events"]).unwrap();
+    assert_eq!(events.lines().count(), 2, "only dan and zoe should have an order: {events}");
 
     // A merge changes an `event_id`, so the account's line does not replace the one that the merge has brought.
     let import_with_event_id = |owner: &str, price: u32| {

@@ -271,7 +271,6 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_types::history_items::HistoryItems>(),
         layout::<docent_types::results::ShardResults>(),
         layout::<docent_types::query::HidingEvent>(),
-        layout::<docent_types::order_owner::OrderMatch>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),

@@ -5,7 +5,7 @@
 //! update cannot change it (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012).
 
 use docent_types::item::ItemState;
-use docent_types::order_owner::{NamedOrder, OrderHolder, OrderKey};
+use docent_types::order_owner::{NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation};
 use docent_types::user::User;
 use docent_types::{Slot, codec};
 use siphasher::sip::SipHasher24;
@@ -55,14 +55,26 @@ impl SlotHasher {
         hasher.finish()
     }
 
-    /// Returns the key of an order. Erasure marks store it, so the function must never change.
-    pub fn order_key(&self, order: NamedOrder<'_>) -> OrderKey {
-        OrderKey(self.erasure_hash(order.name).wrapping_add(order.ordered_s))
+    /// Derives the key of the hashes in erasure marks. An export contains it, so it must not reveal the placement key.
+    pub fn erasure_mark_key(&self) -> [u8; 16] {
+        let derived = blake3::derive_key("docent 2026-12 hashes in erasure marks", &self.key());
+        std::array::from_fn(|index| derived[index])
     }
 
-    /// Returns what stands for a user in the index of orders.
+    /// Returns the key of an order. The directory of orders stores it, so the function must never change.
+    pub fn order_key(&self, order: NamedOrder<'_>) -> OrderKey {
+        OrderKey::new(self.erasure_hash(order.name), order.ordered_s)
+    }
+
+    /// Returns what stands for a user in the directory of orders.
     pub fn order_holder(&self, user_id: &str) -> OrderHolder {
-        OrderHolder { slot: self.slot(user_id), hash: self.erasure_hash(user_id) as u32, is_erased: false }
+        OrderHolder { slot: self.slot(user_id), hash: SlotHasher::new(&self.erasure_mark_key()).erasure_hash(user_id) }
+    }
+
+    /// Returns the hint that a user has an order.
+    pub fn order_hint(&self, order: NamedOrder<'_>, user_id: &str) -> OrderHint {
+        let location = OrderLocation { key: self.order_key(order), holder: self.order_holder(user_id) };
+        OrderHint { location, is_report: order.is_report }
     }
 }
 

@@ -12,6 +12,7 @@ use crate::id::{EventId, ItemId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
+use crate::order_owner::OrderHint;
 use crate::purge::ReceiptId;
 use crate::recommendation_store::StoredRecommendation;
 use crate::results::{ServedListBatch, UserContribution};
@@ -232,9 +233,8 @@ pub enum UserCommand {
     /// Applies an erasure or an expiry, and adds what the deleted events contributed to the results to the totals in
     /// `slot`. The leader wraps it around all other commands. Since format 34.
     KeepResults { slot: Slot, contributions: Vec<UserContribution>, command: Box<UserCommand> },
-    /// Applies the erasure of `user_id`, and lists the user's orders in the erasure mark. The leader wraps it around
-    /// all other commands, including [`UserCommand::KeepResults`]. Since format 35.
-    MarkErasedOrders { user_id: UserId, command: Box<UserCommand> },
+    /// Adds hints to the directory of orders, in the slots of their keys. Since format 35.
+    RegisterOrders(Vec<OrderHint>),
 }
 
 impl UserCommand {
@@ -263,6 +263,7 @@ impl UserCommand {
             }
             UserCommand::StoreRecommendations { .. } => return Some(StorageShare::Browsers),
             UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } | UserCommand::PutVectors { .. } => true,
+            UserCommand::RegisterOrders(_) => true,
             UserCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.user.attributes.is_empty())
             }

@@ -3,12 +3,11 @@
 //! A visitor and an account usually live on different shards, so neither operation can be one log entry. Decision 0054
 //! describes the protocol. `docent-shard` applies the steps, and `docent-gateway` sends them in order.
 
-use crate::codec::{FieldSince34, FieldSince35};
+use crate::codec::FieldSince34;
 use crate::error::{Error, ErrorKind};
 use crate::event::Event;
 use crate::experiment::Enrollment;
 use crate::id::{EventId, UserId};
-use crate::order_owner::OrderKey;
 use crate::user::{Consent, User};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -157,9 +156,6 @@ pub struct ErasureMark {
     /// Hashes of the ids of the newest erased events, at most
     /// [`MAX_ERASED_EVENT_IDS`](crate::limits::MAX_ERASED_EVENT_IDS).
     pub event_hashes: Vec<[u8; 4]>,
-    /// The keys of the erased orders. They depend on the cluster's keys, so only a restore uses them.
-    #[serde(with = "FieldSince35::<6>")]
-    pub order_keys: Vec<OrderKey>,
 }
 
 /// The maximum number of times that one request is redirected because its user was merged or erased while it was in

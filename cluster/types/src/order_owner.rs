@@ -2,36 +2,35 @@
 
 use crate::context::UNDATED_KEY;
 use crate::event::Event;
-use crate::experiment::ORDER_ID_KEY;
 use crate::id::{EventId, UserId};
-use crate::order_line::ORDERED_MS_KEY;
+use crate::order_line::{ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource};
 use crate::shard::Slot;
 use serde::{Deserialize, Serialize};
 
-/// The first format in which shards search for orders, and erasure marks list them.
+/// The first format that has the directory of orders.
 pub const ORDER_OWNERS_FORMAT: u8 = 35;
 /// How far the time of a backend's report may be from that of the order's lines, in seconds.
 pub const REPORT_WINDOW_S: u64 = 86_400;
-/// With more matches than this in the window, the number repeats so often that only a precise time identifies an order.
-pub const MAX_NEARBY_MATCHES: usize = 6;
-/// With more matches than this in one second, the number and the time identify no order.
-pub const MAX_EXACT_MATCHES: usize = 32;
+/// With more hints than this in the window, or in one second, the number and that time identify no order.
+pub const MAX_MATCHES: usize = 32;
 
-/// The types of the events that belong to orders. Applying an erasure depends on them, so a change needs a new format.
+/// The types of the events that belong to orders.
 const ORDER_TYPES: [&str; 9] =
     ["purchase", "cancel", "return", "refund", "buy", "checkout", "order", "rent", "transaction"];
 
 /// The order that an event names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NamedOrder<'a> {
-    /// The plain `order_id` of the event's context, or else the pseudonym of its session.
+    /// The order's number, as the pseudonym of a session.
     pub name: &'a str,
     /// The order's time in seconds since 1970, or 0 if it has none.
     pub ordered_s: u64,
+    /// Whether a backend or the collector has reported the event, with a time of its own.
+    pub is_report: bool,
 }
 
 impl<'a> NamedOrder<'a> {
-    /// Returns `None` for an event of no order. `context` looks up an entry of the event's context.
+    /// Returns `None` for an event of no order, and for any claim of a browser. `context` looks up a context entry.
     pub fn read(
         event_type: &str,
         timestamp_ms: i64,
@@ -41,19 +40,22 @@ impl<'a> NamedOrder<'a> {
         if !ORDER_TYPES.contains(&event_type) {
             return None;
         }
-        let name = context(ORDER_ID_KEY).or(session_id)?;
+        let name = context(ORDER_SESSION_KEY).or(session_id)?;
+        let is_report = match OrderSource::of(&context, false) {
+            OrderSource::Browser => return None,
+            source => matches!(source, OrderSource::Backend | OrderSource::Collector),
+        };
         if context(UNDATED_KEY).is_some() {
-            return Some(NamedOrder { name, ordered_s: 0 });
+            return Some(NamedOrder { name, ordered_s: 0, is_report });
         }
         let ordered_ms: i64 = context(ORDERED_MS_KEY).and_then(|text| text.parse().ok()).unwrap_or(timestamp_ms);
-        Some(NamedOrder { name, ordered_s: u64::try_from(ordered_ms / 1_000).unwrap_or(0) })
+        Some(NamedOrder { name, ordered_s: u64::try_from(ordered_ms / 1_000).unwrap_or(0), is_report })
     }
 
-    /// Returns `None` for an event of no order, and for any claim of a browser.
+    /// Like [`NamedOrder::read`], for a decoded event.
     pub fn from_event(event: &'a Event) -> Option<NamedOrder<'a>> {
         let context = |key: &str| event.context.get(key).map(String::as_str);
-        let order = NamedOrder::read(&event.event_type, event.timestamp_ms, event.session_id.as_deref(), context)?;
-        (!event.has_browser_mark()).then_some(order)
+        NamedOrder::read(&event.event_type, event.timestamp_ms, event.session_id.as_deref(), context)
     }
 
     /// Returns false if the order has only a date, or no time at all.
@@ -68,13 +70,25 @@ impl<'a> NamedOrder<'a> {
 #[serde(transparent)]
 pub struct OrderKey(pub u64);
 
-/// Stands for a user, or for the mark of an erased one, without containing the id.
+impl OrderKey {
+    /// The top 12 bits are the slot. The next one is cleared, so that no time carries over into them.
+    pub fn new(name_hash: u64, ordered_s: u64) -> OrderKey {
+        const CARRY_BIT: u64 = 1 << 51;
+        OrderKey((name_hash & !CARRY_BIT) + ordered_s.min(CARRY_BIT))
+    }
+
+    /// Returns the user slot that has the hints of all orders with this name.
+    pub fn slot(self) -> Slot {
+        Slot((self.0 >> 52) as u16)
+    }
+}
+
+/// Stands for a user without containing the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OrderHolder {
     pub slot: Slot,
-    /// Tells the users or the marks of a slot apart.
-    pub hash: u32,
-    pub is_erased: bool,
+    /// The hash under which an erasure stores the mark of this user.
+    pub hash: u64,
 }
 
 /// Says that a holder has had an order. It may have been removed since.
@@ -84,11 +98,12 @@ pub struct OrderLocation {
     pub holder: OrderHolder,
 }
 
-/// A location near one of the keys of a search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderMatch {
-    pub searched: OrderKey,
+/// A record of the directory. Only an [`OrderRead`] tells whether it still holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct OrderHint {
     pub location: OrderLocation,
+    /// See [`NamedOrder::is_report`].
+    pub is_report: bool,
 }
 
 /// Asks what a holder has of an order.
@@ -96,8 +111,10 @@ pub struct OrderMatch {
 pub struct OrderRead {
     pub holder: OrderHolder,
     pub key: OrderKey,
-    /// For an erased holder, the id of an event to look for in the mark.
-    pub event_id: Option<EventId>,
+    /// The time in `key`. An earlier erasure does not cover the order.
+    pub ordered_s: u64,
+    /// The id of an event to look for in the holder's erasure mark.
+    pub event_id: EventId,
 }
 
 /// The response to an [`OrderRead`].
@@ -105,6 +122,8 @@ pub struct OrderRead {
 pub enum HeldOrder {
     Absent,
     Stored(StoredOrder),
+    /// The holder is an alias of this account.
+    Merged(OrderHolder),
     Erased {
         /// Whether the mark lists the event that the read names.
         has_event: bool,

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `events`, `warnings` | ingestion of events, and warnings about those that carry no signal |
 //! | `users`, `items` | the records of users and items |
+//! | `order_directory` | finds and records which users have had an order |
 //! | `products` | finds the variants for which a product's id stands |
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
@@ -30,6 +31,7 @@ pub mod items;
 pub mod list_cursor;
 pub mod merge;
 pub mod model_search;
+pub mod order_directory;
 pub mod products;
 pub mod purges;
 pub mod recommendation_store;

@@ -36,10 +36,8 @@ const USERS_PER_PAGE: usize = 256;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of items, or user ids, in one page.
 const ITEMS_PER_PAGE: usize = 512;
-/// The number of erasure marks in one page. A mark has at most 4 KiB, not counting its orders.
+/// The number of erasure marks in one page. A mark has at most 4 KiB.
 const ERASURE_MARKS_PER_PAGE: usize = 200;
-/// The same for a slot in which a mark lists orders, which take up to 100 kB.
-const MARKS_WITH_ORDERS_PER_PAGE: usize = 8;
 /// A scan that finds nothing sends an empty page after this many slots, so that its reader does not time out.
 const MAX_SLOTS_WITHOUT_PAGE: u16 = 16;
 
@@ -313,10 +311,7 @@ fn paginate_recommendations(user_id: UserId, recommendations: Vec<Recommendation
 fn erasure_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<UserReplicaState>) -> ChunkStream {
     let imported = imported_mark_pages(view.clone(), ExportPage::Erasures);
     let own = slot_pages(slots, move |slot| {
-        let mut marks = users.machine.own_erasure_marks(&*view, Slot(slot.first))?;
-        for mark in &mut marks {
-            mark.order_keys.clear();
-        }
+        let marks = users.machine.own_erasure_marks(&*view, Slot(slot.first))?;
         Ok(marks.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::Erasures(page.to_vec())).collect())
     });
     // Every user shard has all imported erasure marks, so only one of them sends them.
@@ -330,15 +325,6 @@ fn erasure_list_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<Use
     });
     let own = slot_pages(slots, move |slot| {
         let entries = users.machine.erasure_list(&*view, Slot(slot.first))?;
-        let has_orders = entries
-            .iter()
-            .any(|entry| matches!(entry, ErasureListEntry::Erasure { mark, .. } if !mark.order_keys.is_empty()));
-        if has_orders {
-            return Ok(entries
-                .chunks(MARKS_WITH_ORDERS_PER_PAGE)
-                .map(|page| ExportPage::ErasureList(page.to_vec()))
-                .collect());
-        }
         if entries.is_empty() && slot.first.is_multiple_of(MAX_SLOTS_WITHOUT_PAGE) {
             return Ok(vec![ExportPage::ErasureList(entries)]);
         }

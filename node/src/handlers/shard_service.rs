@@ -16,7 +16,6 @@ use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::results::{LiveResults, ResultRules};
 use crate::queries::audience::AudienceReader;
-use crate::queries::order_search::OrderSearch;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::queries::{listing, replica_blocks};
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
@@ -47,6 +46,7 @@ use docent_shard::layout::event_view::{AppendView, UserCommandView};
 use docent_shard::layout::record::try_decode;
 use docent_shard::lifecycle::split::SplitPhase;
 use docent_shard::users::erasure_list::FilteredChunk;
+use docent_shard::users::order_owners::search_orders;
 use docent_shard::users::purge::read_receipt;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -240,10 +240,10 @@ impl ShardService {
                 Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
             }
             ShardRequest::SearchOrders { shard, keys } => {
-                let (replica, users) = self.replicas.user_replica(shard)?;
-                let orders = users.services.get::<OrderSearch>();
-                let matches = Box::pin(orders.search(&replica, users.machine, keys, self.threads, deadline)).await?;
-                Ok(ShardResponse::OrderMatches(matches))
+                let (replica, _) = self.replicas.user_replica(shard)?;
+                let read =
+                    read_blocking_at_leader(&replica, self.threads, deadline, move |view| search_orders(view, &keys));
+                Ok(ShardResponse::OrderMatches(read.await?))
             }
             ShardRequest::ReadOrders { shard, reads } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
@@ -513,13 +513,7 @@ impl ShardService {
             UserCommandView::Owned(erasure) if matches!(erasure.innermost(), UserCommand::DeleteUser { .. }) => {
                 let collection = self.collections.get(shard.collection)?;
                 let rules = ResultRules::current(&collection, &users);
-                let mut wrapped =
-                    Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
-                if let UserCommand::DeleteUser { user_id, .. } = erasure.innermost()
-                    && collection.view().cluster.format() >= docent_types::order_owner::ORDER_OWNERS_FORMAT
-                {
-                    wrapped = UserCommand::MarkErasedOrders { user_id: user_id.clone(), command: Box::new(wrapped) };
-                }
+                let wrapped = Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
                 codec::encode(&wrapped)
             }
             _ => rejected.remove_from(ShardRequest::user_command(body)?)?,

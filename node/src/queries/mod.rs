@@ -8,13 +8,11 @@
 //! | `reasons` | measures which likes raised the rows of a list |
 //! | `replica_blocks` | reads a user's blocks while the shard has no leader |
 //! | `listing` | reads pages of items and users on the leader |
-//! | `order_search` | finds the users who have an order on the leader |
 //! | `audience` | reads the users of an item's audience on the leader |
 
 pub(crate) mod audience;
 pub mod histories;
 pub(crate) mod listing;
-pub(crate) mod order_search;
 mod reasons;
 pub(crate) mod replica_blocks;
 pub(crate) mod user_exposure;

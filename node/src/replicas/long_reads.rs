@@ -19,7 +19,7 @@ pub(crate) async fn read_blocking_at_leader<T: Send + 'static>(
     threads.run_blocking(move || read(&*view)).await.map_err(internal_error)?
 }
 
-pub(crate) async fn leader_view(replica: &LocalReplica, deadline: Deadline) -> Result<Arc<dyn StateView>> {
+async fn leader_view(replica: &LocalReplica, deadline: Deadline) -> Result<Arc<dyn StateView>> {
     ensure_not_restoring(replica)?;
     let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
     Ok(view)

@@ -3,8 +3,8 @@
 //! The replica holds these states without knowing their types. They are created before it applies its first entry and
 //! dropped with it, so no state misses a change or is used for a later replica of the same shard.
 
-use docent_shard::{ApplyEffects, UserShard, WriteBatch};
-use docent_types::{Result, UserId};
+use docent_shard::ApplyEffects;
+use docent_types::UserId;
 use std::any::{Any, TypeId, type_name};
 use std::fmt;
 
@@ -14,11 +14,6 @@ use std::fmt;
 /// `ChangeTracker`, and before the applied index advances or the write is acknowledged. A read behind the leader's
 /// barrier therefore finds a state that has seen every acknowledged write. The methods must not block for long.
 pub(crate) trait ServiceState: Any + Send + Sync {
-    /// Shows the writes of a batch. Only this method is called before the store has them. An error stops the replica.
-    fn before_commit(&self, _machine: &UserShard, _writes: &WriteBatch) -> Result<()> {
-        Ok(())
-    }
-
     /// Reports users that a batch of entries changed. `log_index` is that of its last entry.
     fn on_users_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
 
@@ -59,10 +54,6 @@ impl ServiceStates {
     fn find(&self, wanted: TypeId) -> Option<&dyn Any> {
         let (_, state) = self.0.iter().find(|(type_id, _)| *type_id == wanted)?;
         Some(&**state)
-    }
-
-    pub(super) fn notify_before_commit(&self, machine: &UserShard, writes: &WriteBatch) -> Result<()> {
-        self.0.iter().try_for_each(|(_, state)| state.before_commit(machine, writes))
     }
 
     pub(super) fn notify_users_changed(&self, log_index: u64, user_ids: &[UserId]) {

@@ -244,9 +244,6 @@ impl StateMachine for ShardStateMachine {
             responses.push(self.apply_one(&view, &mut tx, command, &mut effects)?);
         }
         let writes = tx.into_batch();
-        if let ReplicaState::Users(users) = &self.replica_state {
-            users.services.notify_before_commit(&users.machine, &writes).map_err(machine_error)?;
-        }
         // Release the view before the commit, so that the store need not preserve the old state for it.
         drop(view);
         let changed_keys = self.split.keys_to_track(&writes);

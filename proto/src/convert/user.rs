@@ -172,7 +172,6 @@ impl TryFrom<v1::Erasure> for ErasureMark {
             erased_ms: erasure.erased_ms,
             consent: consent.into(),
             event_hashes: erasure.event_hashes.into_iter().map(u32::to_be_bytes).collect(),
-            order_keys: Vec::new(),
         })
     }
 }

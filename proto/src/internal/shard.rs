@@ -23,7 +23,7 @@ use docent_types::item::ItemState;
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::order_owner::{HeldOrder, OrderKey, OrderMatch, OrderRead};
+use docent_types::order_owner::{HeldOrder, OrderHint, OrderKey, OrderRead};
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
@@ -239,7 +239,7 @@ pub enum ShardRequest {
     ReadResults { shard: ShardId, query: ResultsQuery },
     /// Finds the event that hides an item from a user; leader only. It needs [`HIDING_EVENT_FORMAT`].
     FindHidingEvent { shard: ShardId, user_id: UserId, item_id: ItemId },
-    /// Finds the users who may have orders at or near these keys; leader only. Since format 35.
+    /// Finds the hints at or near these keys, whose slots the shard owns; leader only. Since format 35.
     SearchOrders { shard: ShardId, keys: Vec<OrderKey> },
     /// Reads orders that a search has found; leader only. `reads` is sorted. Since format 35.
     ReadOrders { shard: ShardId, reads: Vec<OrderRead> },
@@ -580,7 +580,7 @@ pub enum ShardResponse {
     /// Reply to `FindHidingEvent`.
     HidingEvent(Option<HidingEvent>),
     /// Reply to `SearchOrders`.
-    OrderMatches(Vec<OrderMatch>),
+    OrderMatches(BTreeMap<OrderKey, Vec<OrderHint>>),
     /// Reply to `ReadOrders`, for as many of the first reads as fit.
     HeldOrders(Vec<HeldOrder>),
 }

@@ -15,6 +15,7 @@ use docent_gateway::Gateway;
 use docent_gateway::data::attribute_check::{assigned_attributes, check_changed_attributes};
 use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use docent_gateway::data::order_directory;
 use docent_gateway::data::purges::PurgeAccess;
 use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::repeated_ids;
@@ -194,6 +195,7 @@ impl<'a> UserHandlers<'a> {
         let work = async move {
             let user_id = self.gateway.identify_user(&user_id)?;
             let erased_ms = RetentionCheck::new(self.gateway).time_for_erasure().await;
+            order_directory::register_before_erasure(self.gateway, &user_id, self.gateway.write_deadline()).await;
             let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
             let was_stored = protocol::erase_person(&shards, &user_id, erased_ms).await?;
             let receipt_id = PurgeAccess::new(self.gateway).issue_receipt(&user_id).await?.to_string();

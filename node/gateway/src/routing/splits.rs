@@ -162,7 +162,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::ExpireEvents { .. }
         | UserCommand::RemoveVectors { .. }
         | UserCommand::KeepResults { .. }
-        | UserCommand::MarkErasedOrders { .. }
+        | UserCommand::RegisterOrders(_)
         | UserCommand::MarkPurge { .. }
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,

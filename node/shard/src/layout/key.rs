@@ -77,6 +77,8 @@ pub enum RecordKind {
     UserVector = 36,
     /// Totals of the results that name no user, in a shard's first slot. Since format 34.
     Results = 37,
+    /// Says by hashes that a user has had an order, in the slot of the order's number. Since format 35.
+    OrderHint = 38,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -128,6 +130,7 @@ impl RecordKind {
             UserWriteTimes,
             UserVector,
             Results,
+            OrderHint,
             IngestCount,
             UserSplit,
             Purge,

@@ -12,7 +12,6 @@ use docent_types::event::Event;
 use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
-use docent_types::order_owner::OrderKey;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
@@ -117,9 +116,6 @@ pub struct ErasedRecord {
     /// Hashes of the ids of the most recent erased events, newest first. They catch events that a client resends
     /// without a timestamp.
     pub event_id_hashes: Vec<[u8; 4]>,
-    /// The keys of the erased orders, newest first. They reject an order that returns under another user.
-    #[serde(with = "FieldSince35::<4>")]
-    pub order_keys: Vec<OrderKey>,
 }
 
 /// A stored event. Its user id and event id are in the key.

@@ -142,6 +142,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         Enrollments => false,
         // These totals cannot be derived from the events.
         Results => false,
+        // Only these lead from an erased order to the mark of its owner.
+        OrderHint => false,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
@@ -305,7 +307,7 @@ fn is_valid_record<Target: RestoreTarget>(hasher: SlotHasher, key: &[u8], value:
         return key == key::imported_erasure_keys() && Target::is_valid_value(&parsed, value);
     }
     let has_namespace = key.starts_with(&key::prefix(parsed.slot, parsed.kind));
-    if parsed.kind == RecordKind::Results {
+    if matches!(parsed.kind, RecordKind::Results | RecordKind::OrderHint) {
         return has_namespace && Target::is_valid_value(&parsed, value);
     }
     has_namespace && has_valid_slot_and_suffix(hasher, &parsed) && Target::is_valid_value(&parsed, value)

@@ -83,6 +83,8 @@ mod tests {
             UserLineage | WriteOutcome | WriteExpiry | IngestCount | UserSplit | Purge | Receipt | EventExpiry => false,
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,
+            // These hold only hashes of an order and its user.
+            OrderHint => false,
             // These belong to item shards.
             Item | ItemLineage | Deleted | ItemWriteOutcome | ItemWriteExpiry | ImportUndo | StoreRow | ItemSplit => {
                 false

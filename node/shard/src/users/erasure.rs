@@ -32,12 +32,9 @@ pub(crate) struct ErasureHasher {
 }
 
 impl ErasureHasher {
-    /// Derives a cluster's own hasher. An export contains its key, which must not reveal the placement key.
+    /// Derives a cluster's own hasher.
     pub(crate) fn for_cluster(placement: &SlotHasher) -> ErasureHasher {
-        let derived = blake3::derive_key("docent 2026-12 hashes in erasure marks", &placement.key());
-        let mut key = [0; 16];
-        key.copy_from_slice(&derived[..16]);
-        ErasureHasher { key }
+        ErasureHasher { key: placement.erasure_mark_key() }
     }
 
     fn user_hash(&self, user_id: &UserId) -> u64 {
@@ -181,13 +178,11 @@ impl UserShard {
         let mark_key = self.own_mark_key(user_id);
         event_id_hashes.extend(user.moved_event_hashes.into_iter().rev());
         event_id_hashes.extend(user.deleted_events.iter().rev().map(|deleted| deleted.id_hash));
-        let mut order_keys = Vec::new();
         if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
             event_id_hashes.extend(earlier_mark.event_id_hashes);
-            order_keys = earlier_mark.order_keys;
         }
         event_id_hashes.truncate(MAX_ERASED_EVENT_IDS);
-        let mark = ErasedRecord { erased_ms, consent: user.consent, event_id_hashes, order_keys };
+        let mark = ErasedRecord { erased_ms, consent: user.consent, event_id_hashes };
         tx.put(mark_key, encode(&mark));
         Ok(mark)
     }
@@ -308,12 +303,7 @@ pub(crate) fn add_mark(tx: &mut Transaction<'_>, mark_key: Vec<u8>, mark: Erased
 
 impl From<ErasureMark> for ErasedRecord {
     fn from(mark: ErasureMark) -> ErasedRecord {
-        ErasedRecord {
-            erased_ms: mark.erased_ms,
-            consent: mark.consent,
-            event_id_hashes: mark.event_hashes,
-            order_keys: mark.order_keys,
-        }
+        ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_id_hashes: mark.event_hashes }
     }
 }
 
@@ -330,9 +320,8 @@ pub(crate) fn read_mark(view: &dyn StateView, key: &[u8]) -> Result<Option<Erase
 
 fn portable_mark(hash_key: [u8; 16], user_hash: &[u8], value: &[u8]) -> Result<ErasureMark> {
     let user_hash = u64::from_be_bytes(user_hash.try_into().map_err(|_| malformed_key())?);
-    let ErasedRecord { erased_ms, consent, event_id_hashes: event_hashes, order_keys } =
-        decode("mark of an erased user", value)?;
-    Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes, order_keys })
+    let ErasedRecord { erased_ms, consent, event_id_hashes: event_hashes } = decode("mark of an erased user", value)?;
+    Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes })
 }
 
 fn malformed_key() -> docent_types::Error {

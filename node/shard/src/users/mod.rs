@@ -8,7 +8,7 @@
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
 //! | [`order_lines`] | the replacement and removal of the event of an order line |
-//! | [`order_owners`] | the index of orders, and the orders in erasure marks |
+//! | [`order_owners`] | the directory of orders, and the reads that confirm its hints |
 //! | `impressions` | additions to the packed impressions of a list, and removals from them |
 //! | [`early_refunds`] | refunds that arrive before their order |
 //! | `event_deletion` | the deletion of chosen events, and the marks that reject their repetitions |

@@ -1,137 +1,87 @@
-//! Finds orders among a shard's users, and lists those of an erased user in the erasure mark (decision 0175).
+//! Stores a shard's part of the directory of orders, and reads what its users have of an order (decision 0175).
+//!
+//! The key of a hint ends with `[order key u64 BE][holder's slot u16 BE][holder's hash u64 BE]`.
 
-use crate::ApplyEffects;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{ErasedRecord, EventRecord, check_stored_id, decode, decode_event_id, encode};
-use crate::state::view::{StateView, Transaction, WriteBatch};
+use crate::layout::record::{EventRecord, check_stored_id, corruption_error, decode, decode_event_id, encode};
+use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::read_mark;
 use crate::users::order_lines::find_entry;
 use crate::users::state_machine::UserShard;
+use docent_placement::SlotHasher;
 use docent_types::codec::encoded_len;
-use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::order_line::ORDERED_MS_KEY;
 use docent_types::order_owner::{
-    HeldOrder, MAX_EXACT_MATCHES, MAX_NEARBY_MATCHES, NamedOrder, OrderHolder, OrderKey, OrderLocation, OrderMatch,
-    OrderRead, REPORT_WINDOW_S, StoredOrder,
+    HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead, REPORT_WINDOW_S,
+    StoredOrder,
 };
-use docent_types::{EventId, Keyspace, Result, Slot, SlotRange, UserId};
-use std::collections::{BTreeMap, BTreeSet};
+use docent_types::{EventId, Result, Slot, UserId};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The most orders that an erasure mark lists. All replicas must use the same value.
-const MAX_ERASED_ORDERS: usize = 10_000;
 /// A response takes no further order beyond this size, and an order no further event.
 const MAX_READ_BYTES: usize = 2 << 20;
-/// A smaller index is never rebuilt.
-const MIN_REBUILT_LOCATIONS: usize = 100_000;
 
-/// The locations of a shard's orders, derived from its records. Locations are only added, so each is a hint that
-/// [`UserShard::read_orders`] must confirm.
-#[derive(Default)]
-pub struct OrderIndex {
-    locations: BTreeSet<OrderLocation>,
-    scanned_count: usize,
-    deleted_record_count: usize,
+fn hint_prefix(slot: Slot, order_key: u64) -> Vec<u8> {
+    let mut prefix = key::prefix(slot, RecordKind::OrderHint);
+    prefix.extend_from_slice(&order_key.to_be_bytes());
+    prefix
 }
 
-impl OrderIndex {
-    /// Adds the result of [`UserShard::scan_orders`].
-    pub fn add_scanned(&mut self, locations: Vec<OrderLocation>) {
-        self.scanned_count += locations.len();
-        self.locations.extend(locations);
-    }
+pub(crate) fn decode_hint(suffix: &[u8], value: &[u8]) -> Result<OrderHint> {
+    let malformed = || corruption_error("the key of an order's hint has the wrong length");
+    let (order_key, rest) = suffix.split_first_chunk::<8>().ok_or_else(malformed)?;
+    let (slot, hash) = rest.split_first_chunk::<2>().ok_or_else(malformed)?;
+    let hash = u64::from_be_bytes(hash.try_into().map_err(|_| malformed())?);
+    let holder = OrderHolder { slot: Slot(u16::from_be_bytes(*slot)), hash };
+    let location = OrderLocation { key: OrderKey(u64::from_be_bytes(*order_key)), holder };
+    Ok(OrderHint { location, is_report: decode("hint of an order", value)? })
+}
 
-    /// Adds the orders that a batch stores or erases.
-    ///
-    /// # Errors
-    /// Fails if a record is corrupt.
-    pub fn add_writes(&mut self, shard: &UserShard, writes: &WriteBatch) -> Result<()> {
-        let mut collector = LocationCollector::default();
-        for (record_key, value) in writes.iter() {
-            match value {
-                Some(value) => collector.add_record(shard, record_key, value)?,
-                None => self.deleted_record_count += 1,
-            }
-        }
-        self.locations.extend(collector.locations);
-        Ok(())
-    }
-
-    /// Returns true if the index has doubled since its scan, and most of it may be about deleted events.
-    pub fn needs_rebuild(&self) -> bool {
-        let count = self.locations.len();
-        count > MIN_REBUILT_LOCATIONS.max(2 * self.scanned_count) && self.deleted_record_count > count / 2
-    }
-
-    /// Returns the locations at and near each key. Of either kind it returns at most one more than a gateway accepts.
-    pub fn search(&self, keys: &[OrderKey]) -> Vec<OrderMatch> {
-        let mut matches = Vec::new();
-        for &searched in keys {
-            let mut found = self.find_within(searched, REPORT_WINDOW_S, MAX_NEARBY_MATCHES + 1);
-            if found.len() > MAX_NEARBY_MATCHES {
-                found.retain(|location| location.key != searched);
-                found.extend(self.find_within(searched, 0, MAX_EXACT_MATCHES + 1));
-            }
-            matches.extend(found.into_iter().map(|location| OrderMatch { searched, location }));
-        }
-        matches
-    }
-
-    fn find_within(&self, searched: OrderKey, distance_s: u64, limit: usize) -> Vec<OrderLocation> {
-        let holder = OrderHolder { slot: Slot(0), hash: 0, is_erased: false };
-        let first = OrderLocation { key: OrderKey(searched.0.saturating_sub(distance_s)), holder };
-        let last_key = OrderKey(searched.0.saturating_add(distance_s));
-        self.locations.range(first..).take_while(|location| location.key <= last_key).take(limit).copied().collect()
+pub(crate) fn register_orders(tx: &mut Transaction<'_>, hints: &[OrderHint]) {
+    for OrderHint { location, is_report } in hints {
+        let mut hint_key = hint_prefix(location.key.slot(), location.key.0);
+        hint_key.extend_from_slice(&location.holder.slot.0.to_be_bytes());
+        hint_key.extend_from_slice(&location.holder.hash.to_be_bytes());
+        tx.put(hint_key, encode(is_report));
     }
 }
 
-/// Derives locations from records in key order.
-#[derive(Default)]
-struct LocationCollector {
-    locations: Vec<OrderLocation>,
-    /// The start of the keys of the current user's events, and the orders that this user is already known to have.
-    user_prefix: Vec<u8>,
-    user_orders: BTreeSet<OrderKey>,
+/// Returns the hints at and near each key. Of either kind it returns at most one more than [`MAX_MATCHES`].
+///
+/// # Errors
+/// Fails if the store cannot be read or a record is corrupt.
+pub fn search_orders(view: &dyn StateView, keys: &[OrderKey]) -> Result<BTreeMap<OrderKey, Vec<OrderHint>>> {
+    let mut matches = BTreeMap::new();
+    for &searched in keys {
+        let mut hints = find_hints(view, searched, REPORT_WINDOW_S)?;
+        if hints.len() > MAX_MATCHES {
+            hints.retain(|hint| hint.location.key != searched);
+            hints.extend(find_hints(view, searched, 0)?);
+        }
+        matches.insert(searched, hints);
+    }
+    Ok(matches)
 }
 
-impl LocationCollector {
-    fn add_record(&mut self, shard: &UserShard, record_key: &[u8], value: &[u8]) -> Result<()> {
-        let Some(parsed) = key::parse(record_key) else { return Ok(()) };
-        if parsed.kind == RecordKind::Erased {
-            let mark: ErasedRecord = decode("mark of an erased user", value)?;
-            let holder = erased_holder(parsed.slot, record_key);
-            self.locations.extend(mark.order_keys.into_iter().map(|key| OrderLocation { key, holder }));
-        } else if parsed.kind == RecordKind::Event
-            && let Some(order) = named_order(&decode("event", value)?)
-        {
-            let order_key = shard.hasher.order_key(order);
-            let is_same_user = !self.user_prefix.is_empty() && record_key.starts_with(&self.user_prefix);
-            if !is_same_user {
-                self.user_orders.clear();
-            }
-            if self.user_orders.insert(order_key) {
-                let (user_id, event_id) = key::split_id(parsed.suffix)?;
-                self.user_prefix = record_key[..record_key.len() - event_id.len()].to_vec();
-                self.locations.push(OrderLocation { key: order_key, holder: shard.hasher.order_holder(&user_id) });
-            }
-        }
-        Ok(())
-    }
+fn find_hints(view: &dyn StateView, searched: OrderKey, distance_s: u64) -> Result<Vec<OrderHint>> {
+    let from = hint_prefix(searched.slot(), searched.0.saturating_sub(distance_s));
+    let to = hint_prefix(searched.slot(), searched.0.saturating_add(distance_s + 1));
+    let suffix_start = from.len() - size_of::<u64>();
+    let mut hints = Vec::new();
+    view.scan(&from, Some(&to), &mut |hint_key, value| {
+        hints.push(decode_hint(&hint_key[suffix_start..], value)?);
+        Ok(if hints.len() > MAX_MATCHES { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(hints)
 }
 
 fn named_order<'a>(event: &EventRecord<'a>) -> Option<NamedOrder<'a>> {
     let context = |key: &str| find_entry(&event.context, key);
-    let order = NamedOrder::read(event.event_type, event.timestamp_ms, event.session_id, context)?;
-    (!event.is_from_browser()).then_some(order)
-}
-
-/// The key of a mark ends with a hash of the user's id.
-fn erased_holder(slot: Slot, mark_key: &[u8]) -> OrderHolder {
-    let hash = mark_key.last_chunk::<4>().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    OrderHolder { slot, hash, is_erased: true }
+    NamedOrder::read(event.event_type, event.timestamp_ms, event.session_id, context)
 }
 
 /// Called with the id, the record and the order of an event.
@@ -156,19 +106,6 @@ impl BoundedEvents {
 }
 
 impl UserShard {
-    /// Returns the locations of all orders in `slots`.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read or a record is corrupt.
-    pub fn scan_orders(&self, view: &dyn StateView, slots: SlotRange) -> Result<Vec<OrderLocation>> {
-        let mut collector = LocationCollector::default();
-        let (from, to) = key::slot_bounds(Keyspace::Users, slots);
-        view.scan(&from, Some(&to), &mut |record_key, value| {
-            collector.add_record(self, record_key, value).map(ControlFlow::Continue)
-        })?;
-        Ok(collector.locations)
-    }
-
     /// Responds to the first of `reads`, and to as many further ones as fit. They must be sorted and distinct.
     ///
     /// # Errors
@@ -178,12 +115,33 @@ impl UserShard {
         let mut size_bytes = 0;
         for holder_reads in reads.chunk_by(|a, b| a.holder == b.holder) {
             let holder = holder_reads[0].holder;
-            let orders = if holder.is_erased {
-                self.read_erased_orders(view, holder, holder_reads)?
-            } else {
-                self.read_stored_orders(view, holder, holder_reads)?
-            };
-            for order in orders {
+            let mut stored = BTreeMap::new();
+            let mut account = None;
+            if let Some(user_id) = self.find_holder(view, holder)? {
+                let user = self.user_record(view, &user_id)?.unwrap_or_default();
+                account = user.merged_into().map(|id| self.hasher.order_holder(id.as_str()));
+                let linked = user.visitors.keys().chain(user.merge_target.as_ref().map(|target| &target.account));
+                let other_ids: Vec<OrderHolder> = linked.map(|id| self.hasher.order_holder(id.as_str())).collect();
+                for (order_key, BoundedEvents { events, .. }) in self.read_order_events(view, &user_id, holder_reads)? {
+                    let order = StoredOrder { user_id: user_id.clone(), other_ids: other_ids.clone(), events };
+                    stored.insert(order_key, order);
+                }
+            }
+            let mark = read_mark(view, &key::erasure_mark(holder.slot, holder.hash))?;
+            for read in holder_reads {
+                let order = if let Some(order) = stored.get(&read.key) {
+                    HeldOrder::Stored(order.clone())
+                } else if let Some(mark) = &mark
+                    && u64::try_from(mark.erased_ms / 1_000).is_ok_and(|erased_s| erased_s >= read.ordered_s)
+                {
+                    let event_hash = self.erasure_hasher.event_hash(read.event_id.as_str());
+                    HeldOrder::Erased {
+                        has_event: mark.event_id_hashes.contains(&event_hash),
+                        lists_all_events: mark.event_id_hashes.len() < MAX_ERASED_EVENT_IDS,
+                    }
+                } else {
+                    account.map_or(HeldOrder::Absent, HeldOrder::Merged)
+                };
                 size_bytes += encoded_len(&order);
                 response.push(order);
                 if size_bytes >= MAX_READ_BYTES {
@@ -194,80 +152,47 @@ impl UserShard {
         Ok(response)
     }
 
-    fn read_erased_orders(
-        &self,
-        view: &dyn StateView,
-        holder: OrderHolder,
-        reads: &[OrderRead],
-    ) -> Result<Vec<HeldOrder>> {
-        let mut orders = vec![HeldOrder::Absent; reads.len()];
-        view.scan_prefix(&key::prefix(holder.slot, RecordKind::Erased), &mut |mark_key, value| {
-            if erased_holder(holder.slot, mark_key) != holder {
-                return Ok(ControlFlow::Continue(()));
-            }
-            let mark: ErasedRecord = decode("mark of an erased user", value)?;
-            for (read, order) in reads.iter().zip(&mut orders).filter(|(read, _)| mark.order_keys.contains(&read.key)) {
-                let event_hash = read.event_id.as_ref().map(|id| self.erasure_hasher.event_hash(id.as_str()));
-                *order = HeldOrder::Erased {
-                    has_event: event_hash.is_some_and(|hash| mark.event_id_hashes.contains(&hash)),
-                    lists_all_events: mark.event_id_hashes.len() < MAX_ERASED_EVENT_IDS,
-                };
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(orders)
-    }
-
-    fn read_stored_orders(
-        &self,
-        view: &dyn StateView,
-        holder: OrderHolder,
-        reads: &[OrderRead],
-    ) -> Result<Vec<HeldOrder>> {
-        let mut orders = vec![HeldOrder::Absent; reads.len()];
+    /// A hint has no id, so this searches the users of the holder's slot.
+    fn find_holder(&self, view: &dyn StateView, holder: OrderHolder) -> Result<Option<UserId>> {
+        let mark_hasher = SlotHasher::new(&self.hasher.erasure_mark_key());
         let prefix = key::prefix(holder.slot, RecordKind::User);
+        let mut found = None;
         view.scan_prefix(&prefix, &mut |user_key, _| {
             let (user_id, _) = key::split_id(&user_key[prefix.len()..])?;
-            if self.hasher.order_holder(&user_id) != holder {
+            if mark_hasher.erasure_hash(&user_id) != holder.hash {
                 return Ok(ControlFlow::Continue(()));
             }
-            let user_id = check_stored_id(UserId::new(user_id))?;
-            let user = self.user_record(view, &user_id)?.unwrap_or_default();
-            let linked = user.visitors.keys().chain(user.merge_target.as_ref().map(|target| &target.account));
-            let other_ids: Vec<OrderHolder> = linked.map(|id| self.hasher.order_holder(id.as_str())).collect();
-            for (index, BoundedEvents { events, .. }) in self.read_order_events(view, &user_id, reads)? {
-                let order = StoredOrder { user_id: user_id.clone(), other_ids: other_ids.clone(), events };
-                orders[index] = HeldOrder::Stored(order);
-            }
-            Ok(ControlFlow::Continue(()))
+            found = Some(check_stored_id(UserId::new(user_id))?);
+            Ok(ControlFlow::Break(()))
         })?;
-        Ok(orders)
+        Ok(found)
     }
 
-    /// Returns the events of those orders that the user has, by the index of their read.
+    /// Returns the events of those orders that the user has.
     fn read_order_events(
         &self,
         view: &dyn StateView,
         user_id: &UserId,
         reads: &[OrderRead],
-    ) -> Result<BTreeMap<usize, BoundedEvents>> {
-        let find_read = |order_key: OrderKey| reads.binary_search_by_key(&order_key, |read| read.key).ok();
-        let mut orders: BTreeMap<usize, BoundedEvents> = BTreeMap::new();
-        let mut reads_by_line: BTreeMap<(Option<String>, String), usize> = BTreeMap::new();
+    ) -> Result<BTreeMap<OrderKey, BoundedEvents>> {
+        let mut orders: BTreeMap<OrderKey, BoundedEvents> = BTreeMap::new();
+        let mut keys_by_line: BTreeMap<(String, String), OrderKey> = BTreeMap::new();
         self.for_each_order_event(view, user_id, &mut |event_id, event, order| {
-            let Some(index) = find_read(self.hasher.order_key(order)) else { return Ok(()) };
-            reads_by_line.insert((event.session_id.map(str::to_owned), event.item_id.to_owned()), index);
-            orders.entry(index).or_default().push(user_id, event_id, event)
+            let order_key = self.hasher.order_key(order);
+            if reads.binary_search_by_key(&order_key, |read| read.key).is_err() {
+                return Ok(());
+            }
+            keys_by_line.insert((order.name.to_owned(), event.item_id.to_owned()), order_key);
+            orders.entry(order_key).or_default().push(user_id, event_id, event)
         })?;
         // A refund that is an event of its own has another time, and so another key. It must move with its purchase.
         self.for_each_order_event(view, user_id, &mut |event_id, event, order| {
             if DEFAULT_REFUND_TYPES.contains(&event.event_type)
                 && find_entry(&event.context, ORDERED_MS_KEY).is_none()
-                && let Some(&index) =
-                    reads_by_line.get(&(event.session_id.map(str::to_owned), event.item_id.to_owned()))
-                && reads[index].key != self.hasher.order_key(order)
+                && let Some(&order_key) = keys_by_line.get(&(order.name.to_owned(), event.item_id.to_owned()))
+                && order_key != self.hasher.order_key(order)
             {
-                orders.entry(index).or_default().push(user_id, event_id, event)?;
+                orders.entry(order_key).or_default().push(user_id, event_id, event)?;
             }
             Ok(())
         })?;
@@ -283,32 +208,5 @@ impl UserShard {
             }
             Ok(ControlFlow::Continue(()))
         })
-    }
-
-    /// Applies an erasure, and adds the user's orders to the mark if it has really erased them.
-    pub(crate) fn apply_and_mark_orders(
-        &self,
-        tx: &mut Transaction<'_>,
-        log_index: u64,
-        user_id: &UserId,
-        command: UserCommand,
-    ) -> Result<(UserOutcome, ApplyEffects)> {
-        let mut keys_by_time: BTreeSet<(u64, OrderKey)> = BTreeSet::new();
-        self.for_each_order_event(tx, user_id, &mut |_, _, order| {
-            keys_by_time.insert((order.ordered_s, self.hasher.order_key(order)));
-            Ok(())
-        })?;
-        let applied = self.apply(tx, log_index, command)?;
-
-        let mark_key = self.own_mark_key(user_id);
-        if !keys_by_time.is_empty()
-            && self.user_record(tx, user_id)?.is_none()
-            && let Some(mut mark) = read_mark(tx, &mark_key)?
-        {
-            let newest_first = keys_by_time.into_iter().rev().map(|(_, order_key)| order_key);
-            mark.order_keys = newest_first.chain(mark.order_keys).take(MAX_ERASED_ORDERS).collect();
-            tx.put(mark_key, encode(&mark));
-        }
-        Ok(applied)
     }
 }

@@ -83,6 +83,7 @@ pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
             | UserCommand::MarkPurge { .. }
             | UserCommand::StoreReceipt { .. }
             | UserCommand::CountServedLists(_)
+            | UserCommand::RegisterOrders(_)
             // A child copies its parent's purge record, and a restore is recorded when it completes.
             | UserCommand::Split(_)
             | UserCommand::RestoreErasureList { .. }

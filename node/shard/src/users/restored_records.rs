@@ -5,6 +5,7 @@ use crate::layout::record::{ErasedRecord, EventRecord, UserRecord, decode};
 use crate::lifecycle::restore::RestoreTarget;
 use crate::state::view::Transaction;
 use crate::users::erasure_list::put_restored_record;
+use crate::users::order_owners::decode_hint;
 use crate::users::state_machine::UserShard;
 use crate::users::stored_results;
 use docent_types::experiment::Enrollment;
@@ -29,6 +30,9 @@ impl RestoreTarget for UserShard {
             RecordKind::Enrollments => decode::<Vec<Enrollment>>("list of enrollments", value).is_ok(),
             RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
             RecordKind::Results => stored_results::is_valid_record(key.suffix, value),
+            RecordKind::OrderHint => {
+                decode_hint(key.suffix, value).is_ok_and(|hint| hint.location.key.slot() == key.slot)
+            }
             _ => false,
         }
     }

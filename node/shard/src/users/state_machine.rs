@@ -9,7 +9,7 @@ use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::{self, ErasureHasher, UserErasures};
 use crate::users::impressions::{ReportOutcome, add_impressions};
 use crate::users::order_lines::{LineState, find_entry, source_time_ms};
-use crate::users::{purge, stored_results};
+use crate::users::{order_owners, purge, stored_results};
 use crate::writes::idempotency;
 use bytes::Bytes;
 use docent_placement::SlotHasher;
@@ -82,11 +82,8 @@ impl UserShard {
         command: impl Into<UserCommandView<'a>>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let command = command.into();
-        // The command inside a leader's wrapper comes through here again, and passes the checks below.
-        if let UserCommandView::Owned(
-            command @ (UserCommand::Split(_) | UserCommand::KeepResults { .. } | UserCommand::MarkErasedOrders { .. }),
-        ) = command
-        {
+        // The command inside `KeepResults` comes through here again, and passes the checks below.
+        if let UserCommandView::Owned(command @ (UserCommand::Split(_) | UserCommand::KeepResults { .. })) = command {
             return self.execute(tx, log_index, command);
         }
         let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
@@ -215,8 +212,9 @@ impl UserShard {
             UserCommand::KeepResults { slot, contributions, command } => {
                 self.apply_and_keep_results(tx, log_index, slot, contributions, *command)
             }
-            UserCommand::MarkErasedOrders { user_id, command } => {
-                self.apply_and_mark_orders(tx, log_index, &user_id, *command)
+            UserCommand::RegisterOrders(hints) => {
+                order_owners::register_orders(tx, &hints);
+                Ok((UserOutcome::Done, ApplyEffects::default()))
             }
             UserCommand::ExpireEvents { events, progress, empty_users } => {
                 self.expire_events(tx, events, empty_users, &progress)

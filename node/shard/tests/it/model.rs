@@ -133,7 +133,7 @@ impl Model {
             UserCommand::CountServedLists(_) | UserCommand::KeepResults { .. } => {
                 unreachable!("these commands are tested in results.rs")
             }
-            UserCommand::MarkErasedOrders { .. } => unreachable!("this command is tested in order_owners.rs"),
+            UserCommand::RegisterOrders(_) => unreachable!("this command is tested in order_owners.rs"),
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } | UserCommand::ExpireEvents { .. } => {

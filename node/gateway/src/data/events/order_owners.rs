@@ -1,6 +1,6 @@
 //! Gives each order of a batch one owner before its events are written (decision 0175).
 //!
-//! The gateway asks all user shards who has the orders, and reads the copies of other users. It copies what must move,
+//! The gateway asks the directory who has the orders, and reads the copies of other users. It copies what must move,
 //! removes the originals, and only then writes the batch. No step leaves a state of its own: after a crash both users
 //! have the order, and the client's retry finds that.
 
@@ -9,8 +9,8 @@ mod decision;
 use super::{
     EventIngester, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome, IngestParams, fail_all,
 };
+use crate::data::order_directory::{self, OrderMatches};
 use crate::identity::pseudonyms::IdTranslator;
-use crate::routing::concurrent::try_join_all;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::RetryPolicy;
 use crate::routing::shard_map::ShardMap;
@@ -21,12 +21,10 @@ use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::codec::encoded_len;
 use docent_types::event::Event;
-use docent_types::experiment::ORDER_ID_KEY;
 use docent_types::import::CONNECTOR_SOURCE_PREFIX;
 use docent_types::order_line::{LINE_ID_PREFIX, MOVED_TO_OTHER_USER, REMOVED_KEY, REVISION_KEY};
 use docent_types::order_owner::{
-    HeldOrder, MAX_EXACT_MATCHES, MAX_NEARBY_MATCHES, NamedOrder, ORDER_OWNERS_FORMAT, OrderKey, OrderLocation,
-    OrderMatch, OrderRead,
+    HeldOrder, MAX_MATCHES, NamedOrder, ORDER_OWNERS_FORMAT, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead,
 };
 use docent_types::{Error, ErrorKind, EventId, Keyspace, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +32,10 @@ use std::time::Duration;
 
 /// How long a backend's report waits for the other shards. A checkout must not fail because one of them is down.
 const MAX_REPORT_SEARCH_WAIT: Duration = Duration::from_millis(500);
+/// How long it waits for its hints, which are written at the same time as its events.
+const MAX_REPORT_REGISTRATION_WAIT: Duration = Duration::from_millis(250);
+/// With more holders than this in the window, a number repeats so often that only a precise time identifies an order.
+const MAX_NEARBY_HOLDERS: usize = 6;
 /// The most orders that one call reads.
 const MAX_READS_PER_CALL: usize = 256;
 /// The most bytes of stored orders that one batch may read.
@@ -46,10 +48,11 @@ struct OrderGroup {
     /// Where the events are stored if they stay with their user.
     location: OrderLocation,
     has_precise_time: bool,
-    /// The order's key where a session names it, as in lines, and where a context does, as in a backend's reports.
-    session_key: OrderKey,
-    context_key: OrderKey,
+    ordered_s: u64,
+    first_event_id: EventId,
 }
+
+type HeldOrders = BTreeMap<OrderRead, HeldOrder>;
 
 /// What must happen before a batch is written. Its events are named by their positions.
 #[derive(Default)]
@@ -62,6 +65,32 @@ struct OwnerChanges {
     /// The events whose order moves to their user.
     moved: BTreeSet<usize>,
     erased: BTreeSet<usize>,
+    /// The hints that are still to be written.
+    hints: BTreeSet<OrderHint>,
+}
+
+impl OwnerChanges {
+    /// Adds the hints that the batch and the copies need, except those in `known`.
+    fn with_hints(mut self, view: &MetadataView, events: &IndexedEvents, known: &OrderMatches) -> OwnerChanges {
+        let mut orders = Vec::new();
+        for (position, (_, event)) in events.iter().enumerate() {
+            if !self.erased.contains(&position) && !event.is_line_removal() {
+                let owner = self.redirected.get(&position).unwrap_or(&event.user_id);
+                orders.extend(NamedOrder::from_event(event).zip(Some(owner)));
+            }
+        }
+        for event in &self.copies {
+            orders.extend(NamedOrder::from_event(event).zip(Some(&event.user_id)));
+        }
+        orders.dedup();
+        for (order, owner) in orders {
+            let hint = view.hasher().order_hint(order, owner.as_str());
+            if !known.get(&hint.location.key).is_some_and(|hints| hints.contains(&hint)) {
+                self.hints.insert(hint);
+            }
+        }
+        self
+    }
 }
 
 impl EventIngester<'_> {
@@ -72,15 +101,28 @@ impl EventIngester<'_> {
         params: IngestParams,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
-        let groups = self.group_orders(&mut events, params.mode)?;
-        if groups.is_empty() {
+        let view = self.gateway.metadata_view()?;
+        let mut order_indexes = Vec::new();
+        let mut is_checkout = params.mode != IngestMode::FromExport;
+        for (batch_index, event) in &events {
+            if NamedOrder::from_event(event).is_some() {
+                order_indexes.push(*batch_index);
+                is_checkout &= event.import.is_none() && !event.is_line_state();
+            }
+        }
+        if order_indexes.is_empty() || view.cluster_metadata.format() < ORDER_OWNERS_FORMAT {
             return self.pack_and_append(events, params, deadline).await;
+        }
+        if params.mode == IngestMode::Replace {
+            keep_former_owners(&mut events, &mut self.gateway.id_translator())?;
         }
 
         let mut results = IndexedResults::new();
         let mut moved_indexes = BTreeSet::new();
-        match Box::pin(self.change_owners(&events, &groups, params, deadline)).await {
+        let mut hints = BTreeSet::new();
+        match Box::pin(self.change_owners(&events, is_checkout, params, deadline)).await {
             Ok(changes) => {
+                hints = changes.hints;
                 for (position, owner) in changes.redirected {
                     events[position].1.user_id = owner;
                 }
@@ -94,17 +136,19 @@ impl EventIngester<'_> {
                 if error.kind == ErrorKind::DeadlineExceeded {
                     error.kind = ErrorKind::Unavailable;
                 }
-                for group in &groups {
-                    let batch_indexes: Vec<usize> =
-                        group.positions.iter().map(|&position| events[position].0).collect();
-                    results.extend(fail_all(&batch_indexes, &error));
-                }
+                results = fail_all(&order_indexes, &error);
             }
         }
         let finished_indexes: BTreeSet<usize> = results.iter().map(|(batch_index, _)| *batch_index).collect();
         events.retain(|(batch_index, _)| !finished_indexes.contains(batch_index));
 
-        for (batch_index, mut result) in self.pack_and_append(events, params, deadline).await? {
+        let registration =
+            order_directory::register(self.gateway, hints, deadline.at_most(MAX_REPORT_REGISTRATION_WAIT));
+        let (appended, registered) = futures::join!(self.pack_and_append(events, params, deadline), registration);
+        if let Err(error) = registered {
+            tracing::warn!(%error, "could not register reported orders; if their lines name another user, they may count twice until they are reported again");
+        }
+        for (batch_index, mut result) in appended? {
             // The shard has just received the moved line, but for the client its owner has changed.
             if result.outcome == IngestOutcome::Duplicate && moved_indexes.contains(&batch_index) {
                 result.outcome = IngestOutcome::Accepted;
@@ -114,72 +158,22 @@ impl EventIngester<'_> {
         Ok(results)
     }
 
-    /// Returns the orders whose other owners must be searched.
-    fn group_orders(self, events: &mut IndexedEvents, mode: IngestMode) -> Result<Vec<OrderGroup>> {
-        let view = self.gateway.metadata_view()?;
-        let may_have_copies = match mode {
-            IngestMode::Replace => true,
-            // A shop that has never imported anything has no lines that its reports could repeat.
-            IngestMode::Append => !view.collection.imports.is_empty(),
-            IngestMode::FromExport => false,
-        };
-        if !may_have_copies
-            || view.cluster_metadata.format() < ORDER_OWNERS_FORMAT
-            || !events.iter().any(|(_, event)| claimed_order(event, mode).is_some())
-        {
-            return Ok(Vec::new());
-        }
-        let mut ids = self.gateway.id_translator();
-        if mode == IngestMode::Replace {
-            keep_former_owners(events, &mut ids)?;
-        }
-
-        let mut claims = Vec::with_capacity(events.len());
-        for (position, (_, event)) in events.iter().enumerate() {
-            if let Some(order) = claimed_order(event, mode) {
-                claims.push(((order, &event.user_id, store_of(event)), position));
-            }
-        }
-        // The lines of an order are mostly adjacent, so the map is searched about once for each order.
-        let mut positions_by_order: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-        for run in claims.chunk_by(|a, b| a.0 == b.0) {
-            positions_by_order.entry(run[0].0).or_default().extend(run.iter().map(|(_, position)| *position));
-        }
-
-        let hasher = view.hasher();
-        let mut groups = Vec::with_capacity(positions_by_order.len());
-        for ((order, user_id, _), positions) in positions_by_order {
-            let key = hasher.order_key(order);
-            let mut session_key = key;
-            let mut context_key = key;
-            if !events[positions[0]].1.context.contains_key(ORDER_ID_KEY) {
-                let order_id = ids.reveal(IdKind::Session, order.name)?;
-                context_key = hasher.order_key(NamedOrder { name: &order_id, ordered_s: order.ordered_s });
-            } else if let Ok(session_id) = ids.pseudonymize_session_id(order.name) {
-                session_key = hasher.order_key(NamedOrder { name: &session_id, ordered_s: order.ordered_s });
-            }
-            let location = OrderLocation { key, holder: hasher.order_holder(user_id.as_str()) };
-            let has_precise_time = order.has_precise_time();
-            groups.push(OrderGroup { positions, location, has_precise_time, session_key, context_key });
-        }
-        Ok(groups)
-    }
-
     /// Moves the stored events, and returns what remains to be done to the batch.
     async fn change_owners(
         self,
         events: &IndexedEvents,
-        groups: &[OrderGroup],
+        is_checkout: bool,
         params: IngestParams,
         deadline: Deadline,
     ) -> Result<OwnerChanges> {
-        let is_report = params.mode == IngestMode::Append;
-        let search_deadline = if is_report { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
-        let planned = retry_after_splits(|| self.plan_changes(events, groups, params.mode, search_deadline)).await;
+        let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
+        let planned =
+            retry_after_splits(|| self.prepare_changes(events, is_checkout, params.mode, search_deadline)).await;
         let mut changes = match planned {
-            Err(error) if is_report => {
+            Err(error) if is_checkout => {
                 tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
-                return Ok(OwnerChanges::default());
+                let view = self.gateway.metadata_view()?;
+                return Ok(OwnerChanges::default().with_hints(&view, events, &OrderMatches::new()));
             }
             planned => planned?,
         };
@@ -209,67 +203,53 @@ impl EventIngester<'_> {
         Ok(results)
     }
 
-    async fn plan_changes(
+    /// Decides on the owners and registers them. Only a checkout that moves nothing leaves its hints for later.
+    async fn prepare_changes(
         self,
         events: &IndexedEvents,
-        groups: &[OrderGroup],
+        is_checkout: bool,
         mode: IngestMode,
         deadline: Deadline,
     ) -> Result<OwnerChanges> {
         let view = self.gateway.metadata_view()?;
-        let matches = self.search_orders(&view, groups, deadline).await?;
+        let groups = group_orders(&view, events, mode);
         let batch_locations: BTreeSet<OrderLocation> = groups.iter().map(|group| group.location).collect();
-        let mut reads_by_group = Vec::with_capacity(groups.len());
-        let mut all_reads = BTreeSet::new();
-        for group in groups {
-            let reads = group.choose_reads(&events[group.positions[0]].1, &matches, &batch_locations);
-            all_reads.extend(reads.iter().cloned());
-            reads_by_group.push(reads);
-        }
-        let held = self.read_orders(&view, all_reads, deadline).await?;
+        let keys: BTreeSet<OrderKey> = groups.iter().map(|group| group.location.key).collect();
+        let matches = order_directory::search(self.gateway, keys, deadline).await?;
 
-        let mut planner = OwnerPlanner {
-            view: &view,
-            ids: self.gateway.id_translator(),
-            events,
-            held: &held,
-            should_replace: mode == IngestMode::Replace,
-            changes: OwnerChanges::default(),
-        };
-        for (group, reads) in groups.iter().zip(&reads_by_group) {
-            if !reads.is_empty() {
-                planner.add_order(group, reads)?;
+        // The second round reads the accounts of the holders that have turned out to be aliases.
+        let mut held = HeldOrders::new();
+        for _ in 0..2 {
+            let mut reads = BTreeSet::new();
+            for group in &groups {
+                reads.extend(group.choose_reads(events, &matches, &batch_locations, &held).into_keys());
             }
+            reads.retain(|read| !held.contains_key(read));
+            let orders = self.read_orders(&view, reads, deadline).await?;
+            held.extend(orders);
         }
-        Ok(planner.changes)
-    }
 
-    /// Returns the locations near each key of `groups`, on all user shards.
-    async fn search_orders(
-        self,
-        view: &MetadataView,
-        groups: &[OrderGroup],
-        deadline: Deadline,
-    ) -> Result<BTreeMap<OrderKey, Vec<OrderLocation>>> {
-        let mut keys: Vec<OrderKey> = groups.iter().flat_map(|group| [group.session_key, group.context_key]).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let mut calls = Vec::new();
-        for shard in view.shards(Keyspace::Users) {
-            let request = ShardRequest::SearchOrders { shard, keys: keys.clone() };
-            calls.push(async move {
-                match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
-                    ShardResponse::OrderMatches(matches) => Ok(matches),
-                    _ => Err(unexpected_shard_response(shard)),
+        let mut changes = {
+            let mut planner = OwnerPlanner {
+                view: &view,
+                ids: self.gateway.id_translator(),
+                events,
+                held: &held,
+                should_replace: mode == IngestMode::Replace,
+                changes: OwnerChanges::default(),
+            };
+            for group in &groups {
+                let reads = group.choose_reads(events, &matches, &batch_locations, &held);
+                if !reads.is_empty() {
+                    planner.add_order(group, &reads)?;
                 }
-            });
+            }
+            planner.changes.with_hints(&view, events, &matches)
+        };
+        if !is_checkout || !changes.copies.is_empty() {
+            order_directory::register(self.gateway, std::mem::take(&mut changes.hints), deadline).await?;
         }
-        let responses: Vec<Vec<OrderMatch>> = try_join_all(calls).await?;
-        let mut locations: BTreeMap<OrderKey, Vec<OrderLocation>> = BTreeMap::new();
-        for OrderMatch { searched, location } in responses.into_iter().flatten() {
-            locations.entry(searched).or_default().push(location);
-        }
-        Ok(locations)
+        Ok(changes)
     }
 
     async fn read_orders(
@@ -277,7 +257,7 @@ impl EventIngester<'_> {
         view: &MetadataView,
         reads: BTreeSet<OrderRead>,
         deadline: Deadline,
-    ) -> Result<BTreeMap<OrderRead, HeldOrder>> {
+    ) -> Result<HeldOrders> {
         let mut reads_by_shard: ShardMap<Vec<OrderRead>> = ShardMap::default();
         for read in reads {
             reads_by_shard.push(view.shard_for_slot(Keyspace::Users, read.holder.slot)?, read);
@@ -305,38 +285,79 @@ impl EventIngester<'_> {
     }
 }
 
+/// Returns the orders whose other owners must be searched.
+fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -> Vec<OrderGroup> {
+    // A shop that has never imported anything has no lines that its reports could repeat.
+    if mode == IngestMode::FromExport || (mode == IngestMode::Append && view.collection.imports.is_empty()) {
+        return Vec::new();
+    }
+    let mut claims = Vec::with_capacity(events.len());
+    for (position, (_, event)) in events.iter().enumerate() {
+        if let Some(order) = claimed_order(event, mode) {
+            claims.push(((order, &event.user_id, store_of(event)), position));
+        }
+    }
+    // The lines of an order are mostly adjacent, so the map is searched about once for each order.
+    let mut positions_by_order: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for run in claims.chunk_by(|a, b| a.0 == b.0) {
+        positions_by_order.entry(run[0].0).or_default().extend(run.iter().map(|(_, position)| *position));
+    }
+
+    let mut groups = Vec::with_capacity(positions_by_order.len());
+    for ((order, user_id, _), positions) in positions_by_order {
+        groups.push(OrderGroup {
+            location: view.hasher().order_hint(order, user_id.as_str()).location,
+            has_precise_time: order.has_precise_time(),
+            ordered_s: order.ordered_s,
+            first_event_id: events[positions[0]].1.event_id.clone(),
+            positions,
+        });
+    }
+    groups
+}
+
 impl OrderGroup {
-    /// Returns the locations that may have this order. There are none if only its own user has it, as is usual.
+    /// Returns the reads that may find this order, each with [`OrderHint::is_report`]. There are none if only its own
+    /// user has had it, as is usual.
     fn choose_reads(
         &self,
-        first_event: &Event,
-        matches: &BTreeMap<OrderKey, Vec<OrderLocation>>,
+        events: &IndexedEvents,
+        matches: &OrderMatches,
         batch_locations: &BTreeSet<OrderLocation>,
-    ) -> Vec<OrderRead> {
-        let mut locations: Vec<OrderLocation> = Vec::new();
-        for key in [self.session_key, self.context_key] {
-            let mut found = matches.get(&key).cloned().unwrap_or_default();
-            if found.len() > MAX_NEARBY_MATCHES {
-                found.retain(|location| self.has_precise_time && location.key == key);
-            }
-            if found.len() <= MAX_EXACT_MATCHES {
-                locations.append(&mut found);
-            }
+        held: &HeldOrders,
+    ) -> BTreeMap<OrderRead, bool> {
+        let mut hints = matches.get(&self.location.key).cloned().unwrap_or_default();
+        let holders: BTreeSet<OrderHolder> = hints.iter().map(|hint| hint.location.holder).collect();
+        if holders.len() > MAX_NEARBY_HOLDERS || hints.len() > MAX_MATCHES {
+            hints.retain(|hint| self.has_precise_time && hint.location.key == self.location.key);
         }
-        let has_own_copy = locations.contains(&self.location);
+        let mut reads = BTreeMap::new();
+        if hints.len() > MAX_MATCHES || is_moved_line(&events[self.positions[0]].1) {
+            return reads;
+        }
         // A batch that has a number under two users has two orders, or a change record that removes one of them.
-        locations.retain(|location| location.holder != self.location.holder && !batch_locations.contains(location));
-        if locations.is_empty() || is_moved_line(first_event) {
-            return Vec::new();
+        hints.retain(|hint| hint.location.holder != self.location.holder && !batch_locations.contains(&hint.location));
+        for hint in hints {
+            let read = self.read_at(hint.location, held);
+            let location = OrderLocation { key: read.key, holder: read.holder };
+            if location.holder != self.location.holder && !batch_locations.contains(&location) {
+                reads.insert(read, hint.is_report);
+            }
         }
-        if has_own_copy {
-            locations.push(self.location);
-        }
-        let mut reads = Vec::with_capacity(locations.len());
-        for OrderLocation { key, holder } in locations {
-            reads.push(OrderRead { holder, key, event_id: holder.is_erased.then(|| first_event.event_id.clone()) });
+        if !reads.is_empty() {
+            reads.entry(self.read_at(self.location, held)).or_insert(false);
         }
         reads
+    }
+
+    /// Returns the read of a location, or that of its account if `held` shows that its holder is an alias.
+    fn read_at(&self, OrderLocation { key, holder }: OrderLocation, held: &HeldOrders) -> OrderRead {
+        let ordered_s = self.ordered_s.wrapping_add(key.0).wrapping_sub(self.location.key.0);
+        let read = OrderRead { holder, key, ordered_s, event_id: self.first_event_id.clone() };
+        match held.get(&read) {
+            Some(&HeldOrder::Merged(account)) => OrderRead { holder: account, ..read },
+            _ => read,
+        }
     }
 }
 
@@ -345,13 +366,13 @@ struct OwnerPlanner<'a> {
     view: &'a MetadataView,
     ids: IdTranslator,
     events: &'a IndexedEvents,
-    held: &'a BTreeMap<OrderRead, HeldOrder>,
+    held: &'a HeldOrders,
     should_replace: bool,
     changes: OwnerChanges,
 }
 
 impl OwnerPlanner<'_> {
-    fn add_order(&mut self, group: &OrderGroup, reads: &[OrderRead]) -> Result<()> {
+    fn add_order(&mut self, group: &OrderGroup, reads: &BTreeMap<OrderRead, bool>) -> Result<()> {
         let batch = self.events;
         let held = self.held;
         let first = &batch[group.positions[0]].1;
@@ -364,11 +385,15 @@ impl OwnerPlanner<'_> {
         let store = store_of(first);
         let mut copies = Vec::new();
         let mut erasures = Vec::new();
-        for read in reads {
-            let has_same_time = read.key == group.session_key || read.key == group.context_key;
+        let mut is_with_account = false;
+        for (read, &is_hint_of_report) in reads {
+            let has_same_time = read.key == group.location.key;
             match held.get(read) {
                 // The events of an alias are forwarded to its account anyway.
-                Some(HeldOrder::Stored(stored)) if !stored.other_ids.contains(&group.location.holder) => {
+                Some(HeldOrder::Stored(stored)) if stored.other_ids.contains(&group.location.holder) => {
+                    is_with_account = true;
+                }
+                Some(HeldOrder::Stored(stored)) => {
                     let mut events: Vec<&Event> = stored.events.iter().collect();
                     events.retain(|event| store.zip(store_of(event)).is_none_or(|(own, other)| own == other));
                     let Some(&event) = events.first() else { continue };
@@ -378,13 +403,22 @@ impl OwnerPlanner<'_> {
                     let owner_kind = owner_kind(&mut self.ids, &stored.user_id)?;
                     copies.push(OrderCopy { user_id: &stored.user_id, owner_kind, events, is_report, has_same_time });
                 }
-                Some(&HeldOrder::Erased { has_event, lists_all_events }) => {
-                    let is_report =
-                        read.key.0.abs_diff(group.context_key.0) <= read.key.0.abs_diff(group.session_key.0);
-                    erasures.push(OrderErasure { has_event, lists_all_events, is_report, has_same_time });
+                // The order's own user is read without a hint, so only a listed event shows that they have had it.
+                Some(&HeldOrder::Erased { has_event, lists_all_events })
+                    if has_event || read.holder != group.location.holder =>
+                {
+                    erasures.push(OrderErasure {
+                        has_event,
+                        lists_all_events,
+                        is_report: is_hint_of_report,
+                        has_same_time,
+                    });
                 }
                 _ => {}
             }
+        }
+        if is_with_account {
+            erasures.clear();
         }
 
         let decision = order.decide(copies, &erasures);
@@ -411,10 +445,7 @@ impl OwnerPlanner<'_> {
 /// Returns the order of a line or of a backend's report. The session of any other event may be a visit.
 fn claimed_order(event: &Event, mode: IngestMode) -> Option<NamedOrder<'_>> {
     let is_line = mode == IngestMode::Replace && event.is_line_state();
-    if is_line || (event.import.is_none() && event.context.contains_key(ORDER_ID_KEY)) {
-        return NamedOrder::from_event(event);
-    }
-    None
+    NamedOrder::from_event(event).filter(|order| is_line || (order.is_report && event.import.is_none()))
 }
 
 /// A change record removes a line from its former owner by itself. If the line has only lost its customer, this gives

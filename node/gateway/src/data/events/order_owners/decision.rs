@@ -75,8 +75,12 @@ impl<'a> IncomingOrder<'a> {
         let claimant = &first.user_id;
         copies.retain(|copy| copy.user_id == claimant || self.is_same_order(copy));
 
+        // The directory also names former owners. Their erasure does not concern a line that a customer has now.
+        let has_moved_on = copies.iter().any(|copy| {
+            copy.owner_kind == OwnerKind::Customer && copy.events.iter().any(|event| event.event_id == first.event_id)
+        });
         let mut owner = Some(claimant);
-        if erasures.iter().any(|erasure| self.is_covered_by(erasure, !copies.is_empty())) {
+        if !has_moved_on && erasures.iter().any(|erasure| self.is_covered_by(erasure, !copies.is_empty())) {
             owner = None;
             copies.retain(|copy| copy.owner_kind != OwnerKind::Customer);
         } else if let Some(&OrderCopy { user_id, owner_kind, .. }) = self.find_better_owner(&copies) {
@@ -259,5 +263,6 @@ mod tests {
         assert_eq!(decide(&line("ben", "a", ""), &[], &erasure(true, true)), ["erased"]);
         assert_eq!(decide(&line("ben", "a", ""), &[], &erasure(false, true)), ["ben"]);
         assert_eq!(decide(&line(GUEST, "a", ""), &[], &erasure(true, false)), [GUEST]);
+        assert_eq!(decide(&line(GUEST, "a", ""), &[line("ben", "a", "")], &erasure(true, true)), ["ben"]);
     }
 }

@@ -1,0 +1,111 @@
+//! Reads and writes the directory that says which users have had an order (decision 0175).
+
+use crate::data::users::UserAccess;
+use crate::gateway::Gateway;
+use crate::routing::concurrent::try_join_all;
+use crate::routing::router::RetryPolicy;
+use crate::routing::shard_map::ShardMap;
+use crate::routing::splits::retry_after_splits;
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
+use docent_runtime::Deadline;
+use docent_types::command::UserCommand;
+use docent_types::experiment::ORDER_ID_KEY;
+use docent_types::order_line::ORDER_SESSION_KEY;
+use docent_types::order_owner::{NamedOrder, ORDER_OWNERS_FORMAT, OrderHint, OrderKey};
+use docent_types::{Keyspace, Result, UserId};
+use futures::future::BoxFuture;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The most keys, hints or events in one call.
+const MAX_ENTRIES_PER_CALL: usize = 2_000;
+/// How long an erasure waits for the directory. It must not fail because another shard is down.
+const MAX_ERASURE_WAIT: Duration = Duration::from_secs(2);
+
+/// The hints at and near each key of a search.
+pub(crate) type OrderMatches = BTreeMap<OrderKey, Vec<OrderHint>>;
+
+/// Asks the shards that own the slots of `keys`. Fails if one of them has been split.
+pub(crate) async fn search(gateway: &Gateway, keys: BTreeSet<OrderKey>, deadline: Deadline) -> Result<OrderMatches> {
+    let view = gateway.metadata_view()?;
+    let mut keys_by_shard: ShardMap<Vec<OrderKey>> = ShardMap::default();
+    for key in keys {
+        keys_by_shard.push(view.shard_for_slot(Keyspace::Users, key.slot())?, key);
+    }
+    let mut calls = Vec::new();
+    for (shard, keys) in keys_by_shard {
+        for chunk in keys.chunks(MAX_ENTRIES_PER_CALL) {
+            let request = ShardRequest::SearchOrders { shard, keys: chunk.to_vec() };
+            calls.push(async move {
+                match gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+                    ShardResponse::OrderMatches(matches) => Ok(matches),
+                    _ => Err(unexpected_shard_response(shard)),
+                }
+            });
+        }
+    }
+    let responses: Vec<OrderMatches> = try_join_all(calls).await?;
+    Ok(responses.into_iter().flatten().collect())
+}
+
+/// Stores hints. It is safe to repeat, and calls no shard if there are none.
+pub(crate) async fn register(gateway: &Gateway, hints: BTreeSet<OrderHint>, deadline: Deadline) -> Result<()> {
+    retry_after_splits(|| try_register(gateway, &hints, deadline)).await
+}
+
+async fn try_register(gateway: &Gateway, hints: &BTreeSet<OrderHint>, deadline: Deadline) -> Result<()> {
+    let view = gateway.metadata_view()?;
+    let mut hints_by_shard: ShardMap<Vec<OrderHint>> = ShardMap::default();
+    for &hint in hints {
+        hints_by_shard.push(view.shard_for_slot(Keyspace::Users, hint.location.key.slot())?, hint);
+    }
+    let mut calls = Vec::new();
+    for (shard, hints) in hints_by_shard {
+        for chunk in hints.chunks(MAX_ENTRIES_PER_CALL) {
+            let request = ShardRequest::WriteUsers { shard, command: UserCommand::RegisterOrders(chunk.to_vec()) };
+            calls.push(async move {
+                gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await
+            });
+        }
+    }
+    try_join_all(calls).await.map(drop)
+}
+
+/// Registers the orders of a person who is about to be erased, because those of an earlier release have no hints.
+pub fn register_before_erasure<'a>(gateway: &'a Gateway, user_id: &'a UserId, deadline: Deadline) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        if let Err(error) = register_stored_orders(gateway, user_id, deadline.at_most(MAX_ERASURE_WAIT)).await {
+            tracing::warn!(%error, "could not register a user's orders before an erasure; those that an earlier release has stored may return under another user");
+        }
+    })
+}
+
+async fn register_stored_orders(gateway: &Gateway, user_id: &UserId, deadline: Deadline) -> Result<()> {
+    let view = gateway.metadata_view()?;
+    if view.cluster_metadata.format() < ORDER_OWNERS_FORMAT {
+        return Ok(());
+    }
+    let users = UserAccess::new(gateway);
+    let Some(user) = users.read_user(user_id, deadline).await? else { return Ok(()) };
+    let account_id = user.merged_into.as_ref().unwrap_or(user_id);
+    let mut after = None;
+    loop {
+        let (events, next) = users.read_events(account_id, after, MAX_ENTRIES_PER_CALL as u32, deadline).await?;
+        let mut hints = BTreeSet::new();
+        for mut event in events {
+            if let Some(order_id) = event.context.get(ORDER_ID_KEY)
+                && let Ok(session_id) = gateway.id_translator().pseudonymize_session_id(order_id)
+            {
+                event.context.insert(ORDER_SESSION_KEY.to_owned(), session_id.to_string());
+            }
+            if let Some(order) = NamedOrder::from_event(&event) {
+                hints.insert(view.hasher().order_hint(order, account_id.as_str()));
+            }
+        }
+        register(gateway, hints, deadline).await?;
+        if next.is_none() {
+            return Ok(());
+        }
+        after = next;
+    }
+}

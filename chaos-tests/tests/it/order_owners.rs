@@ -60,6 +60,16 @@ fn an_order_has_one_owner_through_a_merge_erasures_a_split_a_kill_and_a_restore(
     assert_eq!(["dan", "zoe"].map(event_count), [1; 2]);
     poll_until(|| must(client.get("/v1/results"))["total"]["shop_revenue"].as_f64(), |revenue| *revenue == Some(40.0));
 
+    // The shop corrects its time zone by an hour.
+    let path = cluster.dir().join("orders.csv");
+    let shifted = std::fs::read_to_string(&path)
+        .unwrap()
+        .replace("fay", "")
+        .replace(&ordered_s.to_string(), &(ordered_s + 3_600).to_string());
+    std::fs::write(&path, shifted).unwrap();
+    cluster.run_cli(&["import", "csv", path.to_str().unwrap()]).unwrap();
+    assert_eq!(["session:A0", "session:A1", "session:A2"].map(event_count), [0; 3]);
+
     // The backup is older than the erasures, which the purge has listed beside it.
     let restored = cluster.start_another(&options).unwrap();
     restored.run_cli(&["backup", "restore", &format!("{backups}/b")]).unwrap();

@@ -36,6 +36,8 @@ const MAX_REPORT_SEARCH_WAIT: Duration = Duration::from_millis(500);
 const MAX_REPORT_REGISTRATION_WAIT: Duration = Duration::from_millis(250);
 /// With more holders than this in the window, a number repeats so often that only a precise time identifies an order.
 const MAX_NEARBY_HOLDERS: usize = 6;
+/// The offsets of all time zones are multiples of this.
+const ZONE_OFFSET_STEP_S: u64 = 15 * 60;
 /// The most orders that one call reads.
 const MAX_READS_PER_CALL: usize = 256;
 /// The most bytes of stored orders that one batch may read.
@@ -350,6 +352,10 @@ impl OrderGroup {
         reads
     }
 
+    fn is_zone_offset_from(&self, key: OrderKey) -> bool {
+        self.has_precise_time && key.0.abs_diff(self.location.key.0).is_multiple_of(ZONE_OFFSET_STEP_S)
+    }
+
     /// Returns the read of a location, or that of its account if `held` shows that its holder is an alias.
     fn read_at(&self, OrderLocation { key, holder }: OrderLocation, held: &HeldOrders) -> OrderRead {
         let ordered_s = self.ordered_s.wrapping_add(key.0).wrapping_sub(self.location.key.0);
@@ -387,7 +393,11 @@ impl OwnerPlanner<'_> {
         let mut erasures = Vec::new();
         let mut is_with_account = false;
         for (read, &is_hint_of_report) in reads {
-            let has_same_time = read.key == group.location.key;
+            // The line of a deleted customer must find its order also after the source's time zone was corrected.
+            let is_in_other_zone = order.owner_kind != OwnerKind::Customer
+                && group.is_zone_offset_from(read.key)
+                && held.get(read).is_some_and(|copy| has_line(copy, first));
+            let has_same_time = read.key == group.location.key || is_in_other_zone;
             match held.get(read) {
                 // The events of an alias are forwarded to its account anyway.
                 Some(HeldOrder::Stored(stored)) if stored.other_ids.contains(&group.location.holder) => {
@@ -463,6 +473,17 @@ fn keep_former_owners(events: &mut IndexedEvents, ids: &mut IdTranslator) -> Res
         }
     }
     Ok(())
+}
+
+/// `line` must be the event that the read of `order` has named.
+fn has_line(order: &HeldOrder, line: &Event) -> bool {
+    match order {
+        HeldOrder::Stored(stored) => {
+            stored.events.iter().any(|event| event.event_id == line.event_id && event.value == line.value)
+        }
+        HeldOrder::Erased { has_event, .. } => *has_event,
+        HeldOrder::Absent | HeldOrder::Merged(_) => false,
+    }
 }
 
 fn is_moved_line(event: &Event) -> bool {

@@ -709,6 +709,18 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
     assert.equal(await page.locator("main b").count(), 0);
   });
 
+  step("loads the other pictures for a viewer who asks for them", async () => {
+    const otherPage = await page.context().browser().newPage();
+    otherPage.setDefaultTimeout(TIMEOUT_MS);
+    await otherPage.goto(`${url}#/data/items/other`);
+    await otherPage.getByLabel("API key").fill(cluster.adminKey);
+    await button("Sign in", otherPage).click();
+    await button("Reload with pictures", otherPage).click();
+    const picture = otherPage.locator("img.item-picture").first();
+    await eventually(async () => assert.ok(await picture.evaluate(({ naturalWidth }) => naturalWidth > 0)));
+    await otherPage.close();
+  });
+
   step("copies a request as curl with the prefix and without the key", async () => {
     await tab.openView("Playground");
     await button("Copy as curl", region("List A")).click();

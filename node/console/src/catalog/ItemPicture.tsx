@@ -1,4 +1,4 @@
-// An item's picture, which is loaded only from the origins that the operator has allowed.
+// An item's picture, which is loaded only from the origins that the operator or the viewer has allowed.
 
 import "./catalog.css";
 import type { Item } from "@docent/client";
@@ -6,12 +6,13 @@ import { Image, ImageOff } from "lucide-react";
 import { useState } from "react";
 import { useCaller } from "@/api/queries";
 import { formatList } from "@/lib/format";
-import { findBlockedOrigins, findPictureUrl } from "./pictures";
+import { Button } from "@/ui";
+import { allowOriginsAndReload, findBlockedOrigins, findPictureUrl, VIEWER_ORIGINS } from "./pictures";
 
 const MAX_NAMED_ORIGINS = 3;
 
 function useAllowedOrigins(): string[] {
-  return useCaller().data?.image_origins ?? [];
+  return VIEWER_ORIGINS.concat(useCaller().data?.image_origins ?? []);
 }
 
 /** Shows a placeholder if the item has no picture, or if it may not or cannot be loaded. */
@@ -36,16 +37,18 @@ export function ItemPicture({ item, isLarge = false }: { item: Item | null | und
   );
 }
 
-/** Says why some of the items show no picture, and which setting changes that. */
+/** Says why some of the items show no picture, and offers to load them. */
 export function BlockedPicturesHint({ items }: { items: (Item | null | undefined)[] }) {
-  const blockedOrigins = findBlockedOrigins(items, useAllowedOrigins());
+  const blockedOrigins = findBlockedOrigins(items, useAllowedOrigins()).slice(0, MAX_NAMED_ORIGINS);
   if (blockedOrigins.length === 0) {
     return null;
   }
   return (
     <p className="muted small blocked-pictures">
-      Pictures from {formatList(blockedOrigins.slice(0, MAX_NAMED_ORIGINS))} are not loaded. To see them, add the origin
-      to the nodes’ setting <code>gateway.console_image_origins</code>.
+      Pictures from {formatList(blockedOrigins)} are not loaded, because their server would learn what you look at.{" "}
+      <Button isSmall onClick={() => allowOriginsAndReload(blockedOrigins)}>
+        Reload with pictures
+      </Button>
     </p>
   );
 }

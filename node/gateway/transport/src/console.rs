@@ -13,6 +13,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use docent_gateway::Gateway;
 use docent_gateway::settings::oidc::secure_origin;
+use docent_gateway::settings::validate_origin;
 use docent_runtime::threads::block_in_place_if;
 use docent_security::api_key::KeyRejection;
 use docent_types::Error;
@@ -31,6 +32,10 @@ const HASHED_FILES_FOLDER: &str = "assets/";
 
 /// The script that shows a row of recommendations. It is the only file that the pages of other sites may load.
 const ROW_SCRIPT: &str = "row.js";
+
+/// The cookie in which the console lists the origins whose pictures its viewer has asked for, separated by `|`.
+const PICTURE_ORIGINS_COOKIE: &str = "docent_picture_origins=";
+const MAX_VIEWER_ORIGINS: usize = 16;
 
 /// The headers that keep other sites from framing or embedding the console, and from learning its address.
 const PROTECTIVE_HEADERS: [(&str, &str); 5] = [
@@ -81,9 +86,23 @@ fn connect_sources(gateway: &Gateway) -> String {
     Vec::from_iter(sources).join(" ")
 }
 
-fn content_security_policy(gateway: &Gateway) -> HeaderValue {
+/// Returns the origins in [`PICTURE_ORIGINS_COOKIE`]. Any other text is left out, or it could change the whole policy.
+fn viewer_picture_origins(request_headers: &HeaderMap) -> Vec<&str> {
+    let lines = request_headers.get_all(header::COOKIE).iter();
+    // Another cookie of the same host need not be ASCII, so the line is split before it is decoded.
+    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    cookies
+        .filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().strip_prefix(PICTURE_ORIGINS_COOKIE))
+        .flat_map(|origins| origins.split('|'))
+        .take(MAX_VIEWER_ORIGINS)
+        .filter(|origin| validate_origin("cookie", origin).is_ok())
+        .collect()
+}
+
+fn content_security_policy(gateway: &Gateway, request_headers: &HeaderMap) -> HeaderValue {
     let mut image_sources = vec!["'self'", "data:"];
     image_sources.extend(gateway.settings().console_image_origins.iter().map(String::as_str));
+    image_sources.extend(viewer_picture_origins(request_headers));
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; connect-src {}; img-src {}; \
          manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -128,7 +147,7 @@ impl StaticFile {
 
     fn respond(&self, gateway: &Gateway, request_headers: &HeaderMap) -> Response {
         let mut headers = self.headers.clone();
-        headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy(gateway));
+        headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy(gateway, request_headers));
         let cached_tags = request_headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
         if cached_tags.is_some_and(|tags| tags.contains(&self.entity_tag)) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();

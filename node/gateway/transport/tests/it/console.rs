@@ -63,7 +63,7 @@ async fn the_page_is_revalidated_and_hashed_files_are_compressed_and_kept() {
 }
 
 #[tokio::test]
-async fn the_policy_allows_other_origins_only_for_pictures_and_only_by_a_setting() {
+async fn the_policy_allows_other_origins_only_for_pictures_and_only_by_a_setting_or_the_viewers_choice() {
     let page = get(&port_with_console(settings()), "/", &[]).await;
     let policy = header(&page, "content-security-policy");
     for directive in ["default-src 'none';", "script-src 'self';", "connect-src 'self';", "frame-ancestors 'none'"] {
@@ -76,6 +76,10 @@ async fn the_policy_allows_other_origins_only_for_pictures_and_only_by_a_setting
     assert!(header(&page, "content-security-policy").contains("img-src 'self' data: https://cdn.example;"));
     assert!(allowing("https://cdn.example").validate(0).is_ok());
     assert!(allowing("https://cdn.example;script-src").validate(0).is_err());
+
+    let cookie = "a=b; docent_picture_origins=*|https:|https://*.a|https://a *|https://a,b|https://cdn.example; c=d";
+    let page = get(&port_with_console(settings()), "/", &[("cookie", cookie)]).await;
+    assert_eq!(header(&page, "content-security-policy"), policy.replace("data:", "data: https://cdn.example"));
 }
 
 #[tokio::test]

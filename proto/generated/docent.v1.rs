@@ -2635,6 +2635,8 @@ pub struct ResultRow {
     pub shop_orders: i64,
     #[prost(double, tag = "12")]
     pub shop_revenue: f64,
+    #[prost(bool, tag = "13")]
+    pub is_fallback: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -173,6 +173,12 @@ fn a_click_on_a_page_earns_the_order_that_the_backend_sends_without_a_list() {
     let report = poll_until(|| must(shop.admin.get("/v1/results")), is_counted);
     assert_eq!(report["rows"][0]["list"], "popular");
     assert_eq!(report["total"]["clicks"], 1);
+    assert_eq!(report["rows"][0]["is_fallback"], false);
+
+    must(shop.admin.put("/v1/scenarios/alike", &json!({ "list": "similar", "fallback": "popular" })));
+    OwnCount::default().serve(&shop.admin, "alike", json!({}));
+    let read_report = || must(shop.admin.get("/v1/results?scenario=alike"));
+    poll_until(read_report, |report| report["rows"][0]["is_fallback"] == true);
 }
 
 #[test]

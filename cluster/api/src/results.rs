@@ -124,6 +124,9 @@ pub struct ResultRow {
     pub scenario: Option<String>,
     /// The kind of list, if the rows are by scenario. It is `unknown` for lists that this collection has not counted.
     pub list: Option<String>,
+    /// Whether that kind of list is the scenario's fallback, as the scenario is now.
+    #[serde(default)]
+    pub is_fallback: bool,
     /// The item, if the rows are by item.
     pub item_id: Option<String>,
     /// The served lists that had any items. They are not counted by item.

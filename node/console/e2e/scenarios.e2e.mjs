@@ -284,4 +284,12 @@ describe("a merchandiser's row", () => {
     assert.equal((await backend.scenarios.get(arms[0].scenario)).list, "none");
     assert.deepEqual(await backend.scenarios.get(`${NAME}-best-sellers`), { list: "popular", n: 6, revision: 1 });
   });
+
+  step("previews a row that needs a product on the page of the best seller", async () => {
+    await backend.scenarios.put("alike", { list: "similar" });
+    await tab.openView("Scenarios");
+    await page.getByRole("link", { name: "alike" }).click();
+    await button("Choose another product", group("On the page of")).click();
+    await page.getByText("Choose a product to see this row.").waitFor();
+  });
 });

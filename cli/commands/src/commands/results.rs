@@ -76,7 +76,8 @@ fn print_report(report: &ResultsReport) {
 }
 
 fn table_row(row: &ResultRow) -> Vec<String> {
-    let labels = [&row.day, &row.scenario, &row.list, &row.item_id];
+    let list = row.list.as_ref().map(|list| if row.is_fallback { format!("{list} (fallback)") } else { list.clone() });
+    let labels = [&row.day, &row.scenario, &list, &row.item_id];
     let labels: Vec<&str> = labels.into_iter().flatten().map(String::as_str).collect();
     vec![
         if labels.is_empty() { "total".to_owned() } else { labels.join(" / ") },

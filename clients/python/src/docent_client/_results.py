@@ -47,7 +47,7 @@ def to_results_parameters(options: ResultsOptions) -> dict[str, object]:
 class ResultsReport(TabularResult):
     """What lists have earned in a period, beside the whole shop.
 
-    Its frame has the fields of `types.ResultRow` as columns. `day`, `scenario`, `list` and `item_id` are empty unless
+    Its frame has the figures of `types.ResultRow` as columns. `day`, `scenario`, `list` and `item_id` are empty unless
     the rows are grouped by them.
 
     Attributes:
@@ -90,6 +90,8 @@ def _format_cell(row: Mapping[str, object], name: str) -> str:
     value = row.get(name)
     if value is None:
         return ""
+    if name == "list" and row.get("is_fallback"):
+        return f"{value} (fallback)"
     if isinstance(value, str):
         return value
     return f"{value:,.2f}" if name == "revenue" else f"{value:,}"

@@ -88,6 +88,7 @@ impl<'a> ResultsHandlers<'a> {
 /// The sums of the shards that have been added so far.
 struct ReportBuilder<'a> {
     query: &'a ResultsQuery,
+    collection: &'a CollectionState,
     origins: BTreeMap<OriginId, ListOrigin>,
     rows: BTreeMap<ResultKey, ResultCounts>,
     total: ResultCounts,
@@ -102,11 +103,12 @@ struct ReportBuilder<'a> {
 }
 
 impl<'a> ReportBuilder<'a> {
-    fn new(query: &'a ResultsQuery, collection: &CollectionState) -> ReportBuilder<'a> {
+    fn new(query: &'a ResultsQuery, collection: &'a CollectionState) -> ReportBuilder<'a> {
         // A click can be counted before its list is, so the stored names are not enough.
         let scenarios = collection.scenarios.keys().map(|name| Some(name.as_str())).chain([None]);
         ReportBuilder {
             query,
+            collection,
             origins: scenarios.flat_map(ListOrigin::all_of).map(|origin| (origin.id(), origin)).collect(),
             rows: BTreeMap::new(),
             total: ResultCounts::default(),
@@ -217,12 +219,21 @@ impl<'a> ReportBuilder<'a> {
             let origin = self.origins.get(&key.origin);
             row.scenario = origin.and_then(|origin| origin.scenario.clone());
             row.list = Some(origin.map_or("unknown", |origin| origin.list.as_str()).to_owned());
+            row.is_fallback = origin.is_some_and(|origin| self.is_fallback(origin));
         }
         if let Some(item_id) = &key.item_id {
             row.item_id = Some(item_id.as_str().to_owned());
             row.lists = None;
         }
         row
+    }
+
+    fn is_fallback(&self, origin: &ListOrigin) -> bool {
+        let Some(scenario) = origin.scenario.as_ref().and_then(|name| self.collection.scenarios.get(name)) else {
+            return false;
+        };
+        let own_kind = scenario.rules.list.unwrap_or_default();
+        scenario.rules.fallback.is_some_and(|kind| kind != own_kind && kind.name() == origin.list)
     }
 
     fn warn(&mut self, kind: &str, message: impl Into<String>) {

@@ -16,7 +16,7 @@ import {
 } from "./clauses";
 import { FormContext, useFieldError } from "./formContext";
 import { ItemField, SuggestingField } from "./inputs";
-import { completeExpression, labelField, listOperators, type RuleField } from "./ruleFields";
+import { completeExpression, listFieldChoices, listOperators, type RuleField } from "./ruleFields";
 
 interface ExpressionFieldProps {
   label: string;
@@ -137,7 +137,7 @@ function ClauseFields({ clause, fields, onChange }: ClauseFieldsProps) {
       <SelectField
         label="Attribute"
         isLabelHidden
-        choices={offeredFields.map(({ name }) => ({ value: name, label: labelField(name) }))}
+        choices={listFieldChoices(offeredFields)}
         value={clause.field}
         onChange={changeField}
       />

@@ -1,6 +1,7 @@
 // The row before and after the unsaved changes, for a product, a user and a date.
 
 import type { FallbackReason, RecommendedItem, RecommendResponse, Scenario } from "@docent/client";
+import { useMemo } from "react";
 import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
 import { type Polled, usePolled } from "@/api/usePolled";
@@ -29,10 +30,40 @@ export interface PreviewSubject {
   at?: string;
 }
 
+interface Preview extends RecommendResponse {
+  /** What the kind of list needs and the viewer has not chosen. A visitor's page would send it. */
+  missingInput?: "product" | "user";
+}
+
+function needsProduct({ list }: Scenario): boolean {
+  return list === "similar" || list === "bought_together";
+}
+
+/** Puts a row that needs a product on the best seller's page, until the viewer chooses another product or none. */
+export function useExampleProduct(scenario: Scenario, chosen: PreviewSubject): PreviewSubject {
+  const bestSellers = usePolled(
+    ["example-product"],
+    (signal) => client.preview({ request: { list: "popular", n: 1 } }, { signal }),
+    { isReadOnce: true, isEnabled: useIsAllowed("preview_recommendations") && needsProduct(scenario) },
+  );
+  const exampleId = bestSellers.data?.items[0]?.id;
+  return useMemo(() => ({ item_id: exampleId, ...chosen }), [exampleId, chosen]);
+}
+
+async function fetchPreview(body: { draft: Scenario; request: PreviewSubject }, signal: AbortSignal): Promise<Preview> {
+  const preview: Preview = await client.preview(body, { signal });
+  if (needsProduct(body.draft) && !body.request.item_id) {
+    preview.missingInput = "product";
+  } else if (body.draft.list === "buy_again" && !body.request.user_id) {
+    preview.missingInput = "user";
+  }
+  return preview;
+}
+
 /** Fetches a scenario's list once the typing has paused. Both arguments must keep their identity between renders. */
-export function usePreview(scenario: Scenario, subject: PreviewSubject): Polled<RecommendResponse> {
+export function usePreview(scenario: Scenario, subject: PreviewSubject): Polled<Preview> {
   const body = { draft: useDebounced(scenario), request: useDebounced(subject) };
-  const preview = usePolled(["scenario-preview", body], (signal) => client.preview(body, { signal }), {
+  const preview = usePolled(["scenario-preview", body], (signal) => fetchPreview(body, signal), {
     intervalMs: false,
     isEnabled: useIsAllowed("preview_recommendations"),
     keepsPreviousData: true,
@@ -43,9 +74,9 @@ export function usePreview(scenario: Scenario, subject: PreviewSubject): Polled<
 
 interface PreviewCardProps {
   subject: PreviewSubject;
-  before: Polled<RecommendResponse>;
+  before: Polled<Preview>;
   /** Undefined while there are no unsaved changes. */
-  after: Polled<RecommendResponse> | undefined;
+  after: Polled<Preview> | undefined;
   onChange(subject: PreviewSubject): void;
 }
 
@@ -98,7 +129,7 @@ const ENTERS: DifferenceMark = { label: "New", tone: "good" };
 
 interface PreviewListProps {
   name: string;
-  list: Polled<RecommendResponse>;
+  list: Polled<Preview>;
   other: RecommendResponse | undefined;
   mark: DifferenceMark;
 }
@@ -112,9 +143,12 @@ function PreviewList({ name, list, other, mark }: PreviewListProps) {
         <PreviewError error={list.error} />
       ) : (
         <Loaded from={list}>
-          {({ items, fallback }) => (
+          {({ items, fallback, missingInput }) => (
             <>
-              {items.length === 0 && <Notice tone="warning">The list is empty, so visitors see no row.</Notice>}
+              {items.length === 0 && missingInput && <p className="muted">Choose a {missingInput} to see this row.</p>}
+              {items.length === 0 && !missingInput && (
+                <Notice tone="warning">The list is empty, so visitors see no row.</Notice>
+              )}
               <ol className="plain-list stack tight">
                 {items.map((ranked) => (
                   <PreviewItem key={ranked.id} ranked={ranked} mark={other && !otherIds.has(ranked.id) ? mark : null} />

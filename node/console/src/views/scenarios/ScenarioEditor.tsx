@@ -12,7 +12,7 @@ import { reapplyChanges } from "./changes";
 import { Differences } from "./Differences";
 import { useDrafts } from "./drafts";
 import { FormContext, toFieldError } from "./formContext";
-import { PreviewCard, type PreviewSubject, usePreview } from "./PreviewCard";
+import { PreviewCard, type PreviewSubject, useExampleProduct, usePreview } from "./PreviewCard";
 import { listConditionFields, listItemFields } from "./ruleFields";
 import { ScenarioForm } from "./ScenarioForm";
 
@@ -24,7 +24,8 @@ export function ScenarioEditor({ name, saved = DELETED_SCENARIO }: { name: strin
   const { drafts, setDraft } = useDrafts();
   const hasChanges = drafts.has(name);
   const { base, edited } = drafts.get(name) ?? { base: saved, edited: saved };
-  const [subject, setSubject] = useState<PreviewSubject>({});
+  const [chosenSubject, setSubject] = useState<PreviewSubject>({});
+  const subject = useExampleProduct(edited, chosenSubject);
   const [isDiscarding, setIsDiscarding] = useState(false);
   const formRef = useRef<HTMLFormElement>(null);
   const before = usePreview(saved, subject);

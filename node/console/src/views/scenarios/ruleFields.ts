@@ -69,6 +69,16 @@ export function labelField(name: string): string {
   return formatName(withOwner.replaceAll("`", ""));
 }
 
+/** Labels each field differently. A catalog with variants has an attribute `product`, for example, beside the id. */
+export function listFieldChoices(fields: RuleField[]): { value: string; label: string }[] {
+  const labels = fields.map(({ name }) => labelField(name));
+  return fields.map(({ name }, index) => {
+    const label = labels[index]!;
+    const isTaken = labels.indexOf(label) < index;
+    return { value: name, label: isTaken ? `${label} (attribute ${name})` : label };
+  });
+}
+
 const TEXT_OPERATORS: Operator[] = ["==", "!=", "== item", "!= item"];
 const OPERATORS_BY_TYPE: Record<string, Operator[]> = {
   id: ["==", "!="],

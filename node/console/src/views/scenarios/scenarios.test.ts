@@ -4,7 +4,7 @@ import { afterEach, expect, test, vi } from "vitest";
 import { findChangedOptions, reapplyChanges } from "./changes";
 import { formatClauses, fromLiteral, parseClauses, toLiteral } from "./clauses";
 import { endOfDay, fromLocalText, toLocalText } from "./localTime";
-import { completeExpression, listItemFields } from "./ruleFields";
+import { completeExpression, listConditionFields, listFieldChoices, listItemFields } from "./ruleFields";
 
 afterEach(() => {
   vi.unstubAllEnvs();
@@ -34,6 +34,14 @@ test("text is completed with attributes and with their values", () => {
   const fields = listItemFields({ categories: [], attributes, sampled_items: 2, is_complete: true });
   expect(completeExpression("a or br", fields)).toEqual(["a or brand"]);
   expect(completeExpression('a or brand == "L', fields)).toEqual(['a or brand == "Leaf"']);
+});
+
+test("no two fields have the same label", () => {
+  const attributes = ["product", "Product", "category"].map((name) => ({ name, item_count: 1, values: ["a"] }));
+  const itemFields = listItemFields({ categories: [], attributes, sampled_items: 1, is_complete: true });
+  for (const fields of [itemFields, listConditionFields(itemFields)]) {
+    expect(new Set(listFieldChoices(fields).map(({ label }) => label)).size).toBe(fields.length);
+  }
 });
 
 test("dates are local, also across a change of the clocks", () => {

@@ -30,6 +30,7 @@ fn encode_row(row: ResultRow) -> v1::ResultRow {
         day: row.day,
         scenario: row.scenario,
         list: row.list,
+        is_fallback: row.is_fallback,
         item_id: row.item_id,
         lists: row.lists,
         impressions: row.impressions,

@@ -28,10 +28,13 @@ interface ResultCardProps {
 
 const SCENARIO_COLUMN: Column<ResultRow> = {
   header: "Scenario",
-  cell: ({ scenario, list }) => (
+  cell: ({ scenario, list, is_fallback }) => (
     <div className="results-scenario">
       <div>{scenario ? <a href={hrefTo(["scenarios", scenario])}>{scenario}</a> : "No scenario"}</div>
-      <div className="muted small">{LIST_KINDS[list as ListKind]?.label ?? formatName(list ?? "")}</div>
+      <div className="muted small">
+        {LIST_KINDS[list as ListKind]?.label ?? formatName(list ?? "")}
+        {is_fallback && " (fallback)"}
+      </div>
     </div>
   ),
 };

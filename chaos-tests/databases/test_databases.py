@@ -5,16 +5,14 @@ import itertools
 import json
 import random
 import re
-import subprocess
 import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
-from local_cluster import LocalCluster, start_cluster
+from database_recipe import ADDED_TO_SHOP, BLOCKS, RecipeShell
+from local_cluster import LocalCluster, start_cluster, wait_until
 from local_databases import PASSWORD, Connector, DatabaseServer, MariadbServer, PostgresServer, start_database
 
 PRODUCT_COUNT = 40
@@ -243,25 +241,23 @@ class MariadbTests(PostgresTests):
 
 class RecipeTests(unittest.TestCase):
     def test_the_recipe_leads_from_tables_to_a_list_that_follows_them(self) -> None:
-        page = (Path(__file__).resolve().parents[2] / "docs/recipes/database.md").read_text()
-        blocks = dict(re.findall(r"(?:<!-- test: (\w+) -->\n)?```sh\n(.*?)```", page, re.DOTALL))
-        steps = ["tables", "queries", "list", "change"]
-        # The test's own cluster and database take the place of the first two blocks.
-        self.assertEqual(list(blocks), ["up", "skip", *steps])
-        printed = {}
-        with start_database(PostgresServer) as server, start_cluster() as cluster:
-            (cluster.directory / "docent").symlink_to(cluster.binary)
-            environment = cluster.environment()
-            environment["PATH"] = f"{cluster.directory}:{environment['PATH']}"
-            environment["DOCENT_DATABASE_URL"] = server.url.replace("@", f":{quote(PASSWORD, safe='')}@")
-            for step in steps:
-                command = ["bash", "-euo", "pipefail", "-c", blocks[step]]
-                result = subprocess.run(command, cwd=cluster.directory, env=environment, capture_output=True, text=True)
-                self.assertEqual(result.returncode, 0, result.stderr)
-                printed[step] = result.stdout
+        # The test's own cluster and database replace the first two blocks, and follow_oscar.py runs the shop's.
+        shop_blocks = ["items", "orders", *ADDED_TO_SHOP]
+        steps = ["tables", "prepare", "connect", "train", "rows"]
+        self.assertCountEqual(BLOCKS, ["up", "skip", *shop_blocks, *steps, "results", "change"])
         title_in_list = re.compile(r"│ \d ┆ \d +┆ (.+?) +┆")
-        self.assertCountEqual(title_in_list.findall(printed["list"]), ["Green Tea", "Strainer"], printed["list"])
-        self.assertEqual(title_in_list.findall(printed["change"]), ["Green Tea"], printed["change"])
+        with start_database(PostgresServer) as server, start_cluster() as cluster:
+            shell = RecipeShell(cluster, server)
+            for step in steps:
+                shell.run(BLOCKS[step])
+            printed = shell.run("docent bought-together 1")
+            self.assertCountEqual(title_in_list.findall(printed), ["Green Tea", "Strainer"], printed)
+            [[revenue]] = server.sql("SELECT sum(price) FROM sample_lines JOIN sample_products p ON p.id = product_id")
+            wait_until(f"the revenue is {revenue}", lambda: f" {revenue}.00 " in shell.run(BLOCKS["results"]))
+
+            shell.run(BLOCKS["change"] + BLOCKS["connect"])
+            printed = shell.run("docent bought-together 1")
+            self.assertEqual(title_in_list.findall(printed), ["Green Tea"], printed)
 
 
 if __name__ == "__main__":

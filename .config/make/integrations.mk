@@ -1,13 +1,13 @@
 # Tests with other systems: Kafka, databases, SDKs, a search engine, S3 and Prometheus.
 
-.PHONY: test-kafka test-databases test-vendure test-collector test-search test-s3 test-monitoring
+.PHONY: test-kafka test-databases test-vendure test-oscar test-collector test-search test-s3 test-monitoring
 
 test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
 	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1
 
 test-databases: test-binary-kafka ## A part of `make test-long`: imports and the connector with PostgreSQL and MariaDB. ARGS="-k NAME"
 	@.ci/setup databases
-	python3 -B chaos-tests/databases/test_databases.py --verbose $(ARGS)
+	python3 -B -m unittest discover --start-directory chaos-tests/databases --verbose $(ARGS)
 
 test-vendure: setup-web test-binary-kafka ## The guide's queries follow a real shop: Vendure from npm, on PostgreSQL. Needs Node.js 20.19 or later
 	@.ci/setup databases
@@ -15,6 +15,17 @@ test-vendure: setup-web test-binary-kafka ## The guide's queries follow a real s
 	[ -f target/vendure/$(NPM_PACKAGES) ] || npm install --prefix target/vendure --ignore-scripts --no-audit --no-fund \
 	  --loglevel=error @vendure/core@3.8.2 @vendure/create@3.7.3 pg@8
 	python3 -B chaos-tests/databases/follow_vendure.py target/vendure/node_modules
+
+target/oscar: chaos-tests/databases/oscar-requirements.txt
+	rm -rf $@
+	.ci/pip $@ --requirement $<
+
+MYSQL_DIR ?= target/mysql
+test-oscar: target/oscar $(if $(DOCENT_BINARY),,test-binary-kafka) ## The database recipe with django-oscar on Oracle's MySQL, in Chromium. Needs micromamba or MYSQL_DIR=PREFIX; DOCENT_BINARY=PATH spares the build
+	@.ci/setup test-oscar
+	[ -x "$(MYSQL_DIR)/bin/mysqld" ] || micromamba create --yes --quiet --prefix "$(abspath $(MYSQL_DIR))" \
+	  --channel conda-forge mysql-server=9.6 mysql-client=9.6
+	PYTHONPATH=target/oscar python3 -B chaos-tests/databases/follow_oscar.py "$(abspath $(MYSQL_DIR))/bin"
 
 COLLECTOR_SDKS := chaos-tests/clients/collector
 test-collector: setup-web test-binary ## Segment's and RudderStack's SDKs against a cluster that loses a leader, and in Chromium

@@ -1,4 +1,4 @@
-"""Runs Debian's PostgreSQL and MariaDB on loopback, and connectors that follow them.
+"""Runs Debian's PostgreSQL and MariaDB, or Oracle's MySQL, on loopback, and connectors that follow them.
 
 This file is in chaos-tests/python. Each folder whose scripts use it has a symbolic link.
 """
@@ -10,7 +10,7 @@ import pwd
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -49,6 +49,10 @@ class DatabaseServer(abc.ABC):
 
     @abc.abstractmethod
     def client_command(self) -> list[str]: ...
+
+    def prepare(self) -> None:
+        """Sets up a server that has started for the first time."""
+        self.sql(self.create_account)
 
     def run_tool(self, command: list[str], text: str = "") -> str:
         result = subprocess.run(
@@ -114,6 +118,21 @@ class PostgresServer(DatabaseServer):
         return [self.program("psql"), "-F", "\t", "-h", str(self.directory), *flags.split()]
 
 
+class PostgresStandby(PostgresServer):
+    """A read-only copy of `primary`, which follows it by streaming replication."""
+
+    def __init__(self, directory: Path, primary: DatabaseServer) -> None:
+        super().__init__(directory)
+        self.primary = primary
+
+    def create_data(self) -> None:
+        flags = f"-D data -U admin -p {self.primary.port} --write-recovery-conf --checkpoint=fast --no-sync"
+        self.run_tool([self.program("pg_basebackup"), "-h", str(self.primary.directory), *flags.split()])
+
+    def prepare(self) -> None:
+        """The account has come with the primary's data."""
+
+
 class MariadbServer(DatabaseServer):
     scheme = "mysql"
     database = "shop"
@@ -138,8 +157,39 @@ class MariadbServer(DatabaseServer):
         return ["mariadb", *flags.split(), f"--socket={self.directory}/socket"]
 
 
+class MysqlServer(DatabaseServer):
+    """Oracle's MySQL in `programs`. Here `docent` may only read, and the account `shop` is for an application."""
+
+    scheme = "mysql"
+    database = "shop"
+    create_account = f"""
+        CREATE USER docent IDENTIFIED BY '{PASSWORD}', shop IDENTIFIED BY '{PASSWORD}';
+        GRANT SELECT ON shop.* TO docent;
+        GRANT ALL ON shop.* TO shop"""
+
+    def __init__(self, directory: Path, programs: Path) -> None:
+        super().__init__(directory)
+        self.programs = programs
+
+    def common_command(self) -> list[str]:
+        flags = "--skip-log-bin --performance-schema=off --innodb-flush-method=nosync"
+        return [f"{self.programs}/mysqld", "--no-defaults", f"--datadir={self.directory}/data", *flags.split()]
+
+    def create_data(self) -> None:
+        (self.directory / "init.sql").write_text(f"CREATE DATABASE {self.database};")
+        self.run_tool([*self.common_command(), "--initialize-insecure", f"--init-file={self.directory}/init.sql"])
+
+    def server_command(self) -> list[str]:
+        flags = f"--bind-address=127.0.0.1 --port={self.port} --mysqlx=off"
+        return [*self.common_command(), f"--socket={self.directory}/socket", *flags.split()]
+
+    def client_command(self) -> list[str]:
+        flags = f"--no-defaults -BN -u root {self.database}"
+        return [f"{self.programs}/mysql", *flags.split(), f"--socket={self.directory}/socket"]
+
+
 @contextlib.contextmanager
-def start_database(kind: type[DatabaseServer]) -> Iterator[DatabaseServer]:
+def start_database(kind: Callable[[Path], DatabaseServer]) -> Iterator[DatabaseServer]:
     """Runs a new server during a block, and then deletes its data."""
     account = server_account()
     # Another account may be unable to reach root's own temporary directory.
@@ -151,10 +201,10 @@ def start_database(kind: type[DatabaseServer]) -> Iterator[DatabaseServer]:
         server.create_data()
         try:
             server.start()
-            server.sql(server.create_account)
+            server.prepare()
             yield server
         finally:
-            # On this signal both servers stop without waiting for clients, and free their shared memory.
+            # On this signal all servers stop without waiting for clients, and free their shared memory.
             server.kill(signal.SIGQUIT)
 
 
@@ -177,13 +227,17 @@ class Connector:
         if error_type:
             print(self.log_path.read_text()[-4_000:])
 
-    def start(self) -> None:
+    def start(self, *flags: str) -> None:
         with self.log_path.open("a") as log:
-            self.process = subprocess.Popen(self.command, env=self.environment, stdout=log, stderr=log)
+            self.process = subprocess.Popen([*self.command, *flags], env=self.environment, stdout=log, stderr=log)
 
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
+
+    def restart(self, *flags: str) -> None:
+        self.kill()
+        self.start(*flags)
 
     def metric(self, name: str) -> float:
         """Returns the metric `docent_database_NAME`, or 0 until the connector listens."""

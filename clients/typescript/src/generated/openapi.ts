@@ -2712,6 +2712,11 @@ export interface components {
        */
       goal?: string | null;
       /**
+       * @description User ids that stand for many people, such as a till's default customer; at most 100. Their new events are stored
+       *     for the guest of the order or session, and nobody can be merged with them.
+       */
+      guest_ids?: string[];
+      /**
        * @description Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place`, `user` or `vector N`.
        *     An undeclared attribute accepts any text.
        */
@@ -4018,8 +4023,8 @@ export interface components {
       /** @description The seen items of lists, at most 10,000. Each item also counts towards the limit of `events`. */
       impressions?: components["schemas"]["BatchListImpressions"][];
       /**
-       * @description Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
-       *     rating. Default: false, which reports it as a duplicate.
+       * @description Whether an event replaces a stored event that has the same id and another item, type, value or time, such as a
+       *     corrected rating. Default: false, which reports it as a duplicate.
        */
       replace?: boolean;
     };
@@ -5250,6 +5255,8 @@ export interface components {
       profile?: components["schemas"]["StageTime"][];
       /** @description Id of this response. Events that result from it should carry it as their `recommendation_id`. */
       recommendation_id: string;
+      /** @description Tells the script tag to make a new visitor id, because its id was merged into an account. Only rows have it. */
+      renew_visitor?: boolean;
       scenario?: null | components["schemas"]["ScenarioRef"];
       /** @description Token for the next query's `session`. */
       session: string;
@@ -5448,6 +5455,8 @@ export interface components {
        * @description The reported impressions of the lists' items.
        */
       impressions: number;
+      /** @description Whether that kind of list is the scenario's fallback, as the scenario is now. */
+      is_fallback?: boolean;
       /** @description The item, if the rows are by item. */
       item_id?: string | null;
       /** @description The kind of list, if the rows are by scenario. It is `unknown` for lists that this collection has not counted. */
@@ -5494,6 +5503,8 @@ export interface components {
        * @description The events that were acknowledged before this time are included. In milliseconds since 1970.
        */
       counted_at_ms: number;
+      /** @description The currency of the revenue, such as `EUR`. It is null if the period's purchases state none, or several. */
+      currency?: string | null;
       /** @description The first day of the period in UTC, as `YYYY-MM-DD`. */
       first_day: string;
       /** @description The last day of the period, inclusive. */
@@ -5509,7 +5520,8 @@ export interface components {
     ResultsWarning: {
       /**
        * @description One of `missing_shard`, `outdated`, `more_rows`, `incomplete_items`, `unknown_scenario`, `no_impressions`,
-       *     `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases` and `unproven_events`. More may be added.
+       *     `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events` and
+       *     `mixed_currencies`. More may be added.
        */
       kind: string;
       /** @description What is missing, and what to do about it. */

@@ -21,6 +21,9 @@ const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// After an attempt that fails this slowly, half as many records are sent at once, down to [`MIN_ATTEMPT_RECORDS`].
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
+const MIN_ATTEMPT_RECORDS: usize = 100;
 /// The interval at which progress is refreshed while no batch completes.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -231,14 +234,18 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
     let mut backoff = MIN_RETRY_DELAY;
     // After an attempt with an unknown outcome, a duplicate may be this import's own write, so it counts as accepted.
     let mut may_be_applied = false;
+    let mut max_records = records.len();
     loop {
-        let outcomes = match sender.send_batch(node, &records).await {
+        let started = Instant::now();
+        let sent_count = records.len().min(max_records);
+        let outcomes = match sender.send_batch(node, &records[..sent_count]).await {
             Ok(BatchResult { outcomes, warnings }) => {
                 completed.warnings.extend(warnings);
                 outcomes
             }
             Err(error) if is_transient(&error) && last_progress.elapsed() < retry_timeout => {
                 may_be_applied |= !error.kind.is_retryable();
+                max_records = limit_after_failure(max_records, started.elapsed());
                 let requested_delay = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
                 tokio::time::sleep(requested_delay.unwrap_or(backoff).min(MAX_RETRY_DELAY)).await;
                 node += 1;
@@ -247,11 +254,10 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
             }
             Err(error) => return Err(CliError::from(error)),
         };
-        let sent_count = records.len();
         let mut unresolved = Vec::new();
         // The longest delay that an unresolved record asks for, and the reason that it gave.
         let mut longest_delay: Option<(Duration, String)> = None;
-        for ((line, record), outcome) in lines.drain(..).zip(records.drain(..)).zip(outcomes) {
+        for ((line, record), outcome) in lines.drain(..sent_count).zip(records.drain(..sent_count)).zip(outcomes) {
             match outcome {
                 RecordOutcome::Retry { after, reason } => {
                     let delay = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
@@ -264,18 +270,30 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
                 outcome => completed.count(line, outcome),
             }
         }
-        let Some((delay, reason)) = longest_delay else { return Ok(completed) };
-        may_be_applied = true;
         if unresolved.len() < sent_count {
             last_progress = Instant::now();
         }
+        let Some((delay, reason)) = longest_delay else {
+            if records.is_empty() {
+                return Ok(completed);
+            }
+            continue;
+        };
+        may_be_applied = true;
+        max_records = limit_after_failure(max_records, started.elapsed());
         if last_progress.elapsed() >= retry_timeout {
             return Err(CliError::unreachable(reason));
         }
         tokio::time::sleep(delay).await;
+        unresolved.extend(lines.into_iter().zip(records));
         (lines, records) = unresolved.into_iter().unzip();
         backoff = (backoff * 2).min(MAX_RETRY_DELAY);
     }
+}
+
+/// A shard that cannot apply the batches in flight within its deadline could not apply their repetitions either.
+fn limit_after_failure(max_records: usize, duration: Duration) -> usize {
+    if duration < SLOW_FAILURE { max_records } else { (max_records / 2).max(MIN_ATTEMPT_RECORDS) }
 }
 
 fn with_resume_hint(error: CliError) -> CliError {

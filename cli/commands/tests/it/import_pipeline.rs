@@ -1,11 +1,11 @@
 //! The unit tests of `src/import/pipeline.rs`.
 
 use docent_commands::error::Result;
-use docent_commands::import::pipeline::{PipelineOptions, run};
+use docent_commands::import::pipeline::{PipelineOptions, run, send_with_retries};
 use docent_commands::import::report::ImportReport;
 use docent_commands::import::sender::BatchSender;
 use docent_commands::output;
-use docent_ingest::batch::{BatchResult, RecordOutcome};
+use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome};
 use docent_ingest::row::{ImportRecord, ImportSource, MAX_BATCH_BYTES, RejectReason, SourceRow};
 use docent_types::{Error, ErrorKind};
 use futures::FutureExt;
@@ -198,4 +198,33 @@ async fn a_source_with_only_bad_lines_is_stopped_early() {
     let source = NumberSource::new(1_000_000_000, 1);
     let failure = run("numbers", source, &sender, test_options(), &mut report).await.unwrap_err();
     assert!(failure.to_string().contains("all rejected"), "{failure}");
+}
+
+/// A cluster that is too slow to confirm more than 300 records within its deadline.
+#[derive(Default)]
+struct SlowSender(RecordingSender);
+
+impl BatchSender<NumberRecord> for SlowSender {
+    fn send_batch<'a>(&'a self, node: usize, batch: &'a [NumberRecord]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if batch.len() <= 300 {
+                return self.0.send_batch(node, batch).await;
+            }
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            Ok(vec![RecordOutcome::Retry { after: None, reason: "timed out".to_owned() }; batch.len()].into())
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_times_out_is_sent_in_smaller_parts_and_in_order() {
+    let mut records = NumberedRecords::default();
+    for number in 1..=1_001 {
+        records.push(number, NumberRecord(number));
+    }
+    let sender = SlowSender::default();
+    let outcome = send_with_retries(&sender, 0, records, Duration::from_secs(120)).await.expect("small parts succeed");
+    assert_eq!(outcome.counts.accepted, 1_001);
+    assert_eq!(sender.0.batches.lock().concat(), Vec::from_iter(1..=1_001));
 }

@@ -197,7 +197,7 @@ struct DatabaseConnector<'a> {
     /// The position that the previous poll found in the registry.
     last_position_ms: Option<i64>,
     is_first_poll: bool,
-    /// Whether any query has worked in this process.
+    /// Whether this process has stored the result of any query. Until then, a lasting error ends the connector.
     has_stored_rows: bool,
     /// The start of this process's last reconciliation, which the registry lacks while the coordinators are down.
     reconciled_ms: Option<i64>,

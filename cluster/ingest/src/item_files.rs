@@ -114,7 +114,8 @@ impl ItemFile {
         })
     }
 
-    /// Returns the items to look up, if the file may be either a catalog or the rows of stores.
+    /// Returns sample ids whose presence in the catalog tells whether this file is a catalog or holds the prices and
+    /// stock of single stores. Returns `None` if the file itself leaves no doubt.
     ///
     /// # Errors
     /// The file cannot be read.

@@ -26,7 +26,8 @@ pub const NO_PRODUCT_ID_KEY: &str = "docent.no_product_id";
 pub const ORDER_SOURCE_KEY: &str = "docent.order_source";
 /// The store within which the order's number is unique.
 pub const STORE_KEY: &str = "docent.store";
-/// The session as which an import would store the event's `order_id`. Clients neither see nor set this entry.
+/// The context key of the pseudonym of a backend's `order_id`. Imported lines have the same pseudonym as their session,
+/// so it matches the two copies of an order. Clients neither see nor set this entry.
 pub const ORDER_SESSION_KEY: &str = "docent.order_session";
 /// The script tag's id of the visitor who placed a customer's order. The gateway merges the two, and stores no entry.
 pub const VISITOR_KEY: &str = "docent.visitor";

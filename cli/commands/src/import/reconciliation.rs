@@ -40,7 +40,7 @@ impl LineTracker {
         LineTracker { connector_id, returned: Mutex::default() }
     }
 
-    /// Returns the event as it is to be sent.
+    /// Records that the source has returned this event. If it is an order line, adds the connector's mark to it.
     pub fn mark(&self, mut event: v1::Event) -> v1::Event {
         let time_ms = line_time_ms(&event.context, event.timestamp_ms.unwrap_or(0));
         let mut returned = self.returned.lock();

@@ -262,7 +262,7 @@ impl OrderLineSource {
         Some(scale_amount(number, f64::from(quantity)))
     }
 
-    /// Returns the currency in its own column, or else the one that is written with the amount.
+    /// Returns a row's currency from the currency column, or else from an amount such as `12.50 EUR`.
     fn read_currency(&self, cells: &[String]) -> Option<CurrencyCode> {
         if let Some(currency) = self.currency_column.read(cells) {
             return Some(currency);

@@ -44,7 +44,7 @@ const MAX_READS_PER_CALL: usize = 256;
 const MAX_HELD_BYTES: usize = 64 << 20;
 
 /// The events of a batch that have the same user, order and store.
-struct OrderGroup {
+struct BatchOrder {
     /// Their positions among the batch's valid events; at least one.
     positions: Vec<usize>,
     /// Where the events are stored if they stay with their user.
@@ -288,7 +288,7 @@ impl EventIngester<'_> {
 }
 
 /// Returns the orders whose other owners must be searched.
-fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -> Vec<OrderGroup> {
+fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -> Vec<BatchOrder> {
     // A shop that has never imported anything has no lines that its reports could repeat.
     if mode == IngestMode::FromExport || (mode == IngestMode::Append && view.collection.imports.is_empty()) {
         return Vec::new();
@@ -307,7 +307,7 @@ fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -
 
     let mut groups = Vec::with_capacity(positions_by_order.len());
     for ((order, user_id, _), positions) in positions_by_order {
-        groups.push(OrderGroup {
+        groups.push(BatchOrder {
             location: view.hasher().order_hint(order, user_id.as_str()).location,
             has_precise_time: order.has_precise_time(),
             ordered_s: order.ordered_s,
@@ -318,7 +318,7 @@ fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -
     groups
 }
 
-impl OrderGroup {
+impl BatchOrder {
     /// Returns the reads that may find this order, each with [`OrderHint::is_report`]. There are none if only its own
     /// user has had it, as is usual.
     fn choose_reads(
@@ -378,7 +378,7 @@ struct OwnerPlanner<'a> {
 }
 
 impl OwnerPlanner<'_> {
-    fn add_order(&mut self, group: &OrderGroup, reads: &BTreeMap<OrderRead, bool>) -> Result<()> {
+    fn add_order(&mut self, group: &BatchOrder, reads: &BTreeMap<OrderRead, bool>) -> Result<()> {
         let batch = self.events;
         let held = self.held;
         let first = &batch[group.positions[0]].1;

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 const MAX_ORDER_AGE_MS: i64 = 30 * DAY_MS;
 
 /// An order line that names both a visitor and a customer, by their plain ids.
-pub(super) struct OrderVisitor {
+pub(super) struct VisitorOrderLine {
     batch_index: usize,
     visitor: String,
     customer: String,
@@ -28,7 +28,7 @@ pub(super) struct OrderVisitor {
 }
 
 /// Returns the recent lines of a batch that name a visitor.
-pub(super) fn find_in(inputs: &[EventInput], now_ms: i64) -> Vec<OrderVisitor> {
+pub(super) fn find_in(inputs: &[EventInput], now_ms: i64) -> Vec<VisitorOrderLine> {
     let mut lines = Vec::new();
     for (batch_index, input) in inputs.iter().enumerate() {
         let context = &input.context;
@@ -38,7 +38,7 @@ pub(super) fn find_in(inputs: &[EventInput], now_ms: i64) -> Vec<OrderVisitor> {
         let is_recent = !context.contains_key(UNDATED_KEY) && now_ms.saturating_sub(ordered_ms) <= MAX_ORDER_AGE_MS;
         if is_recent && !context.contains_key(REMOVED_KEY) && !input.user_id.starts_with(VISITOR_ID_PREFIX) {
             let visitor = format!("{VISITOR_ID_PREFIX}{visitor}");
-            lines.push(OrderVisitor { batch_index, visitor, customer: input.user_id.clone(), ordered_ms });
+            lines.push(VisitorOrderLine { batch_index, visitor, customer: input.user_id.clone(), ordered_ms });
         }
     }
     lines
@@ -49,11 +49,11 @@ impl EventIngester<'_> {
     /// is interrupted, the outcome of its lines becomes unknown, so that the client sends them again.
     pub(super) async fn merge_order_visitors(
         self,
-        lines: Vec<OrderVisitor>,
+        lines: Vec<VisitorOrderLine>,
         results: &mut [EventResult],
         deadline: Deadline,
     ) -> Option<EventWarning> {
-        let mut lines_by_visitor: BTreeMap<String, Vec<OrderVisitor>> = BTreeMap::new();
+        let mut lines_by_visitor: BTreeMap<String, Vec<VisitorOrderLine>> = BTreeMap::new();
         for line in lines {
             if matches!(results[line.batch_index].outcome, IngestOutcome::Accepted | IngestOutcome::Duplicate) {
                 lines_by_visitor.entry(line.visitor.clone()).or_default().push(line);
@@ -90,7 +90,7 @@ impl EventIngester<'_> {
     }
 
     /// Merges the visitor whom all of `lines` name. Fails with `Conflict` if another customer has used that browser.
-    async fn merge_order_visitor(self, lines: &[OrderVisitor], deadline: Deadline) -> Result<()> {
+    async fn merge_order_visitor(self, lines: &[VisitorOrderLine], deadline: Deadline) -> Result<()> {
         let Some(latest) = lines.iter().max_by_key(|line| line.ordered_ms) else { return Ok(()) };
         if lines.iter().any(|line| line.customer != latest.customer) {
             return Err(shared_browser_error());

@@ -345,16 +345,16 @@ async def measure_costs(shop: Shop, rows: list[str]) -> None:
         await meter.measure_row(row)
 
 
-async def compare_costs(shop: Shop, old_shop: Shop) -> None:
+async def compare_costs(shop: Shop, old_shop: Shop, rows: list[str]) -> None:
     await warm_up(shop)
     await warm_up(old_shop)
     meter = CostMeter(shop)
     old_meter = CostMeter(old_shop)
-    await meter.add_regulars(COMPARED_ROWS)
+    await meter.add_regulars(rows)
     await old_meter.add_regulars(["impressions-20000"])
     for _ in range(COMPARISON_ROUNDS):
         meter.regulars_by_row["slow"] = shop.take_users(REGULAR_COUNT)
-        for row in COMPARED_ROWS:
+        for row in rows:
             shop.is_advised = True
             await meter.measure_row(row)
             if row in ("busy", "steady"):
@@ -368,14 +368,14 @@ async def compare_costs(shop: Shop, old_shop: Shop) -> None:
             print(f"median of {build}, {label}: {statistics.median(milliseconds):.1f} ms")
 
 
-def compare_builds(binary: Path, old_binary: Path, node_count: int) -> bool:
+def compare_builds(binary: Path, old_binary: Path, node_count: int, rows: list[str]) -> bool:
     with (
         trained_cluster(binary, node_count, item_count=30_000, settings={}) as cluster,
         trained_cluster(old_binary, node_count, item_count=30_000, settings={}) as old_cluster,
     ):
         shop = Shop(cluster, is_advised=True)
         old_shop = Shop(old_cluster, is_advised=False)
-        asyncio.run(compare_costs(shop, old_shop))
+        asyncio.run(compare_costs(shop, old_shop, rows))
         return shop.check() and old_shop.check()
 
 
@@ -436,11 +436,14 @@ def main() -> None:
     parser.add_argument("--calls", choices=["advised", "plain"], default="advised")
     parser.add_argument("--rows", type=rows_argument, default=ROWS, help="separated by commas; default: all")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--against", type=Path, metavar="OLD", help="compare with this binary, in fixed rows and calls")
+    parser.add_argument("--against", type=Path, metavar="OLD", help="compare with this binary, in both kinds of call")
     arguments = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
     if arguments.against:
-        sys.exit(0 if compare_builds(arguments.binary, arguments.against, arguments.nodes) else 1)
+        rows = [row for row in arguments.rows if row in COMPARED_ROWS]
+        if arguments.rows not in (ROWS, rows):
+            parser.error(f"--against compares only the rows {','.join(COMPARED_ROWS)}")
+        sys.exit(0 if compare_builds(arguments.binary, arguments.against, arguments.nodes, rows) else 1)
 
     is_advised = arguments.calls == "advised"
     is_correct = True

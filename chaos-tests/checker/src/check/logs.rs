@@ -98,6 +98,7 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("the coordinators lack cluster metadata that a node has", REPLACED_DATA_FAULTS),
     ("the coordinators have another cluster's metadata", REPLACED_DATA_FAULTS),
     ("the coordinators have no leader; unreachable", ANY_FAULT),
+    ("the clock has jumped, or this coordinator was off", LogLineCause::Layers(&[FaultLayer::Clock])),
     ("lost its data directory and has replaced itself", LogLineCause::Kinds(&[FaultKind::Wipe])),
     ("an operator made this replica the only one", LogLineCause::Kinds(&[FaultKind::LosePermanently])),
     ("this node cannot join the cluster yet", ANY_FAULT),

@@ -236,3 +236,41 @@ fn variants_are_one_product_for_display_hiding_and_learning() {
         assert!(!ids.iter().any(|id| id.starts_with(&format!("{product}-"))), "{product} is excluded: {ids:?}");
     }
 }
+
+/// Each shard has one replica, so that the gateway has to compare the fits of different nodes.
+#[test]
+fn the_variant_fits_the_page_the_cart_or_the_customer() {
+    let options = TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() };
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
+    load_shop(&client);
+    // These customers keep to size L, and buy only the first two products.
+    let mut events = Vec::new();
+    for user in 0..20 {
+        events.extend(["p0-L", "p1-L"].map(|item| event(&format!("tall{user}"), item, "purchase")));
+    }
+    client.ingest(&events).unwrap();
+    declare_products(&cluster);
+    train_on_products(&cluster);
+
+    for (mut request, size) in [
+        (json!({ "item_ids": ["p0-L"] }), "-L"),
+        (json!({ "list": "similar", "item_id": "p7-L" }), "-L"),
+        (json!({ "user_id": "tall0" }), "-L"),
+        (json!({ "user_id": "u0" }), "-M"),
+        (json!({ "user_id": "u0", "item_id": "p7-L" }), "-L"),
+        // The variant that stands for this product is p7-L, which the visitor has not chosen.
+        (json!({ "list": "similar", "item_id": "p7" }), "-M"),
+        (json!({ "user_id": "tall0", "filter": "size != \"L\"" }), "-M"),
+    ] {
+        request["n"] = json!(100);
+        eventually(&format!("{request} shows the variants {size}"), || {
+            let ids = recommend(&client, request.clone());
+            !ids.is_empty() && ids.iter().all(|id| id.ends_with(size))
+        });
+    }
+
+    client.ingest(&[event("ivy", "p9-S", "purchase")]).unwrap();
+    let own_list = recommend(&client, json!({ "user_id": "ivy", "include_seen": true, "n": 100 }));
+    assert!(own_list.contains(&"p9-S".to_owned()), "{own_list:?}");
+}

@@ -8,6 +8,7 @@
 //! | [`id`] | external ids (user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`product`] | products, whose variants are items |
+//! | [`variant_fit`] | how well a variant fits a page, a cart or a customer |
 //! | [`event_source`] | the mark of the events that browsers have sent |
 //! | [`packed_impressions`] | the impressions of one list as one event |
 //! | [`order_line`] | the marks of the events that are states of an order line |
@@ -134,6 +135,7 @@ pub mod upgrade;
 pub mod user;
 pub mod user_export;
 pub mod user_vector;
+pub mod variant_fit;
 pub mod visit;
 pub mod write_timing;
 

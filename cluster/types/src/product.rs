@@ -2,10 +2,12 @@
 //! shirt, are the variants of one product. An item without a value is a product by itself (decision 0075).
 
 use crate::ItemId;
+use crate::codec::FieldSince35;
 use crate::collection::CollectionState;
 use crate::item::Item;
 use crate::limits::MAX_ID_BYTES;
 use crate::query::{ScoredItem, compare_by_rank};
+use crate::variant_fit::VariantFit;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -58,8 +60,11 @@ pub struct VariantRank {
     pub product: u64,
     /// The higher priority wins. It is the variant's score, or its boost if the model scores whole products.
     pub priority: f32,
-    /// The variant's own number of events, which breaks ties.
+    /// The variant's own number of events, which breaks the remaining ties.
     pub events: u64,
+    /// Decides between variants of equal priority.
+    #[serde(with = "FieldSince35::<4>")]
+    pub fit: Option<VariantFit>,
 }
 
 /// An item that a search found, with its rank among the variants of its product.
@@ -72,9 +77,10 @@ pub struct VariantHit {
 impl VariantHit {
     fn is_better_variant_than(&self, other: &VariantHit) -> bool {
         let by_priority = self.rank.priority.total_cmp(&other.rank.priority);
+        let by_fit = self.rank.fit.cmp(&other.rank.fit);
         let by_events = self.rank.events.cmp(&other.rank.events);
         let by_smaller_id = other.item.item_id.cmp(&self.item.item_id);
-        by_priority.then(by_events).then(by_smaller_id) == Ordering::Greater
+        by_priority.then(by_fit).then(by_events).then(by_smaller_id) == Ordering::Greater
     }
 }
 
@@ -105,7 +111,7 @@ mod tests {
 
     fn hit(id: &str, score: f32, product: u64, priority: f32, events: u64) -> VariantHit {
         let item = ScoredItem { item_id: ItemId::new(id).unwrap(), score };
-        VariantHit { item, rank: VariantRank { product, priority, events } }
+        VariantHit { item, rank: VariantRank { product, priority, events, fit: None } }
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub struct RecommendRequest {
     pub viewer: Option<UserId>,
     /// The item on whose page the list is shown. Rules name it as `item`, and the list leaves it out.
     pub page_item_id: Option<ItemId>,
+    /// The variants that the gateway has put in place of the ids of products. The caller has not chosen them.
+    pub product_stand_ins: Vec<ItemId>,
     /// Events of the user that may not be stored yet, such as the view of this page. They count in this list only.
     pub pending_events: Vec<BasketEvent>,
     /// Takes the place of the user's vector in a version with imported vectors.
@@ -62,6 +64,7 @@ impl RecommendRequest {
             subject,
             viewer: None,
             page_item_id: None,
+            product_stand_ins: Vec::new(),
             pending_events: Vec::new(),
             user_vector: None,
             at_ms: None,

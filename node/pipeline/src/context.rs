@@ -52,7 +52,7 @@ struct ListVariant<'a> {
 pub struct QueryContext<'a, B> {
     pub(crate) backend: &'a B,
     /// The request as the client sent it.
-    sent_request: &'a RecommendRequest,
+    pub(crate) sent_request: &'a RecommendRequest,
     /// The request for the kind of list that is served, which a scenario may have chosen.
     pub(crate) request: Cow<'a, RecommendRequest>,
     pub(crate) list: ListChoice,

@@ -168,6 +168,7 @@ async fn fetch_popularity_if_filtered(
         limit: 1,
         excluded: &ExcludedItems::default(),
         scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([item_id]), boosts: Vec::new() },
+        variant_context: None,
     };
     let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
     match hits.first() {
@@ -291,6 +292,7 @@ async fn explain_by_other_variant(
         limit: 1,
         excluded: &query.excluded,
         scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([&item.item_id]), boosts: Vec::new() },
+        variant_context: None,
     };
     let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
     let message = "another variant of its product is blocked, seen, excluded or on an earlier page";

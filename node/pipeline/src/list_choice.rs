@@ -91,6 +91,11 @@ pub(crate) fn requested_category(request: &RecommendRequest) -> Option<&str> {
     }
 }
 
+/// Returns the cart of a request followed by its page's item, whichever kind of list is served for it.
+pub(crate) fn page_and_cart(sent: &RecommendRequest, schema: &Schema) -> Vec<ItemId> {
+    PageInputs::new(sent, schema).all_item_ids()
+}
+
 /// What a request says about its page, whichever kind of list it was written for.
 struct PageInputs<'a> {
     sent: &'a RecommendRequest,

@@ -4,7 +4,8 @@
 
 use crate::algorithm::{ServableAlgorithm, ServingModel};
 use crate::products::{ProductDirectories, ProductModel};
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::variant_fit::VariantAssociations;
+use docent_types::{Error, ErrorKind, Result, codec};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ pub struct LoadedModel {
     pub model: Box<dyn ServingModel>,
     /// The attribute by which items were grouped into products for training, if any.
     pub product_attribute: Option<String>,
+    /// Empty unless the version was trained on products.
+    pub variant_associations: Arc<VariantAssociations>,
 }
 
 impl LoadedModel {
@@ -28,17 +31,23 @@ impl LoadedModel {
                 format!("model version {version} uses the unknown algorithm {name:?}; upgrade this node"),
             ));
         };
+        let (associations, global) = match VariantAssociations::split_part(global) {
+            Some((encoded, algorithm_part)) => {
+                (codec::decode("the associations of variants", encoded)?, algorithm_part)
+            }
+            None => (VariantAssociations::default(), global),
+        };
         let model = algorithm.load(global).map_err(|error| {
             Error::new(error.kind, format!("cannot load the global part of model version {version}: {error}"))
         })?;
-        Ok(LoadedModel { version, model, product_attribute: None })
+        Ok(LoadedModel { version, model, product_attribute: None, variant_associations: Arc::new(associations) })
     }
 
     /// Adapts a version that was trained on the products of `attribute`, so that it takes histories of variants.
     #[must_use]
     pub fn for_products(self, attribute: &str, directories: Arc<ProductDirectories>) -> LoadedModel {
         let model = Box::new(ProductModel { model: self.model, attribute: attribute.to_owned(), directories });
-        LoadedModel { version: self.version, model, product_attribute: Some(attribute.to_owned()) }
+        LoadedModel { model, product_attribute: Some(attribute.to_owned()), ..self }
     }
 }
 

@@ -26,6 +26,7 @@ use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::stored_bytes::charge_growth;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
 use crate::training::item_copies::{PinnedItemsLocation, download_items, read_item_page};
+use crate::training::order_sample::sample_orders;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
@@ -402,6 +403,12 @@ impl ShardService {
             ShardRequest::AddTrainingVariants { job, epoch, variants } => {
                 block_in_place_if(true, || self.training_snapshots.add_variants(job, epoch, variants))?;
                 Ok(ShardResponse::AddedTrainingVariants)
+            }
+            ShardRequest::SampleTrainingOrders { job, epoch, virtual_worker } => {
+                let snapshots = self.training_snapshots.clone();
+                let hasher = self.user_queries.hasher;
+                let read = move || sample_orders(&snapshots, hasher, job, epoch, virtual_worker);
+                Ok(ShardResponse::TrainingOrders(self.threads.run_blocking(read).await.map_err(internal_error)??))
             }
             ShardRequest::ListPinnedShards { job } => {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))

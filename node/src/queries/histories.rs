@@ -12,6 +12,7 @@ use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use crate::replicas::state_machine::applied_index;
 use docent_feedback::activity::UserActivity;
+use docent_feedback::purchases::purchased_items;
 use docent_feedback::{EventInterpretation, Interaction, ProductLookup, UserHistoryView};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
@@ -28,6 +29,7 @@ use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::context::ContextFeature;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
+use docent_types::variant_fit::WeightedPurchase;
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +41,8 @@ const MAX_INLINE_EVENTS: usize = 1_000;
 const MAX_INLINE_LOADED_EVENTS: usize = 4_000;
 /// A summary is used only this close to the time at which it was built, because the clock may have been wrong then.
 const MAX_SUMMARY_AGE_MS: u64 = 600_000;
+/// The number of a user's purchased items by which variants are chosen. Every search carries them.
+const MAX_WEIGHTED_PURCHASES: usize = 256;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.
 const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 
@@ -234,10 +238,12 @@ impl HistoryReader {
         block_in_place_if(activity.event_count() > MAX_INLINE_LOADED_EVENTS, || {
             // The digest is taken first, so that a summary never claims newer products than it has used.
             let digest = self.products_digest();
-            let history = UserHistoryView::from_activity(&activity.with_plausible_times(now_ms), interpretation)?;
+            let plausible_activity = activity.with_plausible_times(now_ms);
+            let history = UserHistoryView::from_activity(&plausible_activity, interpretation)?;
+            let weighted_purchases = weigh_purchases(&plausible_activity, self.event_interpretation(schema))?;
             let products_digest = history.has_refunds.then_some(digest);
             let summary = self.summarize(UserHistoryView { attribute_features, ..history })?;
-            let summary = Arc::new(HistorySummary { built_ms: now_ms, products_digest, ..summary });
+            let summary = Arc::new(HistorySummary { built_ms: now_ms, products_digest, weighted_purchases, ..summary });
             user.set_summary(activity, summary.clone());
             active_users.record_size(user);
             Ok(summary)
@@ -261,6 +267,7 @@ impl HistoryReader {
         }
         Ok(HistorySummary {
             earlier_purchases: (!purchases.is_empty()).then(|| Fingerprints::new(purchases)),
+            weighted_purchases: Vec::new(),
             hidden,
             hidden_until_ms,
             built_ms: 0,
@@ -282,6 +289,19 @@ impl HistoryReader {
     pub fn event_interpretation<'a>(&'a self, schema: &'a Schema) -> EventInterpretation<'a> {
         EventInterpretation { schema, now_ms: self.clock.now_ms(), products: self }
     }
+}
+
+/// Computes [`HistorySummary::weighted_purchases`].
+fn weigh_purchases(activity: &UserActivity, interpretation: EventInterpretation<'_>) -> Result<Vec<WeightedPurchase>> {
+    if interpretation.schema.product_attribute.is_none() {
+        return Ok(Vec::new());
+    }
+    let mut purchases = Vec::new();
+    for purchase in purchased_items(activity, None, interpretation)?.iter().take(MAX_WEIGHTED_PURCHASES) {
+        let weight = (100.0 * purchase.score).ceil() as u16;
+        purchases.push(WeightedPurchase { item: fingerprint(purchase.item_id.as_str()), weight });
+    }
+    Ok(purchases)
 }
 
 impl ProductLookup for HistoryReader {

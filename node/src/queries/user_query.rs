@@ -25,6 +25,7 @@ use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::query::EventSignal;
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
+use docent_types::variant_fit::VARIANT_FIT_FORMAT;
 use docent_types::{CollectionId, ItemId, LogPosition, NodeId, Result, UserId};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -125,6 +126,7 @@ impl UserQueryService {
             ignored_context_keys: Vec::new(),
             fatigued: Default::default(),
             earlier_purchases: None,
+            weighted_purchases: Vec::new(),
             exposure: None,
         };
         // An alias has no events, so to a caller who may not follow merges it looks like an unknown user.
@@ -164,6 +166,11 @@ impl UserQueryService {
             Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
         }
         state.hidden = history.hidden.clone();
+        if !history.weighted_purchases.is_empty()
+            && self.collection.cluster_metadata.borrow().format() >= VARIANT_FIT_FORMAT
+        {
+            state.weighted_purchases.clone_from(&history.weighted_purchases);
+        }
         if self.histories.limits_repeats(version) {
             state.earlier_purchases.clone_from(&history.earlier_purchases);
         }

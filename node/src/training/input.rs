@@ -28,6 +28,7 @@ use docent_types::clicked_lists::TrainingExposure;
 use docent_types::context::UserSideFeatures;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
+use docent_types::variant_fit::VariantAssociations;
 use docent_types::{CollectionId, ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -348,9 +349,13 @@ impl PartSource for ModelPartFetcher {
         let holders: Vec<NodeId> = part.holders.iter().copied().map(NodeId).collect();
         async move {
             let result = self.part_store.fetch(&part.blake3, part.bytes, &holders, &*self.peer_client).await;
-            result.map_err(|error| {
+            let bytes = result.map_err(|error| {
                 input_error(format!("an earlier version or an upload cannot be read: {}", error.message))
-            })
+            })?;
+            match VariantAssociations::split_part(&bytes) {
+                Some((_, algorithm_part)) => Ok(algorithm_part.to_vec()),
+                None => Ok(bytes),
+            }
         }
         .boxed()
     }

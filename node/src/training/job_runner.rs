@@ -34,6 +34,7 @@ use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
 };
+use docent_types::variant_fit::{ASSOCIATIONS_METRIC, VARIANT_FIT_FORMAT, VariantAssociations};
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, Slot, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -265,6 +266,7 @@ impl JobRunner {
         let input = planner.plan_input().await?;
         copy_items_to_owners(&*self.peer_client, job, &input.missing_items).await?;
         let product_attribute = planner.schema.product_attribute.as_deref();
+        let mut associations = VariantAssociations::default();
         if let Some(attribute) = product_attribute {
             let distributor = VariantDistributor {
                 peer_client: &*self.peer_client,
@@ -274,7 +276,10 @@ impl JobRunner {
                 item_sources: &input.item_sources,
                 attribute,
             };
-            distributor.run().await?;
+            let variants = distributor.run().await?;
+            if !variants.is_empty() && gateway.newest_metadata().format() >= VARIANT_FIT_FORMAT {
+                associations = distributor.find_associations(variants, planner.schema.anonymity_threshold).await?;
+            }
         }
 
         let view = CollectionView::new(gateway.newest_metadata(), attempt.collection)?;
@@ -319,6 +324,13 @@ impl JobRunner {
         let result = training.run().await.map_err(train_error)?;
         let global_hash = self.part_store.put(&result.global)?;
         let mut model = to_trained_model(self.node, input.snapshot_positions, &result, global_hash)?;
+        let rule_count: usize = associations.rules.values().map(BTreeMap::len).sum();
+        if rule_count > 0 {
+            let global = associations.prepend_to(&result.global);
+            model.global.hash = self.part_store.put(&global)?;
+            model.global.bytes = global.len() as u64;
+            model.metrics.insert(ASSOCIATIONS_METRIC.to_owned(), rule_count as f64);
+        }
         if may_have_seen_holdout(&job.settings, &model.metrics) {
             model.metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
         }

@@ -9,7 +9,8 @@
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
 //! | [`item_copies`] | copies items to the owners that have no replica of them |
 //! | [`products`] | turns the variants in that input into products |
-//! | `variants` | tells every worker the products of the variants |
+//! | `variants` | tells every worker the products of the variants, and learns their associations |
+//! | `order_sample` | reads the orders from which those are learned |
 //! | [`live_recommender`] | lets the worker query the live version |
 //! | [`item_cache`] | caches items between jobs |
 //! | [`checkpoints`] | stores the worker's checkpoints on disk |
@@ -27,6 +28,7 @@ pub mod item_copies;
 pub mod job_runner;
 pub mod live_recommender;
 pub mod memory_monitor;
+pub(crate) mod order_sample;
 pub mod products;
 pub mod snapshot;
 pub mod system_memory;

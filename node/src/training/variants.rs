@@ -1,19 +1,24 @@
-//! Reads the variants of a training snapshot, and tells every worker their products before a job starts.
+//! Reads the variants of a training snapshot, and tells every worker their products before a job starts. The driver
+//! then learns which variants are bought with which items.
 
 use super::snapshot::TrainingSnapshots;
 use docent_placement::SlotHasher;
+use docent_placement::hash::fingerprint;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::products::{TrainingItemPosition, TrainingVariants};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
+use docent_runtime::threads::block_in_place_if;
 use docent_shard::items::state_machine::scan_item_records;
 use docent_shard::layout::record::ItemRecord;
 use docent_train::WorkerAssignment;
-use docent_types::item::ItemState;
+use docent_train::variant_associations::{CatalogVariant, HashedAttribute, learn_associations};
+use docent_types::item::{Item, ItemState};
 use docent_types::metadata::TrainingJob;
 use docent_types::product::product_id;
+use docent_types::variant_fit::VariantAssociations;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, SLOTS, Slot, SlotRange, codec};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
@@ -24,6 +29,8 @@ use std::time::Duration;
 const PAGE_BYTES: usize = 1 << 20;
 /// Timeout for reading or delivering one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the orders of one virtual worker. Where few users are customers, all of its events are read.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reads a page of the variants in an attempt's training snapshot. Returns it with the position of the next page, which
 /// is the end of the virtual worker's slots at the latest.
@@ -69,6 +76,15 @@ pub(crate) fn read_variants(
     Ok((variants, next_page))
 }
 
+fn to_catalog_variant(item: &Item, product_attribute: &str) -> Option<CatalogVariant> {
+    let product = fingerprint(product_id(item, product_attribute)?.as_str());
+    let mut attributes = Vec::with_capacity(item.attributes.len());
+    for (name, value) in &item.attributes {
+        attributes.push(HashedAttribute { name: fingerprint(name) as u32, value: fingerprint(value) as u32 });
+    }
+    Some(CatalogVariant { item: fingerprint(item.item_id.as_str()), product, attributes })
+}
+
 /// Sends the variants of one attempt to its workers, on the job's driver.
 pub(super) struct VariantDistributor<'a> {
     pub(super) peer_client: &'a dyn PeerClient,
@@ -81,22 +97,44 @@ pub(super) struct VariantDistributor<'a> {
 }
 
 impl VariantDistributor<'_> {
-    /// Reads all variants page by page, and delivers each page to every worker.
-    pub(super) async fn run(&self) -> Result<()> {
+    /// Reads all variants page by page, delivers each page to every worker, and returns them all.
+    pub(super) async fn run(&self) -> Result<Vec<CatalogVariant>> {
+        let mut variants = Vec::new();
         let workers: BTreeSet<u64> = self.assignment.users.iter().chain(&self.assignment.items).copied().collect();
         let mut from = TrainingItemPosition { slot: Slot(0), offset: 0 };
         while from.slot.0 < SLOTS {
             let request = ShardRequest::ReadTrainingVariants { job: self.job.id, epoch: self.job.epoch, from };
             let source = self.item_sources[usize::from(from.slot.0 / SLOTS_PER_VIRTUAL_WORKER)];
-            let ShardResponse::TrainingVariants(page, next_page) = self.call(source, request).await? else {
+            let ShardResponse::TrainingVariants(page, next_page) = self.call(source, request, PAGE_TIMEOUT).await?
+            else {
                 return Err(Error::new(ErrorKind::Internal, "a worker did not return the variants of its items"));
             };
             if !page.is_empty() {
                 try_join_all(workers.iter().map(|worker| self.deliver(*worker, &page))).await?;
             }
+            variants.extend(page.iter().filter_map(|state| to_catalog_variant(&state.item, self.attribute)));
             from = next_page;
         }
-        Ok(())
+        Ok(variants)
+    }
+
+    /// Learns the associations of `variants` from a sample of the orders of every virtual worker.
+    pub(super) async fn find_associations(
+        &self,
+        variants: Vec<CatalogVariant>,
+        anonymity_threshold: u32,
+    ) -> Result<VariantAssociations> {
+        let mut customers = Vec::new();
+        for (index, worker) in self.assignment.users.iter().enumerate() {
+            let virtual_worker = index as u16;
+            let request =
+                ShardRequest::SampleTrainingOrders { job: self.job.id, epoch: self.job.epoch, virtual_worker };
+            let ShardResponse::TrainingOrders(sample) = self.call(*worker, request, SAMPLE_TIMEOUT).await? else {
+                return Err(Error::new(ErrorKind::Internal, "a worker did not return a sample of its orders"));
+            };
+            customers.extend(sample);
+        }
+        Ok(block_in_place_if(true, || learn_associations(variants, &customers, anonymity_threshold)))
     }
 
     /// Returns the worker that owns the items and products of a slot.
@@ -114,11 +152,12 @@ impl VariantDistributor<'_> {
             }
             variants.assignments.push((state.item.item_id.clone(), product_id));
         }
-        self.call(worker, ShardRequest::AddTrainingVariants { job: self.job.id, epoch: self.job.epoch, variants }).await
+        let request = ShardRequest::AddTrainingVariants { job: self.job.id, epoch: self.job.epoch, variants };
+        self.call(worker, request, PAGE_TIMEOUT).await
     }
 
-    async fn call(&self, worker: u64, request: ShardRequest) -> Result<ShardResponse> {
-        let deadline = Deadline::after(PAGE_TIMEOUT);
+    async fn call(&self, worker: u64, request: ShardRequest, timeout: Duration) -> Result<ShardResponse> {
+        let deadline = Deadline::after(timeout);
         let bytes = self.peer_client.call(NodeId(worker), ServiceId::Shard, request.encode(), deadline).await?;
         ShardResponse::decode(&bytes)
     }

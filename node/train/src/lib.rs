@@ -48,6 +48,7 @@
 //! | [`time_split`] | the choice of the time after which events are held out (pure) |
 //! | [`timeline`] | users' positives in chronological order (pure) |
 //! | [`shuffle`] | the shuffle's encoding and the owner's item-user matrix (pure) |
+//! | [`variant_associations`] | learns which variants are bought with which items (pure) |
 //! | [`wire`], [`packed`] | binary encoding of numbers and zero-copy decoding of byte fields (pure) |
 //! | [`error`] | the error type |
 
@@ -68,6 +69,7 @@ pub mod shuffle;
 pub mod time_split;
 pub mod timeline;
 pub mod user_side;
+pub mod variant_associations;
 pub mod wire;
 pub mod worker;
 

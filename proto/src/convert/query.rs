@@ -119,6 +119,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             viewer,
             pending_events: basket_events_from_proto("pending_events", request.pending_events)?,
             page_item_id,
+            product_stand_ins: Vec::new(),
             user_vector,
             at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),

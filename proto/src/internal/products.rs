@@ -2,10 +2,12 @@
 
 use super::fingerprints::Fingerprints;
 use super::shard::ShardHits;
+use docent_types::codec::FieldSince35;
 use docent_types::collection::CollectionState;
 use docent_types::item::ItemState;
 use docent_types::product::{VariantHit, best_variants};
 use docent_types::query::ScoredItem;
+use docent_types::variant_fit::VariantContext;
 use docent_types::{ItemId, Slot};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,9 @@ pub struct ProductGrouping {
     pub excluded: Fingerprints,
     /// True if the searched model version was trained on these products, and so gives their variants one score.
     pub is_scored_by_product: bool,
+    /// What the variants should fit.
+    #[serde(with = "FieldSince35::<4>")]
+    pub context: Option<Box<VariantContext>>,
 }
 
 impl ProductGrouping {
@@ -31,7 +36,12 @@ impl ProductGrouping {
         let attribute = collection.served_product_attribute(version)?;
         let trained_attribute = version.and_then(|version| collection.trained_product_attribute(version));
         let is_scored_by_product = trained_attribute == Some(attribute);
-        Some(ProductGrouping { attribute: attribute.to_owned(), excluded: excluded(), is_scored_by_product })
+        Some(ProductGrouping {
+            attribute: attribute.to_owned(),
+            excluded: excluded(),
+            is_scored_by_product,
+            context: None,
+        })
     }
 }
 

@@ -34,6 +34,7 @@ use docent_types::store_row::StoreRow;
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
 use docent_types::user_vector::UserVector;
+use docent_types::variant_fit::WeightedPurchase;
 use docent_types::{
     CollectionId, Error, ErrorKind, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, UserId,
 };
@@ -243,6 +244,8 @@ pub enum ShardRequest {
     SearchOrders { shard: ShardId, keys: Vec<OrderKey> },
     /// Reads orders that a search has found; leader only. `reads` is sorted. Since format 35.
     ReadOrders { shard: ShardId, reads: Vec<OrderRead> },
+    /// Samples a virtual worker's orders in the snapshot of one attempt; the node that pinned them. Since format 35.
+    SampleTrainingOrders { job: u64, epoch: u64, virtual_worker: u16 },
 }
 
 /// The first format that has [`ShardRequest::FindHidingEvent`].
@@ -583,6 +586,8 @@ pub enum ShardResponse {
     OrderMatches(BTreeMap<OrderKey, Vec<OrderHint>>),
     /// Reply to `ReadOrders`, for as many of the first reads as fit.
     HeldOrders(Vec<HeldOrder>),
+    /// Reply to `SampleTrainingOrders`, with the item fingerprints of each order of each customer.
+    TrainingOrders(Vec<Vec<Vec<u64>>>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.
@@ -697,6 +702,9 @@ pub struct UserState {
     /// The items that the user has bought and that are not hidden, with the other variants of their products.
     #[serde(with = "FieldSince34::<15>")]
     pub earlier_purchases: Option<Fingerprints>,
+    /// The purchases by which variants are chosen. Empty without a product attribute, or if `recommend` is off.
+    #[serde(with = "FieldSince35::<16>")]
+    pub weighted_purchases: Vec<WeightedPurchase>,
 }
 
 /// One shard's result for a [`SearchRequest`].

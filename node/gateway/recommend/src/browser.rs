@@ -41,6 +41,7 @@ impl RecommendHandlers<'_> {
             subject,
             viewer: _,
             page_item_id: _,
+            product_stand_ins: _,
             // The pipeline removes those on items that a browser may not know of.
             pending_events: _,
             user_vector,

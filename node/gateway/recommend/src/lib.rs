@@ -186,13 +186,22 @@ impl<'a> RecommendHandlers<'a> {
     }
 
     /// Makes the lists that are about a product be about one of its variants.
-    async fn replace_product_ids(self, requests: Vec<&mut RecommendRequest>, deadline: Deadline) {
+    async fn replace_product_ids(self, mut requests: Vec<&mut RecommendRequest>, deadline: Deadline) {
         if self.gateway.current_schema().product_attribute.is_none() {
             return;
         }
-        let item_ids = requests.into_iter().flat_map(RecommendRequest::subject_item_ids_mut).collect();
+        let item_ids: Vec<_> = requests.iter_mut().flat_map(|request| request.subject_item_ids_mut()).collect();
+        let sent_ids: Vec<_> = item_ids.iter().map(|item_id| (**item_id).clone()).collect();
         // The future is boxed so that the future of a request without products stays small.
         Box::pin(replace_with_variants(self.gateway, item_ids, deadline)).await;
+
+        let mut sent_ids = sent_ids.into_iter();
+        for request in requests {
+            let pairs = request.subject_item_ids_mut().into_iter().zip(&mut sent_ids);
+            let replaced = pairs.filter(|(item_id, sent_id)| **item_id != *sent_id);
+            let stand_ins = replaced.map(|(item_id, _)| item_id.clone()).collect();
+            request.product_stand_ins = stand_ins;
+        }
     }
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.

@@ -7,6 +7,7 @@ mod named_products;
 mod personal_search;
 mod personalized_similar;
 mod series;
+mod variant_context;
 
 use crate::backend::{PipelineBackend, read_one_shard};
 use crate::context::QueryContext;
@@ -26,6 +27,7 @@ use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::product::VariantsByProduct;
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
+use docent_types::variant_fit::VariantContext;
 use docent_types::{ErrorKind, ItemId, Result, ShardId};
 use personal_search::PersonalSearch;
 use std::borrow::Cow;
@@ -45,6 +47,8 @@ pub(crate) struct PreparedQuery {
     user_rules: Option<Box<CompiledRules>>,
     /// The products that the rules or the exclusions name by their ids.
     named_products: VariantsByProduct,
+    /// What the variants in the list should fit.
+    pub(crate) variant_context: Option<Box<VariantContext>>,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
     /// For a personal list, the search that takes the place of the first channel's source.
@@ -267,6 +271,7 @@ pub(crate) async fn build_query(
         user,
         user_rules,
         named_products: VariantsByProduct::new(),
+        variant_context: None,
         channels,
         click_search,
         personal_search: None,
@@ -276,6 +281,8 @@ pub(crate) async fn build_query(
     };
     if let Some(attribute) = &context.schema().product_attribute {
         named_products::apply(context, attribute, &mut query).await?;
+        query.variant_context =
+            Box::pin(variant_context::collect(context, version, history.weighted_purchases, report)).await;
     }
     if let Some(scores) = &request.candidate_scores {
         // The future is boxed so that the future of any other request stays small.

@@ -77,6 +77,7 @@ pub(crate) async fn scan_listed_items(
         limit: item_ids.len() as u32,
         excluded: &query.excluded,
         scan_filter: &scan_filter,
+        variant_context: query.variant_context.as_deref(),
     };
     let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
     report.record_stage_time(context, "retrieval");

@@ -15,6 +15,7 @@ use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::{BasketEvent, QuerySubject, RecommendRequest};
 use docent_types::user::Consent;
+use docent_types::variant_fit::WeightedPurchase;
 use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
 
@@ -76,6 +77,8 @@ pub(crate) struct UserHistory {
     /// An evenly spaced sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a
     /// re-ranker needs them.
     pub(crate) interactions: Vec<(ItemId, bool)>,
+    /// The purchases by which variants are chosen.
+    pub(crate) weighted_purchases: Vec<WeightedPurchase>,
 }
 
 /// The output of this stage.
@@ -154,6 +157,7 @@ pub(crate) async fn load_user(
         ignored_context_keys: state.ignored_context_keys,
         seen: if should_exclude_seen { state.hidden } else { Vec::new() },
         interactions: state.history_sample,
+        weighted_purchases: state.weighted_purchases,
     };
     let user = UserContext { model_version, resolved: Some(resolved), blocks: Some(state.blocks), exclude_own_filter };
     Ok(LoadedUser { context: user, history })

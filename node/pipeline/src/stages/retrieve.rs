@@ -21,6 +21,7 @@ use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{ItemSource, RecommendedItem, ScoredItem};
+use docent_types::variant_fit::VariantContext;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result};
 
 /// Candidates to retrieve beyond the open positions, so that a few taken-down or capped items cost no further round.
@@ -111,6 +112,7 @@ async fn scan_channels(
             limit: missing_count,
             excluded: &excluded,
             scan_filter: only_liked.as_ref().unwrap_or(&scan_filter),
+            variant_context: query.variant_context.as_deref(),
         };
         // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
@@ -192,6 +194,7 @@ pub(crate) async fn add_unliked_sample(
         limit: limit_without_reranking(open_positions, 0, true),
         excluded: &excluded,
         scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) },
+        variant_context: query.variant_context.as_deref(),
     };
     let ScanResults { hits, item_count, .. } =
         run_scan(context.backend, scan, None, &mut report.coverage, context.partial_deadline(50)).await;
@@ -221,6 +224,7 @@ pub(crate) struct ScanRequest<'a> {
     pub(crate) limit: u32,
     pub(crate) excluded: &'a ExcludedItems,
     pub(crate) scan_filter: &'a ScanFilter,
+    pub(crate) variant_context: Option<&'a VariantContext>,
 }
 
 /// Scans all item shards and returns the best `scan.limit` items of those that respond, best first. Records in
@@ -255,8 +259,11 @@ pub(crate) async fn run_scan(
     let has_filter_or_boosts = *scan.scan_filter != ScanFilter::default();
     let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
     let searched_version = scan.retrieval_source.model_version();
-    let products =
+    let mut products =
         ProductGrouping::for_search(backend.collection(), searched_version, || scan.excluded.all_fingerprints());
+    if let Some(grouping) = &mut products {
+        grouping.context = scan.variant_context.cloned().map(Box::new);
+    }
     let read = ReplicaRead {
         shards: backend.collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
         build_request: &|shards| {

@@ -8,6 +8,7 @@ use docent_feedback::fatigue::IgnoredItems;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_types::SlotRange;
+use docent_types::variant_fit::WeightedPurchase;
 use parking_lot::Mutex;
 
 /// The part of a user's history that queries use.
@@ -23,6 +24,8 @@ pub struct HistorySummary {
     pub products_digest: Option<u64>,
     /// The purchased items of `feedback` that are not hidden, if there are any.
     pub earlier_purchases: Option<Fingerprints>,
+    /// The purchases by which variants are chosen, by descending weight. Empty without a product attribute.
+    pub weighted_purchases: Vec<WeightedPurchase>,
     /// The user's likes and dislikes.
     pub feedback: UserFeedback,
     /// The [hash](crate::cache::hash_feedback) of `feedback`.
@@ -64,6 +67,7 @@ impl HeapSize for HistorySummary {
         size_of::<HistorySummary>()
             + size_of_val(&*self.feedback.attribute_features)
             + hidden_bytes
+            + size_of_val(&*self.weighted_purchases)
             + self.earlier_purchases.as_ref().map_or(0, |purchases| size_of_val(purchases.as_slice()))
             + interaction_bytes
             + self.exposure.heap_bytes()

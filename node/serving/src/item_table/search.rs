@@ -226,6 +226,7 @@ impl ItemTable {
             result.value_kinds.clone_from(&filter.value_kinds);
         }
         self.add_variants_for_formula(search, &mut set)?;
+        self.replace_with_fitting_variants(search, &mut set)?;
         self.score(search, &mut set, &mut result)?;
         self.select(search, set, result)
     }

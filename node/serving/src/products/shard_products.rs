@@ -6,6 +6,7 @@
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::products::ProductBucket;
 use docent_types::ItemId;
+use docent_types::variant_fit::{VariantFit, VariantScorer};
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -150,6 +151,13 @@ impl ShardProductAssignments {
         let assignments = self.0.read();
         let items = assignments.products.get(&product).into_iter().flat_map(|product| &product.variants);
         items.filter_map(|item| Some(assignments.variant(*item)?.id.clone())).collect()
+    }
+
+    /// Returns those of this shard's variants of a product that have a fit.
+    pub(crate) fn fitting_variants(&self, product: u64, scorer: &VariantScorer) -> Vec<(VariantFit, ItemId)> {
+        let assignments = self.0.read();
+        let items = assignments.products.get(&product).into_iter().flat_map(|product| &product.variants);
+        items.filter_map(|item| Some((scorer.fit(*item)?, assignments.variant(*item)?.id.clone()))).collect()
     }
 
     /// Returns the mean number of this shard's variants for each product, rounded up and at least 1.

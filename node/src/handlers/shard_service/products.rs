@@ -8,6 +8,7 @@ use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::item_table::{ItemTable, TableSearch};
 use docent_serving::slot_set::SlotSet;
+use docent_types::variant_fit::VariantScorer;
 use docent_types::{CollectionId, Result, ShardId};
 
 /// The number of excluded items whose products may be looked up on the serving thread.
@@ -33,6 +34,13 @@ impl ShardService {
         let products = table.products(&grouping.attribute, SlotSet::ALL);
         let variant_count = if grouping.is_scored_by_product { 1 } else { products.mean_variant_count() };
         search.group_by_product(products, grouping.is_scored_by_product, variant_count);
+        if let Some(context) = &grouping.context {
+            let collection = self.collections.get(collection)?;
+            // A node that lacks the version must still serve popular items. A search of the model reports the error.
+            let loaded = context.version.and_then(|version| collection.models.get(version).ok());
+            let associations = loaded.map(|loaded| loaded.variant_associations.clone()).unwrap_or_default();
+            search.prefer_fitting_variants(VariantScorer::new(associations, context));
+        }
 
         let excluded_items = grouping.excluded.as_slice();
         if excluded_items.is_empty() {

@@ -472,7 +472,12 @@ mod tests {
         }
 
         fn stage(&self) -> Arc<ModelIndex> {
-            let loaded = LoadedModel { version: 1, model: version(), product_attribute: None };
+            let loaded = LoadedModel {
+                version: 1,
+                model: version(),
+                product_attribute: None,
+                variant_associations: Arc::default(),
+            };
             let indexed = IndexedShard::new(&self.shard, || Ok(Arc::new(self.view.clone()))).unwrap();
             self.shard.table().stage_version(&loaded, parts(1), &KeepInMemory, &[indexed]).unwrap();
             self.shard.index(1).unwrap()

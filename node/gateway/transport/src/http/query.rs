@@ -195,6 +195,7 @@ impl RecommendParams {
             subject,
             viewer,
             page_item_id: None,
+            product_stand_ins: Vec::new(),
             pending_events: Vec::new(),
             user_vector: None,
             at_ms: plain.at.as_deref().map(query::parse_request_time).transpose()?,

@@ -70,6 +70,7 @@ fn to_request_with_draft(
         viewer,
         pending_events: body.pending_events.into_iter().flatten().map(Into::into).collect(),
         page_item_id,
+        product_stand_ins: Vec::new(),
         user_vector,
         at_ms: body.at.map(|time| time.0),
         scenario: if draft.is_some() { None } else { body.scenario },

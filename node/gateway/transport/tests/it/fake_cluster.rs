@@ -193,6 +193,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         ignored_context_keys: Vec::new(),
         fatigued: BTreeMap::new(),
         earlier_purchases: None,
+        weighted_purchases: Vec::new(),
         exposure: None,
     };
     (user_id(id), state)

@@ -112,6 +112,7 @@ impl PersonalSearch {
             limit: self.hits.len() as u32,
             excluded: &ExcludedItems::default(),
             scan_filter: &query.scan_filter(context, ItemFilter::default()),
+            variant_context: None,
         };
         let formula = formula_search(context, query, scan.retrieval_source, scan.limit);
         let chosen = run_scan(context.backend, scan, formula, &mut report.coverage, context.partial_deadline(30)).await;
@@ -138,6 +139,7 @@ impl PersonalSearch {
             excluded: &ExcludedItems::default(),
             // Boosts apply once, when the combined ranking is scanned.
             scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, only_hits) },
+            variant_context: None,
         };
         let results = run_scan(context.backend, scan, None, &mut report.coverage, context.partial_deadline(50)).await;
         report.exposure.record(results.clicks);

@@ -31,6 +31,7 @@ pub(super) async fn channel(
         limit: context.page_size.max(MIN_POOL_SIZE),
         excluded: &query.excluded,
         scan_filter: &without_boosts(ItemFilter::default()),
+        variant_context: query.variant_context.as_deref(),
     };
     let pool = scan_item_shards(context.backend, pool_scan, &mut report.coverage, context.partial_deadline(40)).await;
     if pool.is_empty() {

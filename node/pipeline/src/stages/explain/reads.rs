@@ -195,6 +195,7 @@ async fn scan_popular(
         limit,
         excluded: &ExcludedItems::default(),
         scan_filter: &ScanFilter { filter, boosts: Vec::new() },
+        variant_context: None,
     };
     scan_item_shards(context.backend, scan, coverage, context.partial_deadline(40)).await
 }

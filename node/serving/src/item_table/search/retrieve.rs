@@ -24,7 +24,7 @@ const SEARCHES_PER_PASS: usize = 8;
 pub(super) struct BoostTier<'a> {
     /// `None` means all items.
     pub(super) items: Option<&'a ItemSubset>,
-    factor: f32,
+    pub(super) factor: f32,
 }
 
 impl BoostTier<'_> {

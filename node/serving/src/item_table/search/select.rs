@@ -3,12 +3,15 @@
 use super::proposals::ClickRequest;
 use super::{Candidate, CandidateSet, MAX_HITS_PER_SHARD, TableSearch};
 use crate::item_table::ItemTable;
+use crate::popularity::PopularityFilter;
 use crate::products::ShardProductAssignments;
+use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::{ClickResults, TrialCandidate};
 use docent_proto::internal::fingerprints::Fingerprints;
-use docent_proto::internal::shard::ShardHits;
+use docent_proto::internal::shard::{RetrievalSource, ShardHits};
 use docent_types::product::{VariantHit, VariantRank, best_variants};
 use docent_types::query::ScoredItem;
+use docent_types::variant_fit::{VariantFit, VariantScorer};
 use docent_types::{ItemId, Result};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,6 +30,8 @@ pub(super) struct ProductSelection {
     is_scored_by_product: bool,
     /// The best variant of each product so far, best first.
     found: Vec<VariantHit>,
+    /// Set if the variants should fit a page or a customer.
+    scorer: Option<VariantScorer>,
 }
 
 impl TableSearch {
@@ -41,7 +46,14 @@ impl TableSearch {
             // One more product than needed makes it unlikely that the list ends among the variants of the last one.
             self.item_limit = ((self.request.n + 1) * variant_count).min(MAX_HITS_PER_SHARD);
         }
-        self.products = Some(ProductSelection { assignments, is_scored_by_product, found: Vec::new() });
+        self.products = Some(ProductSelection { assignments, is_scored_by_product, found: Vec::new(), scorer: None });
+    }
+
+    /// Makes a search for products prefer the variants that fit best.
+    pub fn prefer_fitting_variants(&mut self, scorer: VariantScorer) {
+        if let Some(products) = &mut self.products {
+            products.scorer = Some(scorer);
+        }
     }
 
     /// Returns the products of the shard's items if the searched model scores whole products.
@@ -82,6 +94,46 @@ impl TableSearch {
 }
 
 impl ItemTable {
+    /// Replaces each candidate with the variant of its boost tier that fits best, if the retrieved score is that of the
+    /// whole product. Under a formula, the other variants are candidates already.
+    pub(super) fn replace_with_fitting_variants(&self, search: &TableSearch, set: &mut CandidateSet) -> Result<()> {
+        let Some(products) = &search.products else { return Ok(()) };
+        let Some(scorer) = &products.scorer else { return Ok(()) };
+        let are_variants_interchangeable = match &search.request.source {
+            // Another variant may be in another category.
+            RetrievalSource::Popular(scope) => scope.category.is_none(),
+            RetrievalSource::Unliked { .. } => true,
+            _ => products.is_scored_by_product,
+        };
+        if !are_variants_interchangeable || search.request.formula.is_some() {
+            return Ok(());
+        }
+        for tier in search.tiers() {
+            let filter = PopularityFilter { allowed_items: tier.items, ..search.popularity_filter() };
+            let mut best_by_product: BTreeMap<u64, Option<ItemId>> = BTreeMap::new();
+            for candidate in set.candidates.iter_mut().filter(|candidate| candidate.boost.tier == tier.factor) {
+                let product = products.assignments.product_fingerprint(&candidate.item_id()?);
+                let best = best_by_product.entry(product).or_insert_with(|| {
+                    self.best_eligible_variant(products.assignments.fitting_variants(product, scorer), &filter)
+                });
+                if let Some(id) = best {
+                    candidate.id = id.as_arc().clone();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn best_eligible_variant(
+        &self,
+        mut variants: Vec<(VariantFit, ItemId)>,
+        filter: &PopularityFilter<'_>,
+    ) -> Option<ItemId> {
+        variants.retain(|(_, id)| self.popularity().is_eligible(id, filter));
+        let best = variants.into_iter().max_by_key(|(fit, id)| (*fit, self.variant_events(id), Reverse(id.clone())));
+        best.map(|(_, id)| id)
+    }
+
     /// Completes `result`. Returns `None` if the variants of too few products have filled the round, so that another one
     /// must follow without those products.
     pub(super) fn select(
@@ -90,7 +142,8 @@ impl ItemTable {
         mut set: CandidateSet,
         result: ShardHits,
     ) -> Result<Option<ShardHits>> {
-        if let Some(products) = search.scored_products()
+        if let Some(products) = &search.products
+            && products.is_scored_by_product
             && (search.request.formula.is_some() || search.tiers().count() > 1)
         {
             set.candidates = self.most_boosted_variants(products, set.candidates)?;
@@ -118,17 +171,13 @@ impl ItemTable {
         Ok(None)
     }
 
-    /// Keeps one candidate of each product: that with the highest boost, and among those that with the most events.
-    fn most_boosted_variants(
-        &self,
-        products: &ShardProductAssignments,
-        candidates: Vec<Candidate>,
-    ) -> Result<Vec<Candidate>> {
-        let tie_break = |id: &ItemId| (self.variant_events(id), Reverse(id.clone()));
+    /// Keeps one candidate of each product: that with the highest boost, then the best fit, then the most events.
+    fn most_boosted_variants(&self, products: &ProductSelection, candidates: Vec<Candidate>) -> Result<Vec<Candidate>> {
+        let tie_break = |id: &ItemId| (products.fit(id), self.variant_events(id), Reverse(id.clone()));
         let mut best: BTreeMap<u64, (ItemId, Candidate)> = BTreeMap::new();
         for candidate in candidates {
             let id = candidate.item_id()?;
-            let product = products.product_fingerprint(&id);
+            let product = products.assignments.product_fingerprint(&id);
             let is_best = best.get(&product).is_none_or(|(other_id, other)| {
                 let by_boost = candidate.boost.product().total_cmp(&other.boost.product());
                 by_boost.then_with(|| tie_break(&id).cmp(&tie_break(other_id))).is_gt()
@@ -142,12 +191,17 @@ impl ItemTable {
 }
 
 impl ProductSelection {
+    fn fit(&self, id: &ItemId) -> Option<VariantFit> {
+        self.scorer.as_ref()?.fit(fingerprint(id.as_str()))
+    }
+
     fn variant_hit(&self, table: &ItemTable, candidate: &Candidate) -> Result<VariantHit> {
         let item = candidate.to_hit()?;
         let rank = VariantRank {
             product: self.assignments.product_fingerprint(&item.item_id),
             priority: if self.is_scored_by_product { candidate.boost.product() as f32 } else { item.score },
             events: table.variant_events(&item.item_id),
+            fit: self.fit(&item.item_id),
         };
         Ok(VariantHit { item, rank })
     }

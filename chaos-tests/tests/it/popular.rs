@@ -1,7 +1,7 @@
 //! Tests popularity: each user counts once per item, recent likes weigh more, windows roll, rising items trend, and
 //! the counts stay correct after deletions and restarts.
 
-use crate::support::{eventually, must, start_cluster};
+use crate::support::{eventually, must, start_cluster, start_single_node};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
@@ -168,4 +168,37 @@ fn an_item_is_recommended_only_between_its_availability_and_expiry_times() {
     assert_eq!(available_items(&cluster, 2), ["film"]);
     let (status, body) = client.patch("/v1/items/film", &json!({ "expires_at": soon })).unwrap();
     assert_eq!((status, body["error"]["field"].as_str()), (400, Some("expires_at")), "{body}");
+}
+
+#[test]
+fn best_sellers_follow_the_imported_orders_of_each_store() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let mut orders = "order_id,customer_id,sku,quantity,price,created_at,store_code\n".to_owned();
+    let mut views = Vec::new();
+    for order in 0..400 {
+        let (kind, store) = if order < 280 { ("coat", "north") } else { ("swimsuit", "south") };
+        let item = if order % 4 == 0 { "sock" } else { kind };
+        orders += &format!("{store}-{order},c{order},{item},1,20,2024-05-01 10:00:00,{store}\n");
+        let mut view = event(&format!("c{order}"), "showpiece", "view", 0);
+        view["timestamp"] = json!(1_714_000_000_000_u64);
+        views.push(view);
+    }
+    client.ingest(&views).unwrap();
+    let file = cluster.dir().join("orders.csv");
+    std::fs::write(&file, orders).unwrap();
+    cluster.run_cli(&["import", "csv", file.to_str().unwrap()]).unwrap();
+    wait_for_popular(&client, "n=4", &["coat", "sock", "swimsuit", "showpiece"]);
+
+    let request = json!({ "user_id": "stranger", "n": 1, "context": { "store_code": "south" } });
+    eventually("a new visitor gets the market's best seller", || {
+        item_ids(&must(client.post("/v1/recommend", &request))) == ["swimsuit"]
+    });
+    for item in ["coat", "swimsuit"] {
+        must(
+            client
+                .patch(&format!("/v1/items/{item}"), &json!({ "store_code": "south", "attributes": { "price": 20 } })),
+        );
+    }
+    wait_for_popular(&client, "store=south", &["swimsuit", "coat"]);
 }

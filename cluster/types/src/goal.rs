@@ -20,13 +20,15 @@ pub const RECENT_LIKES_METRIC_PREFIX: &str = "recent_likes.";
 pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
 /// The cluster format from which jobs report that metric. Older nodes cannot decode the counts of unnamed visitors.
 pub const REPORTED_PURCHASES_FORMAT: u8 = 35;
+/// The cluster format from which popularity counts goals and their stores. Older nodes cannot decode those counts.
+pub const GOAL_COUNTS_FORMAT: u8 = 35;
 /// After the event type in [`Schema::goal`], it makes the events' values the goal.
 const VALUE_SUFFIX: &str = ".value";
 /// Likes come in useful numbers if there are this many, or if they are the next percentage of all.
 const USEFUL_LIKES: u64 = 1_000;
 const USEFUL_PERCENT: u64 = 5;
 /// This many purchases are the goal among any number of clicks, or a small shop would lose its goal by sending those.
-const USEFUL_PURCHASES: u64 = 100;
+pub const USEFUL_PURCHASES: u64 = 100;
 
 /// How much a like is worth to a business, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -93,6 +95,8 @@ pub struct EventTypeRoles {
     pub goal_level: OutcomeLevel,
     /// True if the live version has [`REPORTED_PURCHASES_METRIC`].
     pub has_reported_orders: bool,
+    /// Must be false for live counts before [`GOAL_COUNTS_FORMAT`].
+    pub can_count_goals: bool,
     /// The types on whose trends the model was fitted, or `None` if all count.
     trend_types: Option<BTreeSet<String>>,
 }
@@ -100,7 +104,12 @@ pub struct EventTypeRoles {
 impl Default for EventTypeRoles {
     /// Until a job has counted the likes, purchases are the goal and every event type makes trends.
     fn default() -> EventTypeRoles {
-        EventTypeRoles { goal_level: OutcomeLevel::Purchase, has_reported_orders: false, trend_types: None }
+        EventTypeRoles {
+            goal_level: OutcomeLevel::Purchase,
+            has_reported_orders: false,
+            can_count_goals: true,
+            trend_types: None,
+        }
     }
 }
 

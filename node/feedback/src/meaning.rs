@@ -1,11 +1,14 @@
 //! Classifies a stored event. Every reader in this crate starts here, so that none has a rule of its own.
 
+use crate::popularity_counts::StoreHash;
 use docent_placement::hash::fingerprint;
 use docent_placement::list_nonce;
 use docent_shard::layout::record::EventRecord;
+use docent_shard::users::order_lines::find_entry;
 use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
-use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, UNKNOWN_PRODUCT_ID};
+use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, STORE_KEY, UNKNOWN_PRODUCT_ID};
 use docent_types::schema::{EventType, FeedbackKind, Schema};
+use docent_types::store_row::STORE_CODE;
 
 /// What an event does to an order. Events with the same time take effect in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,6 +122,13 @@ impl<'a> ClassifiedEvent<'a> {
             return 0;
         }
         self.record.recommendation_id.and_then(list_nonce).map_or(0, |nonce| (fingerprint(nonce) as u32).max(1))
+    }
+
+    /// Returns the store in which a backend says that the event happened. A page could invent any number of stores.
+    pub(crate) fn store(&self) -> Option<StoreHash> {
+        let context = &self.record.context;
+        let code = find_entry(context, STORE_CODE).or_else(|| find_entry(context, STORE_KEY))?;
+        (!self.record.is_from_browser()).then(|| StoreHash::new(code))
     }
 
     /// Returns a hash of the session id, which is 0 only if there is none.

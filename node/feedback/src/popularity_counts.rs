@@ -5,12 +5,14 @@
 //! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
 
 mod segment;
+mod stores;
 mod user_signals;
 
 pub use segment::{decode_segments, encode_segment};
+pub use stores::{StoreCounts, StoreGoals, StoreHash};
 pub use user_signals::UserSignals;
 
-use crate::exposure::ExposureCounts;
+use crate::exposure::{Additive, ExposureCounts};
 use docent_types::burst::HistoryDepth;
 use docent_types::limits::MAX_FUTURE_MS;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,12 @@ use serde::{Deserialize, Serialize};
 pub const PERIOD_MS: i64 = 300_000;
 pub const PERIODS_PER_HOUR: i32 = 12;
 pub const PERIODS_PER_DAY: i32 = 24 * PERIODS_PER_HOUR;
+
+/// The score of one like from today. Scores are integers, so that sums do not depend on their order.
+pub const SCORE_PER_LIKE: i64 = 1 << 20;
+/// The age in days at which a like counts half. It counts a quarter at three times this age. The weight never reaches
+/// 0, so an old dataset is still ranked by its likes.
+const HALF_WEIGHT_AGE_DAYS: i64 = 30;
 
 /// The sizes of buckets, coarsest first, each with the age from which it is used. Both are in periods, and each size
 /// divides the one before it. Without the coarsest, an item that has been popular for ten years would have 3,650
@@ -37,6 +45,14 @@ struct BucketTier {
 /// Converts milliseconds since the Unix epoch to periods since the epoch, saturating at the range of `i32`.
 pub fn period_number(timestamp_ms: i64) -> i32 {
     timestamp_ms.div_euclid(PERIOD_MS).clamp(i32::MIN.into(), i32::MAX.into()) as i32
+}
+
+/// Returns the score that a like from `period` has on the UTC day `today`. Future days, caused by clock skew, count as
+/// today.
+#[inline]
+pub fn decayed_weight(period: i32, today: i32) -> i64 {
+    let age_days = i64::from(today - period.div_euclid(PERIODS_PER_DAY)).max(0);
+    SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days)
 }
 
 /// The division of time into buckets during one hour: five minutes for the last 25 hours, hours for the last 15 days,
@@ -107,6 +123,9 @@ pub struct BucketCounts {
     /// Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub organic_likes: i32,
+    /// Users whose [`GoalSignal`] is in this bucket. Only [`encode_segment`] encodes it.
+    #[serde(skip)]
+    pub goals: i32,
     /// How much history these users have now. Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub depth: HistoryDepth,
@@ -122,12 +141,15 @@ pub struct PopularityCounts {
     /// The showings and their clicks, or `None` if all those counts are 0. Only [`encode_segment`] encodes it.
     #[serde(skip)]
     pub exposure: Option<Box<ExposureCounts>>,
+    /// The goals by store, or `None` if all those counts are 0. Only [`encode_segment`] encodes it.
+    #[serde(skip)]
+    pub stores: Option<Box<StoreCounts>>,
 }
 
 impl PopularityCounts {
     /// Returns true if all counts are 0.
     pub fn is_empty(&self) -> bool {
-        self.event_count == 0 && self.buckets.is_empty() && self.exposure.is_none()
+        self.event_count == 0 && self.buckets.is_empty() && self.exposure.is_none() && self.stores.is_none()
     }
 
     /// Adds one user's signal.
@@ -163,6 +185,27 @@ impl PopularityCounts {
             }
             None => {}
         }
+        if let Some(goal) = signal.goal {
+            let start = layout.bucket_start(period_number(goal.time_ms));
+            self.add_bucket(BucketCounts { start, goals: weight, ..empty });
+            if let Some(store) = goal.store {
+                let goals = StoreGoals::from_weight(decayed_weight(start, layout.day()));
+                self.update_stores(|stores| stores.goals.add_at(store, &goals, weight.into()));
+            }
+        }
+    }
+
+    fn update_stores(&mut self, change: impl FnOnce(&mut StoreCounts)) {
+        change(self.stores.get_or_insert_default().as_mut());
+        self.stores.take_if(|stores| **stores == StoreCounts::default());
+    }
+
+    /// Adds an item's counts, or a change, to those of the catalog.
+    pub fn add_item_to_catalog(&mut self, item_id: &str, item: &PopularityCounts) {
+        self.add(item);
+        if let Some(added) = &item.stores {
+            self.update_stores(|stores| stores.add_to_bins(item_id, added));
+        }
     }
 
     /// Adds other counts, or a change.
@@ -173,6 +216,9 @@ impl PopularityCounts {
         }
         if let Some(exposure) = &other.exposure {
             self.add_exposure(exposure, 1);
+        }
+        if let Some(added) = &other.stores {
+            self.update_stores(|stores| stores.add_times(added, 1));
         }
     }
 
@@ -190,9 +236,13 @@ impl PopularityCounts {
             bucket.dislikes = -bucket.dislikes;
             bucket.first_likes = -bucket.first_likes;
             bucket.organic_likes = -bucket.organic_likes;
+            bucket.goals = -bucket.goals;
         }
         if let Some(exposure) = self.exposure.take() {
             self.add_exposure(&exposure, -1);
+        }
+        if let Some(old) = self.stores.take() {
+            self.update_stores(|stores| stores.add_times(&old, -1));
         }
     }
 
@@ -211,7 +261,8 @@ impl PopularityCounts {
                 bucket.dislikes += other.dislikes;
                 bucket.first_likes += other.first_likes;
                 bucket.organic_likes += other.organic_likes;
-                if bucket.likes == 0 && bucket.dislikes == 0 && bucket.first_likes == 0 && bucket.organic_likes == 0 {
+                bucket.goals += other.goals;
+                if [bucket.likes, bucket.dislikes, bucket.first_likes, bucket.organic_likes, bucket.goals] == [0; 5] {
                     self.buckets.remove(index);
                 }
             }
@@ -246,6 +297,15 @@ pub struct UserItemSignal {
     pub feedback: Option<TimedFeedback>,
     /// How much history the user has on all items together.
     pub depth: HistoryDepth,
+    pub goal: Option<GoalSignal>,
+}
+
+/// The newest event by which a user who still likes an item has reached the goal: one of the type that the schema
+/// names, or else a purchase that a backend has reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GoalSignal {
+    pub time_ms: i64,
+    pub store: Option<StoreHash>,
 }
 
 /// Whether a user's newest signal for an item is a like or a dislike, which wins a tie. Times are in milliseconds since
@@ -272,7 +332,7 @@ mod tests {
             newest_ms: time_ms(period),
             organic_ms: Some(time_ms(period)),
         };
-        UserItemSignal { feedback: Some(feedback), depth: HistoryDepth::Established }
+        UserItemSignal { feedback: Some(feedback), depth: HistoryDepth::Established, goal: None }
     }
 
     /// Counts one like in every period of the 200 days up to [`NOW`].

@@ -29,13 +29,14 @@ pub(crate) fn click_search(
         QuerySubject::Basket(events, None) => events.last().map_or("", |event| event.item_id.as_str()),
         _ => return None,
     };
-    let model = match &first_channel.retrieval_source {
-        RetrievalSource::Model { version, query } => Some((*version, query.clone())),
-        _ => None,
+    let (model, store_code) = match &first_channel.retrieval_source {
+        RetrievalSource::Model { version, query } => (Some((*version, query.clone())), None),
+        RetrievalSource::Popular(search) => (None, search.store_code.clone()),
+        _ => (None, None),
     };
     let span = context.at_ms().unwrap_or(context.now_ms) / SEED_SPAN_MS;
     let seed = fingerprint(&format!("{subject} {span} {}", context.model_version()));
-    Some(ClickSearch { model, user_exposure, seed, trial_count: 0 })
+    Some(ClickSearch { model, user_exposure, seed, trial_count: 0, store_code })
 }
 
 /// What the searches of one request have returned about the click model.

@@ -82,7 +82,7 @@ pub const SIMILAR: ScoringPlan = ScoringPlan {
 
 pub const POPULAR: ScoringPlan = ScoringPlan {
     lists: "popular and trending items, and backfill",
-    base_score: "decayed likes, or the likes or their growth in a window",
+    base_score: "decayed likes or those in a window, weighted by sales, or their growth in a window",
     model_terms: &[],
     live_terms: COMMON_LIVE_TERMS,
 };

@@ -22,10 +22,12 @@ enum CountKind {
     Dislikes,
     FirstLikes,
     OrganicLikes,
+    Goals,
 }
 
 impl CountKind {
-    const ALL: [CountKind; 4] = [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes, CountKind::OrganicLikes];
+    const ALL: [CountKind; 5] =
+        [CountKind::Likes, CountKind::Dislikes, CountKind::FirstLikes, CountKind::OrganicLikes, CountKind::Goals];
 
     fn get_mut(self, bucket: &mut BucketCounts) -> &mut i32 {
         match self {
@@ -33,6 +35,7 @@ impl CountKind {
             CountKind::Dislikes => &mut bucket.dislikes,
             CountKind::FirstLikes => &mut bucket.first_likes,
             CountKind::OrganicLikes => &mut bucket.organic_likes,
+            CountKind::Goals => &mut bucket.goals,
         }
     }
 

@@ -1,6 +1,6 @@
-//! Ranks an item table's items by popularity: likes minus dislikes, decayed by age. Ties are broken by id, so that
-//! merging shards gives one total order. Most items of a large catalog have no events, and are ordered by id without an
-//! entry in the ranking.
+//! Ranks an item table's items by popularity: likes minus dislikes, decayed by age and weighted by how often they reach
+//! the goal. Ties are broken by id, so that merging shards gives one total order. Most items of a large catalog have no
+//! events, and are ordered by id without an entry in the ranking.
 //!
 //! The counts come from the user shards ([`docent_feedback::popularity_counts`]). They are kept even for deleted items, so
 //! an item that is added again has its popularity back.
@@ -9,8 +9,12 @@
 //! window moves on, which it does every five minutes.
 
 mod clicks;
+mod conversion;
 mod decline;
 pub mod exposure_report;
+#[cfg(test)]
+mod goal_tests;
+mod stores;
 
 pub(crate) use clicks::RatedItem;
 
@@ -18,10 +22,13 @@ use crate::algorithm::LikeBucket;
 use crate::bursts;
 use crate::click_rates::{CategoryHash, category_hash};
 use crate::slot_set::SlotSet;
-use crate::window_score::{at_least_threshold, score_in_window};
+use crate::window_score::{at_least_threshold, buckets_in_window, score_in_window};
 use clicks::ClickIndex;
+use conversion::{ConversionPrior, DecayedSums};
 use decline::{MIN_BASELINE_LIKES, TrafficRatios};
-use docent_feedback::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
+use docent_feedback::popularity_counts::{
+    BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, SCORE_PER_LIKE, period_number,
+};
 use docent_index::ItemSubset;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
@@ -36,12 +43,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
 use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 use std::sync::Arc;
+use stores::StoreRankings;
 
-/// The score of one like from today. Scores are integers, so that sums do not depend on their order.
-const SCORE_PER_LIKE: i64 = 1 << 20;
-/// The age in days at which a like counts half. It counts a quarter at three times this age. The weight never reaches
-/// 0, so an old dataset is still ranked by its likes.
-const HALF_WEIGHT_AGE_DAYS: i64 = 30;
 /// The number of windows whose rankings are kept. The one that was used least recently is dropped first.
 const MAX_WINDOW_RANKINGS: usize = 8;
 /// The number of items in the ranking for a window, which then takes about 4 MB. A query whose filters reject nearly
@@ -77,14 +80,34 @@ pub struct PopularityIndex {
     /// See [`PopularityIndex::refit_burst_rules`].
     burst_rules: Vec<BurstRule>,
     /// Follows `catalog_counts` and the day.
-    traffic: TrafficRatios,
+    catalog_sums: DecayedSums,
+    stores: StoreRankings,
+    rules: ScoreRules,
     /// The current [`period_number`].
     now: i32,
-    /// See [`PopularityIndex::set_anonymity_threshold`].
-    anonymity_threshold: u32,
     revision: u64,
     /// See [`PopularityIndex::take_unliked_changes`].
     unliked_changes: Vec<(ItemId, bool)>,
+}
+
+/// What an item's scores depend on, apart from its own counts and the time.
+#[derive(Clone, Copy, Debug, Default)]
+struct ScoreRules {
+    traffic: TrafficRatios,
+    conversion: Option<ConversionPrior>,
+    /// See [`PopularityIndex::set_anonymity_threshold`].
+    anonymity_threshold: u32,
+}
+
+/// An item's score without a window, and two of its inputs.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct DecayedScore {
+    /// In units of [`SCORE_PER_LIKE`].
+    value: i64,
+    /// The score in likes before it is weighted by conversion.
+    likes: f32,
+    /// The decayed number of goals. It includes bursts, as the counts by store do.
+    goals: f32,
 }
 
 /// An item's place in a ranking. The best item has the smallest key.
@@ -182,7 +205,7 @@ pub enum ItemStatus {
 #[derive(Clone, Debug, Default)]
 struct PopularityEntry {
     status: ItemStatus,
-    score: i64,
+    score: DecayedScore,
     counts: PopularityCounts,
     categories: Box<[u32]>,
     /// The UTC day from which the item is available, if it has a date.
@@ -205,7 +228,7 @@ impl PopularityEntry {
 
     /// Returns true if the item may be shown and its score is 0.
     fn is_unliked(&self) -> bool {
-        self.is_visible() && self.score == 0
+        self.is_visible() && self.score.value == 0
     }
 
     /// Returns true if the item has events but no record.
@@ -215,16 +238,44 @@ impl PopularityEntry {
 
     /// Returns the entry's score in the ranking, or `None` if it is not in the ranking.
     fn ranking_score(&self) -> Option<i64> {
-        (self.is_visible() && self.score != 0).then_some(self.score)
+        (self.is_visible() && self.score.value != 0).then_some(self.score.value)
     }
 
     /// Returns the entry's score in a window at the period `now`, or `None` if it is not in the window's ranking.
-    fn window_score(&self, window: WindowScore, now: i32, anonymity_threshold: u32) -> Option<i64> {
+    fn window_score(&self, window: WindowScore, now: i32, rules: &ScoreRules) -> Option<i64> {
         if !self.is_visible() {
             return None;
         }
-        let score = score_in_window(window, self.ranked_buckets(), now, anonymity_threshold)?;
+        let mut score = score_in_window(window, self.ranked_buckets(), now, rules.anonymity_threshold)?;
+        if let (WindowScore::Popular { hours }, Some(conversion)) = (window, rules.conversion) {
+            let within = buckets_in_window(self.ranked_buckets(), hours, now);
+            let likes = at_least_threshold(within.iter().map(|bucket| bucket.likes), rules.anonymity_threshold);
+            let goals = at_least_threshold(within.iter().map(|bucket| bucket.goals), rules.anonymity_threshold);
+            score *= conversion.factor(likes as f64, goals as f64) as f32;
+        }
         Some((score * SCORE_PER_LIKE as f32) as i64)
+    }
+
+    /// Sums likes minus dislikes, decayed by their age. A positive sum is lowered if the item's likes have collapsed,
+    /// and is then weighted by their conversion.
+    fn decayed_score(&self, now: i32, rules: &ScoreRules) -> DecayedScore {
+        let sums = DecayedSums::new(self.ranked_buckets(), now, rules.anonymity_threshold);
+        let mut likes = sums.likes - sums.dislikes;
+        let mut value = likes;
+        if likes > 0 {
+            likes = (likes as f64 * rules.traffic.decline_factor(self.ranked_buckets(), now)).ceil() as i64;
+            let factor = rules.conversion.map_or(1.0, |conversion| conversion.decayed_factor(sums));
+            value = (likes as f64 * factor).ceil() as i64;
+        }
+        let undiscounted =
+            if self.discounted.is_some() { DecayedSums::new(&self.counts.buckets, now, 0) } else { sums };
+        // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as
+        // the gateway does when it merges shards.
+        DecayedScore {
+            value: value as f32 as i64,
+            likes: score_in_likes(likes),
+            goals: score_in_likes(undiscounted.goals),
+        }
     }
 }
 
@@ -239,6 +290,8 @@ pub struct PopularityFilter<'a> {
     pub window: Option<WindowScore>,
     /// Only items of this category.
     pub category: Option<&'a str>,
+    /// Prefers what this store sells. It leaves no item out.
+    pub store_code: Option<&'a str>,
     /// Only items of this set.
     pub allowed_items: Option<&'a ItemSubset>,
     /// Only these items, which are looked up one by one. That is faster than `allowed_items` if they are few.
@@ -258,28 +311,6 @@ impl PopularityFilter<'_> {
     fn is_seen(&self, id: &ItemId) -> bool {
         !self.seen_fingerprints.is_empty() && self.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
     }
-}
-
-/// Sums likes minus dislikes, decayed by their age in days. Future days, caused by clock skew, count as today. If there
-/// are fewer likes than `anonymity_threshold`, they are left out, and likewise the dislikes. A positive sum is lowered
-/// if the item's likes have collapsed.
-fn decayed_score(buckets: &[BucketCounts], now: i32, anonymity_threshold: u32, traffic: &TrafficRatios) -> i64 {
-    let counts_likes = at_least_threshold(buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) > 0;
-    let counts_dislikes = at_least_threshold(buckets.iter().map(|bucket| bucket.dislikes), anonymity_threshold) > 0;
-    let mut sum: i64 = 0;
-    for bucket in buckets {
-        let likes = if counts_likes { bucket.likes } else { 0 };
-        let dislikes = if counts_dislikes { bucket.dislikes } else { 0 };
-        let age_days = i64::from(day_number(now) - day_number(bucket.start)).max(0);
-        let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
-        sum += i64::from(likes - dislikes) * decayed_score_per_like;
-    }
-    if sum > 0 {
-        sum = (sum as f64 * traffic.decline_factor(buckets, now)).ceil() as i64;
-    }
-    // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as the
-    // gateway does when it merges shards.
-    sum as f32 as i64
 }
 
 /// Returns the number of the UTC day that contains a period.
@@ -334,30 +365,56 @@ impl PopularityIndex {
     /// Adds a change to an item's counts.
     pub fn add_counts(&mut self, id: &ItemId, change: &PopularityCounts) {
         let now = self.now;
-        let anonymity_threshold = self.anonymity_threshold;
         let burst_rules = self.burst_rules.clone();
-        let traffic = self.traffic;
+        let rules = self.rules;
+        if let Some(change) = &change.stores {
+            let stored = self.items.get_key_value(&PrefixedItemId::from(id));
+            // The stored id shares its text with all other rankings.
+            let shared_id = stored.map_or(id, |(key, _)| &key.id);
+            self.stores.update_item(shared_id, stored.and_then(|(_, entry)| entry.counts.stores.as_deref()), change);
+        }
         self.update_entry(id, |entry| {
             entry.counts.add(change);
             // Spare capacity would add half as much again to the memory of a large catalog's counts.
             entry.counts.buckets.shrink_to_fit();
             entry.may_have_burst = bursts::may_have_burst(&entry.counts.buckets);
             entry.discounted = bursts::discount(&entry.counts.buckets, &burst_rules);
-            entry.score = decayed_score(entry.ranked_buckets(), now, anonymity_threshold, &traffic);
+            entry.score = entry.decayed_score(now, &rules);
         });
     }
 
-    /// Adds a change to the counts of the whole catalog, and rescores the items whose decline is measured against them.
+    /// Adds a change to the counts of the whole catalog, and rescores the items that are measured against them.
     pub(crate) fn add_catalog_counts(&mut self, change: &PopularityCounts) {
         self.catalog_counts.add(change);
-        let traffic = TrafficRatios::new(&self.catalog_counts.buckets, self.now);
-        if traffic == self.traffic {
+        if change.stores.is_some() {
+            self.stores.refit(self.catalog_counts.stores.as_deref());
+        }
+        if change.buckets.is_empty() {
             return;
         }
-        self.traffic = traffic;
+        let previous = self.rules;
+        self.refit_score_rules();
+        if self.rules.conversion != previous.conversion {
+            self.recompute_scores();
+        } else if self.rules.traffic != previous.traffic {
+            self.rescore_declines();
+        }
+    }
+
+    fn refit_score_rules(&mut self) {
+        let buckets = self.catalog_counts.buckets.as_slice();
+        self.rules.traffic = TrafficRatios::new(buckets, self.now);
+        // Unnamed visitors are bounded as they are for each item, or every item would seem to convert unusually well.
+        let bounded = bursts::discount(buckets, &[]);
+        let buckets = bounded.as_deref().unwrap_or(buckets);
+        self.catalog_sums = DecayedSums::new(buckets, self.now, 0);
+        self.rules.conversion = ConversionPrior::fit(buckets, self.catalog_sums, self.now);
+    }
+
+    fn rescore_declines(&mut self) {
         let mut rescored = Vec::new();
         for (key, entry) in self.items.iter().filter(|(_, entry)| entry.counts.event_count >= MIN_BASELINE_LIKES) {
-            let score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold, &traffic);
+            let score = entry.decayed_score(self.now, &self.rules);
             if score != entry.score {
                 rescored.push((key.id.clone(), score));
             }
@@ -370,7 +427,7 @@ impl PopularityIndex {
     /// Returns an item's likes for a model, or none if they are fewer than the anonymity threshold.
     pub(crate) fn live_counts(&self, id: &ItemId) -> Vec<LikeBucket> {
         match self.items.get(&id.into()) {
-            Some(entry) => like_buckets(entry.ranked_buckets(), self.anonymity_threshold),
+            Some(entry) => like_buckets(entry.ranked_buckets(), self.rules.anonymity_threshold),
             None => Vec::new(),
         }
     }
@@ -380,7 +437,7 @@ impl PopularityIndex {
         // A large burst would otherwise make all other items seem to be falling.
         let buckets = self.catalog_counts.buckets.as_slice();
         let discounted = bursts::discount(buckets, &self.burst_rules);
-        like_buckets(discounted.as_deref().unwrap_or(buckets), self.anonymity_threshold)
+        like_buckets(discounted.as_deref().unwrap_or(buckets), self.rules.anonymity_threshold)
     }
 
     /// Derives the rules for bursts from the catalog's counts, and returns the items whose live counts change.
@@ -409,7 +466,13 @@ impl PopularityIndex {
         for (key, entry) in &self.items {
             if entry.discounted.is_some() && is_wanted(&key.id) {
                 let buckets = &entry.counts.buckets;
-                found.extend(bursts::describe(&key.id, buckets, &self.burst_rules, self.now, self.anonymity_threshold));
+                found.extend(bursts::describe(
+                    &key.id,
+                    buckets,
+                    &self.burst_rules,
+                    self.now,
+                    self.rules.anonymity_threshold,
+                ));
             }
         }
         found.sort_by(|a, b| b.newcomers.cmp(&a.newcomers).then_with(|| a.item_id.cmp(&b.item_id)));
@@ -436,6 +499,7 @@ impl PopularityIndex {
             self.window_rankings.get_mut().clear();
         }
         if day_number(previous) != day_number(self.now) {
+            self.refit_score_rules();
             self.recompute_scores();
         }
     }
@@ -443,20 +507,19 @@ impl PopularityIndex {
     /// Sets the number of users below which an item's likes, or its dislikes, count as none. It applies to a time window
     /// separately. Returns true if the threshold has changed.
     pub fn set_anonymity_threshold(&mut self, users: u32) -> bool {
-        if self.anonymity_threshold == users {
+        if self.rules.anonymity_threshold == users {
             return false;
         }
-        self.anonymity_threshold = users;
-        self.window_rankings.get_mut().clear();
+        self.rules.anonymity_threshold = users;
         self.recompute_scores();
         true
     }
 
     fn recompute_scores(&mut self) {
-        self.traffic = TrafficRatios::new(&self.catalog_counts.buckets, self.now);
+        self.window_rankings.get_mut().clear();
         for (key, entry) in &mut self.items {
             let was_unliked = entry.is_unliked();
-            entry.score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold, &self.traffic);
+            entry.score = entry.decayed_score(self.now, &self.rules);
             if entry.is_unliked() != was_unliked {
                 self.unliked_changes.push((key.id.clone(), entry.is_unliked()));
             }
@@ -488,7 +551,7 @@ impl PopularityIndex {
         }
         let window_rankings = self.window_rankings.get_mut();
         for ranking in window_rankings.iter_mut() {
-            if let Some(score) = occupied.get().window_score(ranking.window, self.now, self.anonymity_threshold) {
+            if let Some(score) = occupied.get().window_score(ranking.window, self.now, &self.rules) {
                 ranking.ranked.remove(&(Reverse(score), occupied.key().clone()));
             }
         }
@@ -499,7 +562,7 @@ impl PopularityIndex {
         // Cloning the stored key shares its text, so each id is allocated only once.
         let key = occupied.key();
         for ranking in window_rankings {
-            if let Some(score) = entry.window_score(ranking.window, self.now, self.anonymity_threshold) {
+            if let Some(score) = entry.window_score(ranking.window, self.now, &self.rules) {
                 ranking.insert(score, key);
             }
         }
@@ -558,7 +621,7 @@ impl PopularityIndex {
     /// Returns the count by which a variant is preferred to its siblings: its number of events, or 0 under an anonymity
     /// threshold, because the events may be those of a single user.
     pub(crate) fn variant_events(&self, id: &ItemId) -> u64 {
-        if self.anonymity_threshold > NO_ANONYMITY_THRESHOLD { 0 } else { self.event_count(id) }
+        if self.rules.anonymity_threshold > NO_ANONYMITY_THRESHOLD { 0 } else { self.event_count(id) }
     }
 
     /// Returns up to `n` wanted items that have events but no record.
@@ -569,7 +632,7 @@ impl PopularityIndex {
     /// Returns the `n` most popular items that pass the filter.
     ///
     /// The score is the number of users who like the item minus those who dislike it, decayed by age. With a time
-    /// window it is the [`WindowScore`], and items that have none are left out.
+    /// window it is the [`WindowScore`], and items that have none are left out. Conversion and the store weight it.
     pub fn top_items(&self, n: usize, filter: &PopularityFilter<'_>) -> Vec<ScoredItem> {
         let category_number = match filter.category {
             Some(category) => match self.category_numbers.get(category) {
@@ -579,6 +642,9 @@ impl PopularityIndex {
             None => None,
         };
 
+        if let Some(mixture) = self.store_mixture(filter.store_code) {
+            return self.top_in_store(n, filter, category_number, mixture);
+        }
         if let Some(ids) = filter.candidate_ids {
             let candidates = ids
                 .iter()
@@ -605,7 +671,7 @@ impl PopularityIndex {
             .chain(negative)
             .filter(|(key, score)| {
                 let Some(entry) = self.items.get(*key) else { return false };
-                entry.score == *score && filter.allows(&key.id, entry, category_number)
+                entry.score.value == *score && filter.allows(&key.id, entry, category_number)
             })
             .take(n)
             .map(|(key, score)| to_scored_item(&key.id, score))
@@ -645,7 +711,7 @@ impl PopularityIndex {
     fn build_window_ranking(&self, window: WindowScore) -> WindowRanking {
         let mut ranking = WindowRanking { window, ranked: BTreeSet::new(), cutoff: None };
         for (key, entry) in &self.items {
-            if let Some(score) = entry.window_score(window, self.now, self.anonymity_threshold) {
+            if let Some(score) = entry.window_score(window, self.now, &self.rules) {
                 ranking.insert(score, key);
             }
         }
@@ -667,8 +733,8 @@ impl PopularityIndex {
         let mut ranking = Vec::new();
         for (key, entry) in items {
             let score = match window {
-                Some(window) => entry.window_score(window, self.now, self.anonymity_threshold),
-                None => Some(entry.score),
+                Some(window) => entry.window_score(window, self.now, &self.rules),
+                None => Some(entry.score.value),
             };
             if let Some(score) = score {
                 ranking.push((Reverse(score), key));
@@ -680,7 +746,7 @@ impl PopularityIndex {
 
     /// Returns an item's score as in [`PopularityIndex::top_items`] without a window.
     pub(crate) fn score(&self, id: &ItemId) -> f32 {
-        self.items.get(&id.into()).map_or(0.0, |entry| score_in_likes(entry.score))
+        self.items.get(&id.into()).map_or(0.0, |entry| score_in_likes(entry.score.value))
     }
 
     /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].
@@ -743,7 +809,7 @@ mod tests {
                 ..BucketCounts::default()
             });
         }
-        PopularityCounts { event_count: 1, buckets, exposure: None }
+        PopularityCounts { event_count: 1, buckets, ..PopularityCounts::default() }
     }
 
     fn noon_ms(day: i32) -> i64 {

@@ -104,8 +104,8 @@ impl LatestCounts {
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
             && self.counts.first_skipped_ms.is_none_or(|time_ms| time_ms > input.layout.latest_event_ms())
-            // Exposure decays by whole days.
-            && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
+            // Exposure and the goals of stores decay by whole days.
+            && (previous.layout.day() == input.layout.day() || !self.counts.has_decayed_counts())
             && baseline.applied_index >= changed.incomplete_through
             && changed.by_user.len() as u64 <= self.max_updated_users()
     }

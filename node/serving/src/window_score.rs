@@ -45,6 +45,11 @@ pub(crate) fn score_in_window(
     (score > 0.0).then_some(score)
 }
 
+/// Returns the buckets of the last `hours` before the period `now`.
+pub(crate) fn buckets_in_window(buckets: &[BucketCounts], hours: u32, now: i32) -> &[BucketCounts] {
+    split_at_period(buckets, i64::from(now) - i64::from(hours) * i64::from(PERIODS_PER_HOUR)).1
+}
+
 /// Returns the first likes that the `earlier` buckets predict for the window of `length` periods from `start`.
 fn expected_likes(earlier: &[BucketCounts], start: i64, length: i64, anonymity_threshold: u32) -> f64 {
     let Some(oldest) = earlier.first() else { return 0.0 };

@@ -3,6 +3,7 @@
 use super::query::EncodedQuery;
 use super::shard::{PopularitySearch, RetrievalSource};
 use docent_types::click_model::ClickVector;
+use docent_types::codec::FieldSince35;
 use docent_types::query::ScoredItem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -18,6 +19,9 @@ pub struct ClickSearch {
     pub seed: u64,
     /// The number of candidates for trials that each shard returns at most.
     pub trial_count: u32,
+    /// Without a model, the store whose popularity is corrected.
+    #[serde(with = "FieldSince35::<5>")]
+    pub store_code: Option<String>,
 }
 
 impl ClickSearch {
@@ -25,7 +29,10 @@ impl ClickSearch {
     pub fn base_source(&self) -> RetrievalSource {
         match self.model.clone() {
             Some((version, query)) => RetrievalSource::Model { version, query },
-            None => RetrievalSource::Popular(PopularitySearch::default()),
+            None => RetrievalSource::Popular(PopularitySearch {
+                store_code: self.store_code.clone(),
+                ..PopularitySearch::default()
+            }),
         }
     }
 }

@@ -597,6 +597,9 @@ pub struct PopularitySearch {
     pub window: Option<WindowScore>,
     /// Only items of this category.
     pub category: Option<String>,
+    /// Prefers what this store sells.
+    #[serde(with = "FieldSince35::<3>")]
+    pub store_code: Option<String>,
 }
 
 /// The pseudo virtual worker whose chunk has one entry, with an empty id: the sum of the counts of all items.

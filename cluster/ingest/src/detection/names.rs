@@ -48,8 +48,8 @@ pub(super) const ORDER: &str = "orderid ordernumber orderno ordernr ordernum ord
     invoice# invoice billno receiptid receiptno receiptnumber basketid transactionid transactionno transactionnumber \
     transaction bestellnummer bestellnr rechnungsnummer auftragsnummer";
 /// The stores that may each number their own orders. A warehouse is none, and may change after the order.
-pub(super) const ORDER_STORE: &str =
-    "storecode storeid storenumber store shopid idshop shop branchcode branchid branchnumber branch filiale";
+pub(super) const ORDER_STORE: &str = "storecode storeid storenumber store shopid idshop shop branchcode branchid \
+    branchnumber branch filiale marketcode marketid market";
 pub(super) const LINE: &str =
     "lineid orderlineid lineitemid orderitemid orderdetailid idorderdetail salesorderdetailid invoicelineid";
 pub(super) const UPDATED: &str = "updatedat modifiedat lastmodified lastupdated datemodified modifieddate dateupd";

@@ -3,6 +3,7 @@
 use crate::exposure::ExposureEvent;
 use crate::meaning::{ClassifiedEvent, OrderRole};
 use crate::orders::OrderEvent;
+use crate::popularity_counts::StoreHash;
 use crate::results::ResultRole;
 use docent_placement::hash::fingerprint;
 use docent_shard::UserShard;
@@ -27,6 +28,8 @@ pub(crate) struct ActivityEvent {
     pub(crate) signal: f32,
     /// See [`ClassifiedEvent::session`].
     pub(crate) session: u32,
+    /// See [`ClassifiedEvent::store`].
+    pub(crate) store: Option<StoreHash>,
     /// The fingerprint of the recommendation id, or 0 without one.
     recommendation: u64,
     /// See [`ClassifiedEvent::signed_list`].
@@ -66,6 +69,7 @@ impl ActivityEvent {
             value: record.value,
             signal: event.signal,
             session: event.session(),
+            store: event.store(),
             recommendation: record.recommendation_id.map_or(0, fingerprint),
             signed_list: event.signed_list(),
             position: record.position.unwrap_or(0),

@@ -1,6 +1,6 @@
 //! Reads what each user contributes to the counts of likes and of exposure.
 
-use super::{TimedFeedback, UserItemSignal};
+use super::{GoalSignal, TimedFeedback, UserItemSignal};
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
 use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, UserTrust, window_start_ms};
@@ -48,7 +48,13 @@ impl UserSignals {
         let mut popularity_events = Vec::with_capacity(events.len());
         for (index, (event, item)) in events.into_iter().zip(items).enumerate() {
             let type_roles = &types[event.type_index];
-            let popularity = PopularityEvent::new(event, activity.item_id(event), item, type_roles.makes_trends);
+            let mut popularity = PopularityEvent::new(event, activity.item_id(event), item, type_roles.makes_trends);
+            // One sale weighs as much as many views, so a page's claim counts only if the schema asks for it.
+            let is_reported_sale = event.is_purchase() && !event.is_from_browser;
+            let reaches_goal = if schema.goal.is_some() { type_roles.is_goal } else { is_reported_sale };
+            if reaches_goal && roles.can_count_goals {
+                popularity.goal = Some(GoalSignal { time_ms: event.timestamp_ms, store: event.store });
+            }
             popularity_events.push(popularity.after_refunds(index, &refunds));
             if event.counts_for_rates {
                 signals.exposure_events.extend(event.as_exposure(item));
@@ -126,6 +132,7 @@ struct PopularityEvent {
     list: Option<u64>,
     /// See [`EventTypeRoles::makes_trends`].
     makes_trends: bool,
+    goal: Option<GoalSignal>,
 }
 
 impl PopularityEvent {
@@ -149,6 +156,7 @@ impl PopularityEvent {
             is_purchase: event.is_purchase(),
             list: event.clicked_list(),
             makes_trends,
+            goal: None,
         }
     }
 
@@ -178,7 +186,11 @@ fn visit_item_signals(
     let is_unnamed = roles.has_reported_orders && events.iter().all(|event| event.is_from_browser);
     let depth = if is_unnamed { HistoryDepth::Unnamed } else { history_depth(events, PopularityEvent::depth_evidence) };
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
-        let signal = UserItemSignal { feedback: timed_feedback(item_events), depth };
+        let mut signal = UserItemSignal { feedback: timed_feedback(item_events), depth, goal: None };
+        if matches!(signal.feedback, Some(TimedFeedback::Like { .. })) {
+            let likes = item_events.iter().filter(|event| event.is_like == Some(true));
+            signal.goal = likes.filter_map(|like| like.goal).max();
+        }
         visit(item_events[0].item, signal);
     }
 }
@@ -255,6 +267,7 @@ mod tests {
                 is_feedback: is_like.is_some(),
                 is_purchase: false,
                 list: None,
+                goal: None,
             });
         }
         let mut counts = PopularityCounts::default();
@@ -293,6 +306,7 @@ mod tests {
                     is_feedback: true,
                     is_purchase,
                     list: None,
+                    goal: None,
                 });
             let mut roles = EventTypeRoles::default();
             roles.has_reported_orders = has_reported_orders;

@@ -25,8 +25,10 @@ use docent_proto::internal::shard::{
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
+use docent_types::goal::GOAL_COUNTS_FORMAT;
 use docent_types::product::VariantsByProduct;
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
+use docent_types::store_row::STORE_CODE;
 use docent_types::variant_fit::VariantContext;
 use docent_types::{ErrorKind, ItemId, Result, ShardId};
 use personal_search::PersonalSearch;
@@ -81,9 +83,9 @@ impl CandidateChannel {
     }
 
     /// Returns the channel that offers every item that a list for `subject` may have.
-    fn backfill(subject: &QuerySubject) -> CandidateChannel {
+    fn backfill(subject: &QuerySubject, store_code: Option<&str>) -> CandidateChannel {
         CandidateChannel {
-            retrieval_source: all_items_source(subject),
+            retrieval_source: all_items_source(subject, store_code),
             item_source: ItemSource::Popular,
             is_backfill: true,
             requires_positive_score: false,
@@ -123,7 +125,8 @@ impl PreparedQuery {
     pub(crate) fn with_backfill(&self, context: &QueryContext<'_, impl PipelineBackend>) -> Cow<'_, PreparedQuery> {
         let mut query = Cow::Borrowed(self);
         if !self.has_backfill() {
-            query.to_mut().channels.push(CandidateChannel::backfill(&context.request.subject));
+            let store_code = popularity_store(context, self.rules(context));
+            query.to_mut().channels.push(CandidateChannel::backfill(&context.request.subject, store_code));
         }
         query
     }
@@ -184,6 +187,7 @@ pub(crate) async fn build_query(
     }
     let mut history_sample = sample_interactions(history.interactions, context.is_onboarding());
 
+    let store_code = popularity_store(context, user_rules.as_deref().unwrap_or(&context.rules));
     let model_source = |query| RetrievalSource::Model { version, query };
     let user_source = history.model_query.filter(|_| history.can_personalize).map(model_source);
     let mut subject_filter = series::series_filter(context, &user, report).await;
@@ -237,8 +241,8 @@ pub(crate) async fn build_query(
             };
             (model_query.map(model_source), ItemSource::Similar)
         }
-        QuerySubject::Popular(scope) => (Some(popularity_source(context, scope)?), ItemSource::Popular),
-        QuerySubject::Onboarding(_) => (Some(all_items_source(&request.subject)), ItemSource::Popular),
+        QuerySubject::Popular(scope) => (Some(popularity_source(context, scope, store_code)?), ItemSource::Popular),
+        QuerySubject::Onboarding(_) => (Some(all_items_source(&request.subject, store_code)), ItemSource::Popular),
     };
 
     let mut channels = Vec::new();
@@ -247,7 +251,7 @@ pub(crate) async fn build_query(
         let requires_positive_score = matches!(request.subject, QuerySubject::Popular(_))
             && context.schema().anonymity_threshold > NO_ANONYMITY_THRESHOLD;
         channels.push(CandidateChannel { retrieval_source, item_source, is_backfill: false, requires_positive_score });
-    } else if !request.context.is_empty() {
+    } else if request.context.keys().any(|key| key != STORE_CODE || store_code.is_none()) {
         report.warn("context had no effect: no model ranked this list");
     }
     // This channel also supplies the purchases that the model has no score for.
@@ -255,7 +259,7 @@ pub(crate) async fn build_query(
     // By default only recommendations are backfilled. No popular item can be added to the items to buy again.
     let is_backfilled = context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model);
     if is_backfilled && !matches!(request.subject, QuerySubject::BuyAgain(..)) {
-        channels.push(CandidateChannel::backfill(&request.subject));
+        channels.push(CandidateChannel::backfill(&request.subject, store_code));
     }
 
     if request.explain || matches!(request.subject, QuerySubject::Similar(_)) {
@@ -299,17 +303,27 @@ pub(crate) async fn build_query(
     Ok(query)
 }
 
+/// Returns the store whose sales count for popular items. The context can name a market that has no rows of stock.
+fn popularity_store<'a>(
+    context: &'a QueryContext<'_, impl PipelineBackend>,
+    rules: &'a CompiledRules,
+) -> Option<&'a str> {
+    let store_code = rules.selected_store().or_else(|| context.request.context.get(STORE_CODE).map(String::as_str))?;
+    (context.backend.metadata().format() >= GOAL_COUNTS_FORMAT).then_some(store_code)
+}
+
 /// Returns the one ranking that contains every item that a list for `subject` may have: popularity without a time
 /// window.
-pub(crate) fn all_items_source(subject: &QuerySubject) -> RetrievalSource {
+pub(crate) fn all_items_source(subject: &QuerySubject, store_code: Option<&str>) -> RetrievalSource {
     let category = if let QuerySubject::Popular(scope) = subject { scope.category.clone() } else { None };
-    RetrievalSource::Popular(PopularitySearch { window: None, category })
+    RetrievalSource::Popular(PopularitySearch { window: None, category, store_code: store_code.map(str::to_owned) })
 }
 
 /// Returns the ranking of popular or trending items, within the window of the request or its scenario.
 fn popularity_source(
     context: &QueryContext<'_, impl PipelineBackend>,
     scope: &PopularityScope,
+    store_code: Option<&str>,
 ) -> Result<RetrievalSource> {
     let hours = context.rules.options.window.as_deref().map(parse_window_hours).transpose()?;
     let window = if scope.is_trending {
@@ -317,7 +331,8 @@ fn popularity_source(
     } else {
         hours.map(|hours| WindowScore::Popular { hours })
     };
-    Ok(RetrievalSource::Popular(PopularitySearch { window, category: scope.category.clone() }))
+    let store_code = store_code.map(str::to_owned);
+    Ok(RetrievalSource::Popular(PopularitySearch { window, category: scope.category.clone(), store_code }))
 }
 
 /// Returns the items of the first [`MAX_HISTORY_SAMPLE`] likes, or of both likes and dislikes.

@@ -73,7 +73,7 @@ pub(crate) async fn scan_listed_items(
     let only_listed = ItemFilter::from_item_ids(item_ids) & filter;
     let scan_filter = ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, only_listed) };
     let scan = ScanRequest {
-        retrieval_source: &all_items_source(&context.request.subject),
+        retrieval_source: &all_items_source(&context.request.subject, None),
         limit: item_ids.len() as u32,
         excluded: &query.excluded,
         scan_filter: &scan_filter,

@@ -123,7 +123,8 @@ fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
     for number in 0..ITEMS {
         let buckets = vec![BucketCounts { likes: likes(number).into(), ..BucketCounts::default() }];
         popularity.upsert_item(&Item::stub(id(number)), true);
-        popularity.add_counts(&id(number), &PopularityCounts { event_count: 1, buckets, exposure: None });
+        popularity
+            .add_counts(&id(number), &PopularityCounts { event_count: 1, buckets, ..PopularityCounts::default() });
     }
     (index, RwLock::new(popularity))
 }

@@ -182,7 +182,7 @@ impl TestShard {
         let mut entries = Vec::new();
         for &(id, likes) in likes {
             let buckets = vec![BucketCounts { likes, ..BucketCounts::default() }];
-            entries.push((id, PopularityCounts { event_count: likes.into(), buckets, exposure: None }));
+            entries.push((id, PopularityCounts { event_count: likes.into(), buckets, ..PopularityCounts::default() }));
         }
         let virtual_worker = if likes[0].0.is_empty() { CATALOG_COUNTS_WORKER } else { 0 };
         let chunk =
@@ -374,7 +374,8 @@ fn a_query_that_has_used_up_its_time_still_gets_the_popular_items() {
     let plain = search_request(RetrievalSource::Popular(PopularitySearch::default()));
     assert_eq!(shard.finish_search(shard.start_search(plain, Duration::ZERO)).unwrap().hits.len(), 2);
 
-    let by_category = RetrievalSource::Popular(PopularitySearch { category: Some("books".into()), window: None });
+    let by_category =
+        RetrievalSource::Popular(PopularitySearch { category: Some("books".into()), ..Default::default() });
     let error = shard.finish_search(shard.start_search(search_request(by_category), Duration::ZERO)).unwrap_err();
     assert_eq!(error.kind, docent_types::ErrorKind::DeadlineExceeded, "a category may need a scan of the shard");
 }

@@ -1,6 +1,6 @@
 //! Keeps the click model and its proposals in step with a shard's counts, and computes the features of its items.
 
-use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number, score_in_likes};
+use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number};
 use crate::click_rates::{
     CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex,
     ProposalKey, UserExposure, item_payload, proposal_keys,
@@ -64,11 +64,10 @@ impl PopularityEntry {
     }
 
     pub(super) fn click_row(&self, hashes: &[CategoryHash], now: i32) -> ItemRow {
-        let mut row =
-            ItemRow::new(score_in_likes(self.score), self.category_hashes(hashes), self.counts.exposure.is_some());
+        let mut row = ItemRow::new(self.score.likes, self.category_hashes(hashes), self.counts.exposure.is_some());
         // The score is 0 below the anonymity threshold.
         row.is_known_to_model =
-            self.score != 0 && !self.is_new(now) && unlisted_likes(&self.counts) >= MIN_KNOWN_ITEM_LIKES;
+            self.score.value != 0 && !self.is_new(now) && unlisted_likes(&self.counts) >= MIN_KNOWN_ITEM_LIKES;
         row
     }
 
@@ -139,7 +138,7 @@ impl PopularityIndex {
 
     fn sum_outcomes(&self, model: &ClickModel, id: &str) -> Option<ItemOutcomes> {
         let entry = self.items.get(&(&ItemId::new(id).ok()?).into())?;
-        Some(model.expected.item_outcomes(entry.counts.exposure.as_ref()?).anonymized(self.anonymity_threshold))
+        Some(model.expected.item_outcomes(entry.counts.exposure.as_ref()?).anonymized(self.rules.anonymity_threshold))
     }
 
     /// Hints that the items with these fingerprints will be rated soon. In a loop that does nothing else, the cache
@@ -174,6 +173,22 @@ impl PopularityIndex {
         features[ClickFeature::Uncertainty] = rate.uncertainty();
         user.set_features(fingerprint, row.categories(), &mut features);
         Some(RatedItem { fingerprint, features, rate })
+    }
+
+    /// Like [`Self::rate_item`] for a user whom no model knows, with the item's score in a list of popular items.
+    pub(crate) fn rate_fallback_item(
+        &self,
+        id: &str,
+        fingerprint: u64,
+        user: &UserExposure,
+        store_code: Option<&str>,
+    ) -> Option<RatedItem> {
+        let mut rated = self.rate_item(id, fingerprint, user, ClickFeature::FallbackPopularity)?;
+        if self.rules.conversion.is_some() || store_code.is_some() {
+            let score = self.score_in_store(&ItemId::new(id).ok()?, store_code);
+            rated.features[ClickFeature::FallbackPopularity] = score.max(0.0).ln_1p();
+        }
+        Some(rated)
     }
 
     /// Returns what [`UserExposure::new`] needs to know about an item, or `None` for an unknown item.

@@ -1,7 +1,8 @@
 //! Lowers the popularity of items whose likes have collapsed, such as goods whose season is over (decision 0104).
 //!
 //! An item's likes in a recent window are compared with those that the time before it predicts. The prediction falls
-//! with the whole catalog's traffic, so a quiet week or an old data set lowers nothing.
+//! with the whole catalog's traffic, so a quiet week or an old data set lowers nothing. An item recovers as soon as its
+//! latest days show that it is wanted again.
 
 use super::day_number;
 use docent_feedback::popularity_counts::BucketCounts;
@@ -45,6 +46,22 @@ fn count_likes(buckets: &[BucketCounts], now: i32) -> [WindowLikes; WINDOW_DAYS.
     windows
 }
 
+/// Returns the likes that a window would have at the highest rate that any span of its latest days proves.
+fn likes_at_latest_rate(buckets: &[BucketCounts], now: i32, window_days: i32) -> f64 {
+    let mut likes: f64 = 0.0;
+    let mut daily_likes: f64 = 0.0;
+    for bucket in buckets.iter().rev() {
+        let age_days = (day_number(now) - day_number(bucket.start)).max(0);
+        if age_days > window_days {
+            break;
+        }
+        likes += f64::from(bucket.likes.max(0));
+        let proven_root = (likes.sqrt() - STANDARD_DEVIATIONS[0] / 2.0).max(0.0);
+        daily_likes = daily_likes.max(proven_root * proven_root / f64::from(age_days + 1));
+    }
+    daily_likes * f64::from(window_days + 1)
+}
+
 impl TrafficRatios {
     /// Measures the catalog's traffic at the period `now`. Growing traffic counts as steady, or a flood of likes for one
     /// item would make all others seem to decline.
@@ -58,7 +75,7 @@ impl TrafficRatios {
     /// Returns the factor of an item's popularity, above 0 and at most 1.
     pub(super) fn decline_factor(&self, buckets: &[BucketCounts], now: i32) -> f64 {
         let mut factor: f64 = 1.0;
-        for (likes, ratio) in count_likes(buckets, now).into_iter().zip(self.0) {
+        for ((likes, ratio), days) in count_likes(buckets, now).into_iter().zip(self.0).zip(WINDOW_DAYS) {
             if likes.baseline < MIN_BASELINE_LIKES {
                 continue;
             }
@@ -68,7 +85,10 @@ impl TrafficRatios {
             let deviations = 2.0 * (expected.sqrt() - observed.sqrt());
             let [from, to] = STANDARD_DEVIATIONS;
             let certainty = ((deviations - from) / (to - from)).clamp(0.0, 1.0);
-            let kept_share = (observed + 0.25) / (expected + 0.25);
+            if certainty == 0.0 {
+                continue;
+            }
+            let kept_share = (observed.max(likes_at_latest_rate(buckets, now, days)) + 0.25) / (expected + 0.25);
             factor = factor.min(1.0 - certainty * (1.0 - kept_share / MIN_ORDINARY_SHARE));
         }
         factor
@@ -86,6 +106,13 @@ mod tests {
     fn daily(likes: i32, ages_in_days: Range<i32>) -> Vec<BucketCounts> {
         let starts = ages_in_days.rev().map(|age| NOW - age * PERIODS_PER_DAY);
         starts.map(|start| BucketCounts { start, likes, ..BucketCounts::default() }).collect()
+    }
+
+    #[test]
+    fn an_item_recovers_within_days_when_it_sells_again_but_not_by_a_stray_like() {
+        let steady = TrafficRatios::new(&daily(100, 0..300), NOW);
+        assert_eq!(steady.decline_factor(&[daily(10, 60..300), daily(10, 0..3)].concat(), NOW), 1.0);
+        assert!(steady.decline_factor(&[daily(10, 60..300), daily(1, 0..2)].concat(), NOW) < 0.05);
     }
 
     #[test]

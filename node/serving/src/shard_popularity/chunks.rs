@@ -92,9 +92,9 @@ impl EncodedCounts {
         Ok(self.catalog()?.event_count.try_into().unwrap_or(0))
     }
 
-    /// Returns false if it is certain that no exposure was counted.
-    pub(super) fn has_exposure(&self) -> bool {
-        !self.catalog().is_ok_and(|catalog| catalog.exposure.is_none())
+    /// Returns false if it is certain that neither exposure nor stores were counted.
+    pub(super) fn has_decayed_counts(&self) -> bool {
+        !self.catalog().is_ok_and(|catalog| catalog.exposure.is_none() && catalog.stores.is_none())
     }
 
     /// Returns what a caller with `known_digests` lacks, up to about [`TARGET_RESPONSE_BYTES`]. A virtual worker without

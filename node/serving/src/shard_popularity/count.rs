@@ -47,7 +47,7 @@ impl CountRules<'_> {
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
             Ok(())
         })?;
-        let catalog = counts.sum();
+        let catalog = counts.sum(&numbering);
         encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok((encoded, user_count))
     }
@@ -103,7 +103,7 @@ impl CountRules<'_> {
             let new_exposure = self.count_exposure(after.view, user_id, new, &lists, &mut numbering)?;
             changes.replace_exposure(&old_exposure, &new_exposure);
         }
-        let catalog = changes.sum();
+        let catalog = changes.sum(&numbering);
         encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok(user_count_change)
     }
@@ -253,10 +253,10 @@ impl CountsByNumber {
         }
     }
 
-    fn sum(&self) -> PopularityCounts {
+    fn sum(&self, numbering: &ItemNumbering<'_>) -> PopularityCounts {
         let mut sum = self.catalog_only.clone();
-        for counts in &self.items {
-            sum.add(counts);
+        for (id, counts) in numbering.ids.iter().zip(&self.items) {
+            sum.add_item_to_catalog(id, counts);
         }
         sum
     }

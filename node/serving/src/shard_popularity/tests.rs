@@ -349,3 +349,20 @@ fn an_update_after_new_events_reads_the_events_and_the_lists_once() {
     assert_eq!(shard.count(), CountMethod::Update);
     assert_eq!(*shard.scan_count.lock(), 2);
 }
+
+#[test]
+fn the_goals_of_stores_follow_new_sales_returns_and_the_day() {
+    let mut shard = TestShard::counted();
+    for (id, event_type, store) in
+        [(1_000, "purchase", "north"), (1_001, "purchase", "south"), (1_002, "return", "south")]
+    {
+        let mut line = event(id, user(1), item(99), event_type, START_MS + id as i64);
+        line.context.insert("store_code".to_owned(), store.to_owned());
+        shard.append([line]);
+        assert_eq!(shard.count(), CountMethod::Update);
+        if event_type == "purchase" {
+            shard.now_ms += 24 * HOUR_MS;
+            assert_eq!(shard.count(), CountMethod::FullScan);
+        }
+    }
+}

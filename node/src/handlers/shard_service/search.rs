@@ -162,7 +162,7 @@ fn round_priority(table: &ItemTable, search: &TableSearch) -> ScanPriority {
         RetrievalSource::Popular(PopularitySearch { window: Some(_), .. }) => ScanPriority::Low,
         RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
         _ if table.is_partial_search(search) => ScanPriority::Normal,
-        RetrievalSource::Popular(PopularitySearch { window: None, category: None })
+        RetrievalSource::Popular(PopularitySearch { window: None, category: None, store_code: None })
             if request.scan_filter.is_none() =>
         {
             ScanPriority::Inline

@@ -77,9 +77,11 @@ impl ItemTable {
 
 impl ClickRequest {
     pub(super) fn rate(&self, popularity: &PopularityIndex, id: &str, fingerprint: u64) -> Option<RatedItem> {
-        let feature =
-            if self.search.model.is_some() { ClickFeature::Popularity } else { ClickFeature::FallbackPopularity };
-        popularity.rate_item(id, fingerprint, &self.user, feature)
+        if self.search.model.is_some() {
+            popularity.rate_item(id, fingerprint, &self.user, ClickFeature::Popularity)
+        } else {
+            popularity.rate_fallback_item(id, fingerprint, &self.user, self.search.store_code.as_deref())
+        }
     }
 
     /// Returns a random number that depends only on the seed and on `key`. The mixing is that of SplitMix64.

@@ -167,7 +167,9 @@ impl ItemTable {
             set.candidates.extend(hits.into_iter().map(|hit| tier.candidate(hit.id, hit.score)));
         } else {
             let proposed: Vec<&ItemId> = proposed.collect();
-            let popular = self.popular_in_tier(limit, &search.popularity_filter(), tier.items);
+            let store_code = search.request.clicks.as_ref().and_then(|clicks| clicks.search.store_code.as_deref());
+            let filter = PopularityFilter { store_code, ..search.popularity_filter() };
+            let popular = self.popular_in_tier(limit, &filter, tier.items);
             let others = popular.iter().map(|item| &item.item_id).filter(|id| !proposed.contains(id));
             let ids = others.chain(proposed.iter().copied());
             set.candidates.extend(ids.map(|id| tier.candidate(id.as_arc().clone(), 0.0)));
@@ -187,7 +189,8 @@ impl ItemTable {
             check_deadline(search.request.deadline)?;
         }
         let category = scope.category.as_deref();
-        let filter = PopularityFilter { window: scope.window, category, ..search.popularity_filter() };
+        let store_code = scope.store_code.as_deref();
+        let filter = PopularityFilter { window: scope.window, category, store_code, ..search.popularity_filter() };
         let items = self.popular_in_tier(search.retrieval_limit(), &filter, tier.items);
         set.candidates.extend(items.iter().map(|item| tier.candidate(item.item_id.as_arc().clone(), item.score)));
         Ok(())

@@ -117,7 +117,13 @@ impl TestCase {
         let context = ParseContext { attribute_types: &Default::default(), now_ms: 0 };
         let rules = CompiledRules::new(rules, &BusinessRules::default(), context).unwrap();
         let model = Some((1, EncodedQuery::new(&1u8)));
-        let clicks = ClickSearch { model, user_exposure: None, seed: self.click_seed.unwrap_or(0), trial_count: 3 };
+        let clicks = ClickSearch {
+            model,
+            user_exposure: None,
+            seed: self.click_seed.unwrap_or(0),
+            trial_count: 3,
+            store_code: None,
+        };
         let formula = rules.formula.as_ref().map(EncodedQuery::new);
         let formula = formula.map(|formula| FormulaSearch { formula, store_code: None, request_ms: 0, pool_size: 200 });
         let request = SearchRequest {

@@ -224,7 +224,7 @@ impl CorpusCluster {
         })
     }
 
-    /// Exports the top `n` recommendations for every user known to the model.
+    /// Exports the top `n` recommendations for every user who has not opted out.
     pub fn export_recommendations(&self, n: usize) -> Result<BTreeMap<u32, Vec<u32>>> {
         let path = self.cluster.dir().join("top");
         self.cluster.run_cli(&[

@@ -384,7 +384,7 @@ pub fn undo_item_import(&mut self, request: impl IntoRequest<crate::v1::UndoItem
 pub fn export_vectors(&mut self, request: impl IntoRequest<crate::v1::ExportVectorsRequest>) -> GrpcCall<ResponseStream<crate::v1::VectorPage>> {
     self.server_streaming("/docent.v1.Docent/ExportVectors", request.into_request())
 }
-#[doc = " Streams the top `n` items for every user that the model knows.\n"]
+#[doc = " Streams the top `n` items for every user who has not opted out.\n"]
 pub fn export_recommendations(&mut self, request: impl IntoRequest<crate::v1::ExportRecommendationsRequest>) -> GrpcCall<ResponseStream<crate::v1::RecommendationPage>> {
     self.server_streaming("/docent.v1.Docent/ExportRecommendations", request.into_request())
 }

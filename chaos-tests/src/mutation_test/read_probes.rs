@@ -215,7 +215,14 @@ pub(super) fn prefix(input: &ProbeInput) -> ProbeResult {
 /// Returns the users that the live model knows.
 fn known_users(cluster: &TestCluster) -> Result<Vec<String>> {
     let exported = cluster.run_cli(&["export", "recommendations", "-n", "1"])?;
-    Ok(exported.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
+    let client = cluster.client(0);
+    let mut users = Vec::new();
+    for user in exported.lines().filter_map(|line| line.split('\t').next()) {
+        if client.recommend(user, 1)?["items"][0]["source"] == "model" {
+            users.push(user.to_owned());
+        }
+    }
+    Ok(users)
 }
 
 /// Returns the items that the model recommends, each with the bits of its score, or `None` if the response is degraded.

@@ -75,10 +75,15 @@ fn make_every_event_hide(client: &NodeClient) {
 fn exported_users(cluster: &TestCluster, client: &NodeClient) -> Vec<String> {
     let exported = cluster.run_cli(&["export", "recommendations", "-n", "3"]).unwrap();
     let lists: Vec<Vec<&str>> = exported.lines().map(|line| line.split(['\t', ' ']).collect()).collect();
+    let mut users = Vec::new();
     for list in &lists {
-        assert_eq!(item_ids(&client.recommend(list[0], 3).unwrap()), list[1..], "user {}", list[0]);
+        let response = client.recommend(list[0], 3).unwrap();
+        if response["items"][0]["source"] == "model" {
+            assert_eq!(item_ids(&response), list[1..], "user {}", list[0]);
+            users.push(list[0].to_owned());
+        }
     }
-    lists.iter().map(|list| list[0].to_owned()).collect()
+    users
 }
 
 fn check_like(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {

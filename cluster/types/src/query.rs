@@ -426,6 +426,8 @@ pub struct RecommendResponse {
     pub warnings: Vec<String>,
     /// True if the user's id is an alias that the caller may not follow. No client receives this.
     pub is_for_alias: bool,
+    /// True if the user has a record and consents to recommendations. No client receives this.
+    pub is_for_consenting_user: bool,
     /// True if the page should replace its visitor's id.
     pub renew_visitor: bool,
 }

@@ -98,7 +98,7 @@ enum ExportCommand {
         #[arg(long, value_enum)]
         format: Option<NestedFormat>,
     },
-    /// Export the top n items for every user in the model, one user per line: user<TAB>item item ...
+    /// Export the top n items for every user who has not opted out, one user per line: user<TAB>item item ...
     Recommendations(RecommendationsArgs),
     /// Export the lists that users were served, with their probabilities and outcomes; omits users with any opt-out
     StoredRecommendations {

@@ -1340,7 +1340,7 @@ operations! {
             permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
             rpcs: ["ExportVectors"],
         }
-        /// Streams the top items of every user that the live model knows.
+        /// Streams the top items of every user who has not opted out.
         ExportRecommendations {
             name: "export_recommendations",
             permission: stream(&[Train, Operate, PersonalData]).audit_personal(),

@@ -4,7 +4,7 @@ use crate::RecommendHandlers;
 use docent_api::operations::Operation;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
 use docent_proto::internal::shard::{ExportKind, ExportPage};
-use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::query::{Degradation, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, UserId};
 use futures::future::BoxFuture;
@@ -33,8 +33,8 @@ pub struct RecommendationPage {
 /// One user's list in an export of recommendations.
 struct ExportedList {
     user_id: UserId,
-    /// True if any item came from the model.
-    is_personalized: bool,
+    /// False after an opt-out or an erasure, even one during the export.
+    has_consent: bool,
     item_ids: Vec<ItemId>,
     warnings: Vec<String>,
 }
@@ -48,7 +48,7 @@ impl RecommendationPage {
                     page.warnings.push(warning);
                 }
             }
-            if list.is_personalized {
+            if list.has_consent && !list.item_ids.is_empty() {
                 page.users.push((list.user_id, list.item_ids));
             }
         }
@@ -57,8 +57,8 @@ impl RecommendationPage {
 }
 
 impl<'a> RecommendHandlers<'a> {
-    /// Streams every user's list under `rules` and a scenario, ordered by shard and pseudonym. A user is skipped if no
-    /// item of the list came from the model, as for users who are unknown to it or have opted out.
+    /// Streams every user's list under `rules` and a scenario, ordered by shard and pseudonym. Users without events
+    /// get the list of a new visitor. A user is skipped after an opt-out, or if the list is empty.
     ///
     /// # Errors
     /// `Invalid` for the rules; `NotFound` if no model is live or the scenario is unknown. The stream ends with
@@ -130,7 +130,7 @@ impl<'a> RecommendHandlers<'a> {
         check_complete(&response)?;
         Ok(ExportedList {
             user_id: self.gateway.id_translator().present_user_id(&user_id)?,
-            is_personalized: response.items.iter().any(|item| item.source == ItemSource::Model),
+            has_consent: response.is_for_consenting_user,
             item_ids: response.items.into_iter().map(|item| item.item_id).collect(),
             warnings: response.warnings,
         })

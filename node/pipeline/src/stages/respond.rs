@@ -60,6 +60,11 @@ pub(crate) fn build_response(
         cursor,
         warnings: report.warnings,
         is_for_alias: query.user.resolved.as_ref().is_some_and(|user| user.is_alias),
+        is_for_consenting_user: query
+            .user
+            .resolved
+            .as_ref()
+            .is_some_and(|user| user.is_known && user.consent.recommend),
         renew_visitor: false,
     }
 }

@@ -26,7 +26,9 @@ async fn every_item_and_vector_is_exported_once() {
 async fn exported_recommendations_equal_those_of_online_queries() {
     let fake = FakeCluster::new();
     fake.state().users.extend((0..700).map(|i| user(&format!("u{i}"), Some(vec![1.0, i as f32]))));
-    fake.state().users.extend([user("blank", None)]);
+    let mut opted_out = user("opted-out", None);
+    opted_out.1.consent.recommend = false;
+    fake.state().users.extend([user("blank", None), opted_out]);
     let gateway = fake.gateway();
     let pages: Vec<_> = gateway
         .recommendations()
@@ -37,7 +39,8 @@ async fn exported_recommendations_equal_those_of_online_queries() {
         .await
         .unwrap();
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
-    assert_eq!(users.len(), 701, "expected ann and 700 other users, without the one that the model does not know");
+    assert_eq!(users.len(), 702, "expected ann, 700 other users and the one without events");
+    assert!(users.iter().all(|(user_id, _)| user_id.as_str() != "opted-out"));
     for (user_id, ids) in users.iter().step_by(97) {
         let response = gateway.recommendations().recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
         assert_eq!(*ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());

@@ -3,6 +3,7 @@
 use crate::Algorithm;
 use crate::channels::Channel;
 use crate::channels::content::ContentChannel;
+use crate::channels::ease::EaseChannel;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::graph::{GraphAlgorithm, GraphChannel};
@@ -47,11 +48,11 @@ pub static HYBRID: CompositePreset = CompositePreset {
 };
 
 /// A weighted sum of the graph filter, a vector model and popularity (decision 0020). It beat both of its models on all
-/// six datasets of decision 0039.
+/// six datasets of decision 0039. In a small catalog it may add EASE (decision 0187).
 pub static BLEND: CompositePreset = CompositePreset {
     name: "blend",
     description: "graph, another algorithm and popularity in one ranking",
-    channels: &[&GraphChannel, &VectorChannel, &PopularChannel],
+    channels: &[&GraphChannel, &VectorChannel, &PopularChannel, &EaseChannel],
     ranker: RankerKind::Blend,
     extra_features: &[],
     candidates_per_list: 50,

@@ -13,6 +13,7 @@
 //! | [`discriminant`] | the same for item vectors that were trained elsewhere |
 //! | [`gramian`], [`init`] | Gramians and random initial rows |
 //! | [`graph`] | the item-item graph filter: co-occurrence counts, edge weights and scores |
+//! | [`ease`] | a regression of each item on all others, for small catalogs |
 //! | [`softmax`] | sampled softmax over users' histories, trained on a parameter server |
 //! | [`sequence`] | a gated linear recurrence that predicts the next item, trained like sampled softmax |
 //! | [`content`], [`embedding`] | TF-IDF vectors, and external embeddings as terms |
@@ -36,6 +37,7 @@ pub mod blend;
 pub mod category_means;
 pub mod content;
 pub mod discriminant;
+pub mod ease;
 pub mod embedding;
 pub mod evaluation;
 pub mod fold_in;

@@ -126,8 +126,10 @@ fn format_metric(model: &v1::Model, name: &str) -> String {
 
 /// Returns a table of each blend channel's weight, slope and unit, or `None` for other algorithms.
 fn blend_channels_table(model: &v1::Model) -> Option<String> {
-    let rows: Vec<Vec<String>> =
-        ["graph", "embeddings", "popularity"].iter().filter_map(|channel| blend_channel_row(model, channel)).collect();
+    let rows: Vec<Vec<String>> = ["graph", "embeddings", "popularity", "ease"]
+        .iter()
+        .filter_map(|channel| blend_channel_row(model, channel))
+        .collect();
     let header = ["channel of the blend", "weight", "slope per ln(history / 20)", "unit"];
     (!rows.is_empty()).then(|| output::build_table(&header, &header[1..], rows).to_string())
 }

@@ -7,6 +7,7 @@
 //! | [`sequence`] | items that a recurrent network predicts next | the parameter server of [`gradient`] |
 //! | [`orders`] | items that are bought with those of the latest visit | the graph filter, over orders |
 //! | [`vectors`] | items with a large inner product | [`ials`], or the parameter server of [`gradient`] |
+//! | [`ease`] | nothing, and only scores the candidates of a small catalog | the chief worker, from counts of pairs |
 //! | [`imported`] | items with a large inner product of uploaded vectors | another tool |
 //! | [`content`] | items with similar metadata, including new ones | |
 //! | [`nearby`] | items near the request's location | |
@@ -23,6 +24,7 @@ mod absent;
 mod candidates;
 pub mod content;
 mod continuation;
+pub mod ease;
 mod event_types;
 pub mod fresh;
 pub mod gradient;
@@ -268,6 +270,8 @@ pub struct ChannelScores {
     pub graph: f32,
     /// The recency-weighted sum of its edges from the last few likes.
     pub recent_graph: f32,
+    /// The sum of the EASE weights from the history, which may be negative.
+    pub ease: f32,
     /// The mean weight of the edges from the items of the latest visit, in the graph filter over orders.
     pub orders: f32,
     /// The recency-weighted sum of the transitions from the history, for the short and the long term.

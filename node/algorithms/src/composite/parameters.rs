@@ -3,6 +3,7 @@
 use super::CompositePreset;
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
+use crate::channels::ease::EaseChannel;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
 use crate::channels::graph::GraphChannel;
@@ -66,8 +67,10 @@ impl CompositeGlobal {
         ranker: &ModelRanker,
         trained_sections: &ChannelSections,
     ) -> Result<CompositeGlobal, PartFormatError> {
+        // A version without EASE names neither that channel nor its feature, so that older nodes can serve it.
+        let is_included = |name: &&str| *name != EaseChannel.name() || trained_sections.get(name).is_some();
         let mut channels = ChannelSections::default();
-        for name in preset.channel_names() {
+        for name in preset.channel_names().into_iter().filter(is_included) {
             channels.insert(name, Bytes::new());
         }
         if let Some(extension) = &statistics.vocabulary.extension {
@@ -77,7 +80,7 @@ impl CompositeGlobal {
         if let Some(terms) = ranker.terms() {
             channels.update(&term_sections(terms));
         }
-        let features: Vec<String> = preset.feature_names().into_iter().map(str::to_owned).collect();
+        let features: Vec<String> = preset.feature_names().into_iter().filter(is_included).map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
         let ranker = StoredRanker::new(ranker, &resolved)?;
         Ok(CompositeGlobal { statistics, search_limits, channels, features, ranker })

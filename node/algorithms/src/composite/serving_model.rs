@@ -137,8 +137,12 @@ impl ServingModel for CompositeModel {
         let mut contributions = Vec::with_capacity(candidates.len());
         if let ModelRanker::Blend(weights) = &self.parameters.ranker {
             let from_graph = graph_contributions(feedback, candidates, edge_weights);
-            for (graph, vectors) in from_graph.into_iter().zip(from_vectors) {
-                contributions.push(blend::history_contributions(weights, liked.len(), [graph, vectors]));
+            for ((id, graph), vectors) in candidates.iter().zip(from_graph).zip(from_vectors) {
+                // The weights of EASE, if the version has it, follow those of the graph filter.
+                let ease_weights = edge_weights.get(id).into_iter().flatten().skip(feedback.liked.len()).copied();
+                let liked_ids = feedback.liked.iter().map(|like| like.item_id.clone());
+                let channels = [graph, vectors, Contributions::new(), liked_ids.zip(ease_weights).collect()];
+                contributions.push(blend::history_contributions(weights, liked.len(), channels));
             }
             return Ok(contributions);
         }

@@ -1,4 +1,5 @@
-//! The blend: a weighted sum of the graph filter, a vector model and popularity (decision 0020).
+//! The blend: a weighted sum of the graph filter, a vector model and popularity (decision 0020). In a small catalog
+//! it may add EASE (decision 0187).
 //!
 //! `docent_model::blend` has the formula and the search for its weights.
 
@@ -16,8 +17,13 @@ use docent_types::training::AlgorithmSettings;
 use std::collections::BTreeMap;
 
 /// The names of the blended scores, in the order in which they start a feature vector.
-pub(super) const SCORE_NAMES: [&str; 3] = ["graph", "embeddings", "popularity"];
-const SCORE_COUNT: usize = SCORE_NAMES.len();
+pub(super) const SCORE_NAMES: [&str; 4] = ["graph", "embeddings", "popularity", "ease"];
+/// The number of scores that every blend has, and whose weights are searched.
+const SCORE_COUNT: usize = 3;
+/// The index of the score of EASE, which a blend may lack.
+const EASE_INDEX: usize = SCORE_COUNT;
+/// The share of the weight that EASE has in a blend that uses it. Decision 0187 says why it is not fitted.
+const EASE_SHARE: f32 = 0.875;
 /// The number of scores that come from a model. Popularity follows them.
 const MODEL_COUNT: usize = 2;
 /// The smallest unit of a blend's scores, so that boosts also work where popularity has nearly all the weight.
@@ -26,6 +32,8 @@ const MIN_SCORE_UNIT: f32 = 0.5;
 const CUTOFF: usize = 20;
 const FULL_WEIGHT: ChannelWeights = ChannelWeights { base: 1.0, slope: 0.0 };
 const NO_WEIGHT: ChannelWeights = ChannelWeights { base: 0.0, slope: 0.0 };
+pub(super) const UNUSED_CHANNEL: BlendChannel =
+    BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights: NO_WEIGHT };
 
 /// Weights with which the two models only order the items that are equally popular.
 const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
@@ -50,43 +58,48 @@ pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
         input.scores.inner_product,
         input.item.positives as f32,
     ]);
+    features[EASE_INDEX] = input.scores.ease;
     features
 }
 
 /// Scores the candidates of a user with `history_len` likes. `blend` must be [valid](is_valid).
 pub(super) fn scores(blend: &Blend, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
     let user = blend.for_user(history_len as usize);
-    candidates.iter().map(|features| user.score(&features[..SCORE_COUNT]).unwrap_or(0.0)).collect()
+    candidates.iter().map(|features| user.score(&features[..blend.channels.len()]).unwrap_or(0.0)).collect()
 }
 
 /// Returns the scale of the scores of a user with `history_len` likes.
 ///
-/// Both models estimate the same log-probability, and the search for their weights fixes only the ratio between them.
-/// A score is therefore that log-probability times the sum of the two weights.
+/// All models estimate the same log-probability, and the search for their weights fixes only the ratio between them.
+/// A score is therefore that log-probability times the sum of their weights.
 pub(super) fn score_scale(blend: &Blend, history_len: u32) -> ScoreScale {
     let user = blend.for_user(history_len as usize);
-    let weight_sum: f64 = user.weights().iter().take(MODEL_COUNT).map(|weight| weight.max(0.0)).sum();
+    let model_weights = user.weights().iter().take(MODEL_COUNT).chain(user.weights().get(EASE_INDEX));
+    let weight_sum: f64 = model_weights.map(|weight| weight.max(0.0)).sum();
     ScoreScale::LogOdds { unit: (weight_sum as f32).max(MIN_SCORE_UNIT) }
 }
 
 /// Returns a blend in which no score has any effect.
 pub(super) fn without_weights() -> Blend {
-    let unused = BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights: NO_WEIGHT };
-    Blend { channels: vec![unused; SCORE_COUNT] }
+    Blend { channels: vec![UNUSED_CHANNEL; SCORE_NAMES.len()] }
 }
 
 pub(super) fn is_valid(blend: &Blend) -> bool {
-    blend.channels.len() == SCORE_COUNT && blend.validate().is_ok()
+    (SCORE_COUNT..=SCORE_NAMES.len()).contains(&blend.channels.len()) && blend.validate().is_ok()
 }
 
-/// Returns the contributions of history items to a candidate's blended score, given their contributions to its graph
-/// score and to its inner product.
+pub(crate) fn has_ease(blend: &Blend) -> bool {
+    blend.channels.get(EASE_INDEX).is_some_and(|channel| channel.weights != NO_WEIGHT)
+}
+
+/// Returns the contributions of history items to a candidate's blended score, given their contributions to each of
+/// the [`SCORE_NAMES`].
 ///
-/// Each of the two terms of the blend is split in proportion to the contributions to that channel's own score. The
+/// Each term of the blend is split in proportion to the contributions to that channel's own score. The
 /// popularity term is not attributed to any item.
-pub(crate) fn history_contributions(blend: &Blend, history_len: usize, channels: [Contributions; 2]) -> Contributions {
-    let scores = [channels[0].values().sum(), channels[1].values().sum(), 0.0f32];
-    let terms = blend.for_user(history_len).contributions(&scores).unwrap_or_default();
+pub(crate) fn history_contributions(blend: &Blend, history_len: usize, channels: [Contributions; 4]) -> Contributions {
+    let scores = channels.each_ref().map(|channel| channel.values().sum::<f32>());
+    let terms = blend.for_user(history_len).contributions(&scores[..blend.channels.len()]).unwrap_or_default();
     let mut contributions = Contributions::new();
     for ((channel, score), term) in channels.into_iter().zip(scores).zip(terms) {
         if score == 0.0 {
@@ -99,16 +112,21 @@ pub(crate) fn history_contributions(blend: &Blend, history_len: usize, channels:
     contributions
 }
 
+/// Returns the unit of the score with this index, which must be a sum over the history.
+fn unit_of_sum(users: &[ReplayedUser], index: usize) -> f32 {
+    let mut top_scores = TopScoreStats::default();
+    for example in users.iter().flat_map(|user| &user.examples) {
+        let scores = example.candidates.unpack().into_iter().map(|features| features[index]);
+        top_scores.add(scores.fold(0.0, f32::max), example.query.history_len as usize);
+    }
+    top_scores.unit()
+}
+
 /// Returns the blend from which the search starts: the graph filter with weight 1, the vector model with the weight
 /// that its algorithm suggests, and popularity with weight 0. The graph filter's unit is derived from the examples.
 pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings) -> Result<Blend, TrainError> {
-    let mut top_scores = TopScoreStats::default();
-    for example in users.iter().flat_map(|user| &user.examples) {
-        let graph_scores = example.candidates.unpack().into_iter().map(|features| features[0]);
-        top_scores.add(graph_scores.fold(0.0, f32::max), example.query.history_len as usize);
-    }
     let scale = ScoreTransform::Logarithm;
-    let graph = BlendChannel { scale, unit: top_scores.unit(), is_sum: true, weights: FULL_WEIGHT };
+    let graph = BlendChannel { scale, unit: unit_of_sum(users, 0), is_sum: true, weights: FULL_WEIGHT };
     let vectors = VectorChannel::vector_algorithm(settings)?.blend_channel(settings)?;
     let popularity = BlendChannel { scale, unit: 1.0, is_sum: false, weights: NO_WEIGHT };
     Ok(Blend { channels: vec![graph, vectors, popularity] })
@@ -157,7 +175,19 @@ pub(crate) fn fit_blend(
         gains.add(ndcg_gains(fitted, &single_channels, examples, threads));
     }
     let algorithm_names = ["graph", VectorChannel::vector_algorithm(settings)?.name()].map(str::to_owned);
-    let mut metrics = weight_metrics(&blend);
+
+    let mut metrics = BTreeMap::new();
+    if is_ease_tried(users) {
+        let ease_gain = add_ease_if_better(&mut blend, &mut cross_fitted, users);
+        metrics.insert("ease.gain".to_owned(), ease_gain.mean());
+        metrics.insert("ease.standard_error".to_owned(), ease_gain.standard_error());
+        if has_ease(&blend) {
+            for standalone_gain in &mut gains {
+                standalone_gain.sum -= ease_gain.sum;
+            }
+        }
+    }
+    metrics.extend(weight_metrics(&blend));
     metrics.insert("blend.fit.gain".to_owned(), gain.mean());
     metrics.insert("blend.fit.standard_error".to_owned(), gain.standard_error());
     metrics.insert("blend.fit.required_gain".to_owned(), required_gain);
@@ -167,6 +197,47 @@ pub(crate) fn fit_blend(
         ranker: ModelRanker::Blend(blend),
         cross_fitted: cross_fitted.map(ModelRanker::Blend),
     })
+}
+
+/// Returns true if EASE has scored any candidate.
+fn is_ease_tried(users: &[ReplayedUser]) -> bool {
+    let mut examples = users.iter().flat_map(|user| &user.examples);
+    examples.any(|example| example.candidates.unpack().iter().any(|features| features[EASE_INDEX] != 0.0))
+}
+
+/// Adds EASE to the fitted blends if that raises the cross-validated NDCG by more than one standard error. Returns
+/// that gain in either case.
+fn add_ease_if_better(blend: &mut Blend, cross_fitted: &mut [Blend; 2], users: &[ReplayedUser]) -> NdcgGain {
+    let unit = unit_of_sum(users, EASE_INDEX);
+    let extended = cross_fitted.each_ref().map(|fitted| with_ease(fitted, unit));
+    let mut gain = NdcgGain::default();
+    for user in users {
+        let half = usize::from(user.half % 2);
+        for example in user.examples.iter().filter(|example| example.relevant_count > 0) {
+            let candidates = example.candidates.unpack();
+            let before = example.ndcg(&scores(&cross_fitted[half], example.query.history_len, &candidates));
+            let after = example.ndcg(&scores(&extended[half], example.query.history_len, &candidates));
+            let difference = after - before;
+            gain.add(NdcgGain { user_count: 1.0, sum: difference, sum_of_squares: difference * difference });
+        }
+    }
+    if gain.mean() > gain.standard_error() {
+        *blend = with_ease(blend, unit);
+        *cross_fitted = extended;
+    }
+    gain
+}
+
+/// Returns a blend in which EASE takes [`EASE_SHARE`] of the full weight of both other models.
+fn with_ease(blend: &Blend, unit: f32) -> Blend {
+    let mut channels = blend.channels.clone();
+    for channel in &mut channels {
+        channel.weights.base *= 1.0 - EASE_SHARE;
+        channel.weights.slope *= 1.0 - EASE_SHARE;
+    }
+    let weights = ChannelWeights { base: EASE_SHARE * MODEL_COUNT as f32, slope: 0.0 };
+    channels.push(BlendChannel { scale: ScoreTransform::Logarithm, unit, is_sum: true, weights });
+    Blend { channels }
 }
 
 /// Returns the gain in NDCG that fitted weights need. It is 0 if the initial blend leaves a model unused, because such
@@ -259,6 +330,7 @@ fn weight_metrics(blend: &Blend) -> BTreeMap<String, f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_model::ranker::{Hit, PackedFeatures};
 
     fn blend_with_vector_weights(vector_weights: ChannelWeights) -> Blend {
         let channel = |weights| BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights };
@@ -285,6 +357,28 @@ mod tests {
         assert!(!exceeds_significantly(&measured_gain(0.01), margin));
         assert!(exceeds_significantly(&measured_gain(0.03), margin));
         assert!(!exceeds_significantly(&NdcgGain::default(), margin));
+    }
+
+    #[test]
+    fn ease_is_added_only_if_it_ranks_the_held_out_likes_higher() {
+        // The graph filter prefers the first candidate, and EASE the second.
+        let mut candidates = [[0.0_f32; FEATURE_COUNT]; 2];
+        candidates[0][0] = 1.0;
+        candidates[1][EASE_INDEX] = 1.0;
+        for liked in [0, 1] {
+            let example = RankingExample {
+                candidates: PackedFeatures::new(&candidates),
+                hits: vec![Hit::new(liked)],
+                relevant_count: 1,
+                ..RankingExample::default()
+            };
+            let users = [ReplayedUser { examples: vec![example], ..ReplayedUser::default() }];
+            let mut blend = blend_with_vector_weights(FULL_WEIGHT);
+            let mut cross_fitted = [blend.clone(), blend.clone()];
+            add_ease_if_better(&mut blend, &mut cross_fitted, &users);
+            assert_eq!(has_ease(&blend), liked == 1);
+            assert_eq!(cross_fitted, [blend.clone(), blend]);
+        }
     }
 
     #[test]

@@ -53,8 +53,9 @@ impl StoredRanker {
                 StoredRanker::Imported(StoredScorer::new(built_in, indexes)?, imported.clone())
             }
             ModelRanker::Blend(blend) => {
-                let channels = indexes.iter().map(|index| blend.channels.get(*index).copied().ok_or(OTHER_FEATURES));
-                StoredRanker::Blend(Blend { channels: channels.collect::<Result<_, _>>()? })
+                let channels =
+                    indexes.iter().map(|index| blend.channels.get(*index).copied().unwrap_or(blend::UNUSED_CHANNEL));
+                StoredRanker::Blend(Blend { channels: channels.collect() })
             }
         })
     }

@@ -41,7 +41,7 @@ pub(crate) fn continuing(plan: JobPlan, job: u64, parent: &JobResult, position: 
 }
 
 /// Runs a job and stores its global part, as the driver's node would.
-async fn train(cluster: &TrainingFixture, plan: JobPlan) -> JobResult {
+pub(crate) async fn train(cluster: &TrainingFixture, plan: JobPlan) -> JobResult {
     let outcome = cluster.run(plan).await.unwrap();
     cluster.parts.lock().unwrap().insert(*blake3::hash(&outcome.global).as_bytes(), outcome.global.to_vec());
     outcome

@@ -4,6 +4,7 @@ mod blend;
 mod checkpoints;
 mod closed_loop;
 mod dataset_size;
+mod ease;
 mod fixture;
 mod history_cache;
 mod hybrid;

@@ -69,7 +69,11 @@ pub(crate) static EXTENDED_HYBRID: LazyLock<CompositePreset> =
     LazyLock::new(|| CompositePreset { name: "extended", ..extend(HYBRID, 1) });
 
 /// Returns the items and the scores that `preset` serves from a trained model, for a user with three likes.
-fn served_list(preset: &CompositePreset, cluster: &TrainingFixture, trained: &JobResult) -> Vec<(String, f32)> {
+pub(crate) fn served_list(
+    preset: &CompositePreset,
+    cluster: &TrainingFixture,
+    trained: &JobResult,
+) -> Vec<(String, f32)> {
     let model = preset.load(&trained.global).unwrap();
     let stored = cluster.parts.lock().unwrap();
     let parts = trained.parts[..64].iter().map(|part| stored[&part.blake3].clone());

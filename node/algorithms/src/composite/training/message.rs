@@ -118,6 +118,8 @@ pub enum CompositeBlob {
     SplitBoundaries,
     /// Served by the chief worker: the ids of the ancillary items, whether found or declared.
     AncillaryItems,
+    /// Built by a user worker on request: how many of its users like each pair of items. It needs format 35.
+    PairCounts,
 }
 
 impl AlgorithmMessage for CompositeBlob {

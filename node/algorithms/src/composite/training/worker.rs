@@ -1,6 +1,7 @@
 //! The worker's side of a composite model. Each run's channel is trained by its own algorithm, and its parts are
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
+mod ease;
 mod imported_ranker;
 mod imported_vectors;
 mod incremental;
@@ -22,6 +23,7 @@ use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
 use super::spilled_examples::ExampleSpiller;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::channels::ease::EaseChannel;
 use crate::channels::graph::GraphChannel;
 use crate::channels::imported::channel::ImportedChannel;
 use crate::channels::popular::PopularChannel;
@@ -31,7 +33,7 @@ use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
 use crate::part::{ChannelSections, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
-use crate::ranker::blend::{fit_blend, initial_blend};
+use crate::ranker::blend::{fit_blend, has_ease, initial_blend};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
 use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
 use crate::windows::{self, DailyLikes};
@@ -374,6 +376,15 @@ impl CompositeWorker {
         let settings = &session.request.algorithm;
         let mut search_limits =
             SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let mut metrics = BTreeMap::new();
+        let ease = match &ranker {
+            None => self.try_ease(item_count).await?,
+            Some(ModelRanker::Blend(blend)) if has_ease(blend) => Some(self.refit_ease(&mut metrics).await?),
+            Some(_) => None,
+        };
+        if let Some(section) = ease {
+            sections.insert(EaseChannel.name(), section);
+        }
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -385,7 +396,6 @@ impl CompositeWorker {
         }
 
         let mut statistics = CatalogStatistics::default();
-        let mut metrics = BTreeMap::new();
         if let Some(options) = self.options.clone() {
             let summaries: Vec<ItemSummary> =
                 self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
@@ -642,6 +652,7 @@ impl WorkerTrainer for CompositeWorker {
         let blob: CompositeBlob = blob.decode()?;
         let bytes: Bytes = match blob {
             CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
+            CompositeBlob::PairCounts => self.count_pairs().await?.into(),
             CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
             CompositeBlob::LikesByType => {
                 self.count_likes_by_type().await?;

@@ -4,6 +4,8 @@
 //! follow the current likes.
 
 use super::{CompositeWorker, too_early};
+use crate::channels::Channel;
+use crate::channels::ease::EaseChannel;
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
 use crate::composite::{CompositeGlobal, ModelParameters};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError};
@@ -50,6 +52,10 @@ impl CompositeWorker {
         global.channels.update(&sections);
 
         let mut report = StatisticsReport::default();
+        if global.channels.get(EaseChannel.name()).is_some() {
+            let section = self.refit_ease(&mut report.0).await?;
+            global.channels.insert(EaseChannel.name(), section);
+        }
         if self.options.is_some() {
             let owners = &session.request.assignment.items;
             let summaries: Vec<ItemPositives> = self.gather(owners, CompositeBlob::ItemPositives).await?;

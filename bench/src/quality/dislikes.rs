@@ -16,8 +16,7 @@ use std::fmt::Write;
 
 /// The top-k cut-off.
 const K: usize = 10;
-/// The length of the exported lists. It far exceeds `K` because items with neutral ratings can be recommended again.
-/// They are never in the test set and are filtered out.
+/// The length of the exported lists, before any rated items are filtered out.
 const DEPTH: usize = 1_000;
 /// The fraction of each user's ratings that is used for training.
 const TRAIN_FRACTION: f64 = 0.8;

@@ -6,6 +6,7 @@ use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::time::Duration;
 
@@ -126,20 +127,24 @@ fn a_schema_change_applies_immediately_and_reverting_it_gives_the_same_model() {
             jobs::part_hashes(&client, ended["version"].as_u64().unwrap()).unwrap(),
         )
     };
+    let is_liked = || {
+        let query = json!({ "user_id": "r", "filter": "id in history", "include_seen": true });
+        ids(&client.recommend_with(query).unwrap()).contains(&"just so")
+    };
     let (revision, first) = train();
+    assert!(is_liked());
     assert!(!is_recommended(&client, "r", "just so"));
 
     let printed = edit_schema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
     assert!(printed.contains("positive from 3.5") && printed.contains("-> positive from 4"), "{printed}");
-    assert!(
-        is_recommended(&client, "r", "just so"),
-        "an event that is neither a like nor a dislike should not hide the item"
-    );
+    assert!(!is_liked(), "the rating should be neutral at once");
+    assert!(!is_recommended(&client, "r", "just so"), "a neutral rating should hide the item");
     let (next, stricter) = train();
     assert_eq!(next, revision + 1);
     assert_ne!(stricter, first, "a stricter threshold for likes should give a different model");
 
     edit_schema(&cluster, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
+    assert!(is_liked());
     assert!(!is_recommended(&client, "r", "just so"));
     assert_eq!(train(), (revision + 2, first), "the original schema must give the original model");
 }
@@ -243,6 +248,33 @@ fn items_similar_to_a_disliked_one_rank_lower() {
         );
         assert_eq!(client.delete("/v1/users/both/events?item_id=metal7").unwrap().0, 200);
         assert_eq!(rank_weight("metal"), before, "{algorithm}: deleting the dislike must undo its effect");
+    }
+}
+
+#[test]
+fn items_that_please_outrank_promoted_ones_with_more_likes() {
+    let cluster = start_cluster();
+    let client = cluster.client(0);
+    let mut events = vec![event("newcomer", "good0", "rating", Some(5.0), 1)];
+    for user in 0..240_u32 {
+        for (kind, item_count, shown_percent, liked_percent) in [("promoted", 6_u32, 100, 40), ("good", 24, 25, 90)] {
+            for item in 0..item_count {
+                let random = BuildHasherDefault::<DefaultHasher>::new().hash_one((user, kind, item));
+                let stars = if random / 100 % 100 < liked_percent { 5.0 } else { 1.0 };
+                if random % 100 < shown_percent {
+                    events.push(event(&format!("u{user}"), &format!("{kind}{item}"), "rating", Some(stars), 1));
+                }
+            }
+        }
+    }
+    for batch in events.chunks(1_000) {
+        client.ingest(batch).unwrap();
+    }
+    for algorithm in ["blend", "hybrid"] {
+        let summary = cluster.run_cli(&["train", "--algorithm", algorithm, "--holdout", "0.2", "--wait"]).unwrap();
+        let response = client.recommend("newcomer", 5).unwrap();
+        let good_count = ids(&response).iter().filter(|id| id.starts_with("good")).count();
+        assert_eq!(good_count, 5, "{summary} {response}");
     }
 }
 

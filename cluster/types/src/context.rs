@@ -57,6 +57,14 @@ pub struct RepeatedEvent {
     pub details: EventDetails,
 }
 
+/// An item that a user has disliked or rated as neutral, and does not like.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BadRating {
+    pub item_fingerprint: u64,
+    /// The time of the newest such event, in milliseconds since the Unix epoch.
+    pub timestamp_ms: i64,
+}
+
 /// A user's training input other than the newest like of each item.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UserSideFeatures {
@@ -69,6 +77,10 @@ pub struct UserSideFeatures {
     pub is_unnamed: bool,
     /// True for an unnamed user who is also a newcomer.
     pub is_unproven: bool,
+    /// Sorted by fingerprint. The claims of pages are left out.
+    pub bad_ratings: Vec<BadRating>,
+    /// True for a newcomer with bad ratings.
+    pub is_new_rater: bool,
 }
 
 impl UserSideFeatures {

@@ -224,6 +224,9 @@ impl RegisteredModel {
         if exposure.is_worse() {
             return exposure.describe_order("the most popular items");
         }
+        if self.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES) {
+            return None;
+        }
         if let Some(headline) = self.headline().filter(|headline| headline.is_replayed) {
             return replay::held_back_reason(&headline, &exposure);
         }

@@ -123,7 +123,7 @@ pub struct EventType {
     pub likes_from: Option<f32>,
     /// Values below this threshold are dislikes. Values between the two thresholds are neutral.
     pub dislikes_below: Option<f32>,
-    /// The period for which an event hides its item from the user. An event made neutral by its value hides nothing.
+    /// The period for which an event hides its item from the user. See [`Self::hide_policy`].
     pub hides: HidePolicy,
     /// Whether events of this type count towards popularity. If the type has thresholds, only its likes count.
     pub counts_as_popular: bool,
@@ -469,9 +469,16 @@ impl EventType {
         }
     }
 
-    /// Returns how long an event with this value hides its item. An event made neutral by its value hides nothing.
+    /// Returns true for a value that is neither a like nor a dislike, in a type whose low values are dislikes.
+    pub fn is_neutral_rating(&self, value: Option<f32>) -> bool {
+        self.dislikes_below.is_some() && value.is_some() && self.signal(value) == 0.0
+    }
+
+    /// Returns how long an event with this value hides its item. A neutral rating hides it as a good one does. Any
+    /// other event that is neutral by its value, such as a video that was only begun, hides nothing.
     pub fn hide_policy(&self, value: Option<f32>) -> HidePolicy {
-        if self.is_conditional() && self.signal(value) == 0.0 { HidePolicy::Never } else { self.hides }
+        let is_neutral = self.is_conditional() && self.signal(value) == 0.0;
+        if is_neutral && !self.is_neutral_rating(value) { HidePolicy::Never } else { self.hides }
     }
 
     /// Returns the time until which an event hides its item, or `None` if it does not hide the item at `now_ms`.

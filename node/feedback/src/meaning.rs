@@ -7,7 +7,7 @@ use docent_shard::layout::record::EventRecord;
 use docent_shard::users::order_lines::find_entry;
 use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
 use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, STORE_KEY, UNKNOWN_PRODUCT_ID};
-use docent_types::schema::{EventType, FeedbackKind, Schema};
+use docent_types::schema::{EventType, FeedbackKind, Schema, defaults};
 use docent_types::store_row::STORE_CODE;
 
 /// What an event does to an order. Events with the same time take effect in this order.
@@ -96,6 +96,14 @@ impl<'a> ClassifiedEvent<'a> {
 
     pub(crate) fn is_like(&self) -> bool {
         self.signal > 0.0
+    }
+
+    /// Returns true if the user has judged the item without liking it. Taking back an order or a like is no judgement:
+    /// it happens most to the items that are wanted most.
+    pub(crate) fn is_bad_rating(&self) -> bool {
+        let is_dislike = self.signal < 0.0 && !defaults::revokes_like(self.event_type);
+        let is_neutral = self.declared.is_some_and(|declared| declared.is_neutral_rating(self.record.value));
+        self.order_role.is_none() && (is_dislike || is_neutral)
     }
 
     pub(crate) fn is_purchase(&self) -> bool {

@@ -83,7 +83,7 @@ struct PurchaseAggregator<'a> {
 /// What an event means for the list of items to buy again, unless it is void.
 enum BuyAgainRole {
     Purchase,
-    /// A dislike, or an event that is no like and currently hides the item.
+    /// A dislike, or an event that is neither a like nor a rating and currently hides the item.
     Rejection,
     /// It is needed only to match refunds.
     Other,
@@ -101,10 +101,12 @@ impl PurchaseAggregator<'_> {
             Some(names) => names.iter().any(|name| name == activity.event_type(event)),
             None => event.is_purchase(),
         };
+        let declared = self.interpretation.schema.feedback_type(activity.event_type(event));
+        let is_neutral_rating = declared.is_some_and(|declared| declared.is_neutral_rating(event.value));
         let hides_item = event.hidden_until(self.interpretation.now_ms).is_some();
         let role = if has_purchase_type && event.signal >= 0.0 {
             BuyAgainRole::Purchase
-        } else if event.signal < 0.0 || (event.signal == 0.0 && hides_item) {
+        } else if event.signal < 0.0 || (event.signal == 0.0 && hides_item && !is_neutral_rating) {
             BuyAgainRole::Rejection
         } else if event.order_role().is_some() {
             BuyAgainRole::Other

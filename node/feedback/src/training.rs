@@ -20,7 +20,7 @@ use docent_shard::layout::record::{EventRecord, UserRecord, check_stored_id, dec
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::burst::HistoryDepth;
-use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
+use docent_types::context::{BadRating, ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
@@ -180,6 +180,8 @@ struct TrainingUserBuilder {
     has_opted_out: bool,
     attributes: Vec<ContextFeature>,
     user: UserEvents<TrainingFields>,
+    /// The item and the time of each bad rating that a backend has reported.
+    bad_ratings: Vec<(String, i64)>,
     details: EventDetailsEncoder,
 }
 
@@ -207,6 +209,7 @@ impl TrainingUserBuilder {
             has_opted_out: false,
             attributes: Vec::new(),
             user: UserEvents::new(),
+            bad_ratings: Vec::new(),
             details: EventDetailsEncoder::default(),
         }
     }
@@ -228,6 +231,7 @@ impl TrainingUserBuilder {
         self.has_opted_out = profile.has_opted_out;
         self.attributes = profile.attributes;
         self.user.reset(profile.early_refunds);
+        self.bad_ratings.clear();
     }
 
     fn add_record(&mut self, value: &[u8], schema: &Schema) -> Result<()> {
@@ -241,6 +245,9 @@ impl TrainingUserBuilder {
 
     fn add(&mut self, record: &EventRecord<'_>, schema: &Schema) {
         let event = ClassifiedEvent::new(record, schema, OrderTypes::Preference);
+        if event.is_bad_rating() && !record.is_from_browser() {
+            self.bad_ratings.push((record.item_id.to_owned(), record.timestamp_ms));
+        }
         if event.signal == 0.0 && event.order_role.is_none() {
             return;
         }
@@ -288,11 +295,31 @@ impl TrainingUserBuilder {
         });
     }
 
+    /// Returns the newest bad rating of each product that has none of the [kept](Self::keep_unretracted_likes) likes.
+    fn bad_ratings_by_product(&self, naming: &ItemNaming<'_>) -> Vec<BadRating> {
+        if self.bad_ratings.is_empty() {
+            return Vec::new();
+        }
+        let mut newest_ms: BTreeMap<u64, i64> = BTreeMap::new();
+        for (item_id, timestamp_ms) in &self.bad_ratings {
+            let newest = newest_ms.entry(naming.product_fingerprint(item_id)).or_insert(*timestamp_ms);
+            *newest = i64::max(*newest, *timestamp_ms);
+        }
+        for like in &self.user.events {
+            newest_ms.remove(&naming.product_fingerprint(self.user.item_ids.of(like)));
+        }
+        newest_ms
+            .into_iter()
+            .map(|(item_fingerprint, timestamp_ms)| BadRating { item_fingerprint, timestamp_ms })
+            .collect()
+    }
+
     /// Returns the current user, or `None` if they have no positives. Call it once for each user.
     fn finish(&mut self, naming: &mut ItemNaming<'_>) -> Result<Option<TrainingUser>> {
         self.user.correct_signals(&|item_id| naming.product_fingerprint(item_id));
         self.attribute_to_lists(naming);
         self.keep_unretracted_likes();
+        let bad_ratings = self.bad_ratings_by_product(naming);
         let UserEvents { item_ids, events, .. } = &mut self.user;
         for event in events.iter_mut() {
             if let Some(product_id) = (naming.product_id)(item_ids.of(event)) {
@@ -309,6 +336,7 @@ impl TrainingUserBuilder {
         let is_customer = events.iter().any(|like| like.fields.is_purchase && !like.fields.is_from_browser);
         let is_unnamed = events.iter().all(|like| like.fields.is_from_browser);
         let is_unproven = is_unnamed && depth != HistoryDepth::Established;
+        let is_new_rater = !bad_ratings.is_empty() && depth != HistoryDepth::Established;
         let mut positives = Vec::with_capacity(events.len());
         let mut repeated_events = Vec::new();
         for item_events in events.chunk_by(|a, b| a.fields.item == b.fields.item) {
@@ -335,7 +363,15 @@ impl TrainingUserBuilder {
 
         let (user_id, _) = key::split_id(&self.user_key)?;
         let attribute_features = std::mem::take(&mut self.attributes);
-        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events, is_unnamed, is_unproven };
+        let side_features = UserSideFeatures {
+            attribute_features,
+            contexts,
+            repeated_events,
+            is_unnamed,
+            is_unproven,
+            bad_ratings,
+            is_new_rater,
+        };
         Ok(Some(TrainingUser {
             slot: self.slot,
             user_id: check_stored_id(UserId::new(user_id))?,

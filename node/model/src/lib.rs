@@ -21,6 +21,7 @@
 //! | [`priors`] | the lift of items given a user's attributes or a request's context |
 //! | [`term_priors`] | the terms that go with a user's attributes, and those that their first likes share |
 //! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
+//! | [`ratings`] | biased matrix factorization of good and bad ratings |
 //! | [`trend`] | decayed counts of likes, and how an item's recent likes compare with its earlier ones |
 //! | [`ranker`] | learning to rank with a listwise loss: linear weights and boosted trees |
 //! | [`tree_ensemble`] | reading and scoring the trees of LightGBM and XGBoost |
@@ -51,6 +52,7 @@ pub mod metrics;
 pub mod parallel;
 pub mod priors;
 pub mod ranker;
+pub mod ratings;
 pub mod reduction_tree;
 pub mod sequence;
 pub mod settings;

@@ -15,6 +15,8 @@ pub struct TermParameters {
     /// `None` unless users stay near the items that they liked before.
     pub travel_range: Option<TravelRange>,
     pub calibration: TermCalibration,
+    /// The factor of [`ItemEvidence::predicted_rating`]. At least 0.
+    pub rating_weight: f32,
 }
 
 impl TermParameters {
@@ -23,6 +25,7 @@ impl TermParameters {
         self.freshness.as_ref().is_none_or(FreshnessWeights::is_valid)
             && self.travel_range.as_ref().is_none_or(TravelRange::is_valid)
             && self.calibration.is_valid()
+            && (0.0..f32::INFINITY).contains(&self.rating_weight)
     }
 }
 
@@ -76,6 +79,8 @@ pub struct ItemEvidence {
     pub shared_term_match: f32,
     /// The kilometers to the nearest liked item or to the request. `None` unless the item and a like have locations.
     pub distance_km: Option<f32>,
+    /// The probability that the user likes the item once they try it, less that for an average item. 0 if unknown.
+    pub predicted_rating: f32,
 }
 
 /// What is the same for all candidates of a request.

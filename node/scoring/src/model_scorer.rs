@@ -1,5 +1,6 @@
 //! Adds the model terms of a plan to the ranker's scores.
 
+use crate::terms::ratings;
 use crate::{ItemEvidence, RankedCandidate, TermContext, TermParameters};
 use docent_model::ranker::FeatureVector;
 
@@ -35,6 +36,12 @@ impl<'a> ModelScorer<'a> {
     pub fn recalibrated(&self, parameters: &'a TermParameters) -> ModelScorer<'a> {
         let context = TermContext { parameters, ..self.context };
         ModelScorer::new(self.terms.iter().map(|(term, _)| *term), context, self.unit)
+    }
+
+    /// Returns the difference between two scores with their terms that stands for a factor of e in the odds.
+    pub fn score_unit(&self) -> f32 {
+        let has_ratings = self.terms.iter().any(|(term, _)| term.name == ratings::TERM.name);
+        if has_ratings { self.unit * ratings::score_stretch(self.context.parameters.rating_weight) } else { self.unit }
     }
 
     /// Leaves out the terms with these names.

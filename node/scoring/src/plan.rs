@@ -2,7 +2,9 @@
 //!
 //! To add a term, write a file like `terms/cart.rs` and list it here.
 
-use crate::terms::{attributes, boost, cart, clicks, cold_start, distance, freshness, same_order, shared_term};
+use crate::terms::{
+    attributes, boost, cart, clicks, cold_start, distance, freshness, ratings, same_order, shared_term,
+};
 use crate::{LiveTerm, ModelTerm};
 
 /// The terms that are added to the base score in one kind of list.
@@ -28,6 +30,7 @@ pub const COMMON_LIVE_TERMS: &[LiveTerm] = &[boost::TERM];
 pub const PLANS: &[ScoringPlan] = &[
     PERSONAL,
     IMPORTED_RANKER,
+    BLEND,
     OTHER_ALGORITHMS,
     WITHOUT_MODEL,
     BOUGHT_TOGETHER,
@@ -40,7 +43,15 @@ pub const PLANS: &[ScoringPlan] = &[
 pub const PERSONAL: ScoringPlan = ScoringPlan {
     lists: "recommendations of a hybrid model",
     base_score: "the learned ranker",
-    model_terms: &[cold_start::TERM, freshness::TERM, attributes::TERM, shared_term::TERM, cart::TERM, distance::TERM],
+    model_terms: &[
+        cold_start::TERM,
+        freshness::TERM,
+        attributes::TERM,
+        shared_term::TERM,
+        cart::TERM,
+        distance::TERM,
+        ratings::TERM,
+    ],
     live_terms: PERSONAL_LIVE_TERMS,
 };
 
@@ -49,6 +60,13 @@ pub const IMPORTED_RANKER: ScoringPlan = ScoringPlan {
     lists: "recommendations with an imported ranker",
     base_score: "the imported trees",
     model_terms: &[cold_start::TERM, freshness::TERM],
+    live_terms: PERSONAL_LIVE_TERMS,
+};
+
+pub const BLEND: ScoringPlan = ScoringPlan {
+    lists: "recommendations of a blend",
+    base_score: "the weighted sum of its models",
+    model_terms: &[ratings::TERM],
     live_terms: PERSONAL_LIVE_TERMS,
 };
 

@@ -7,5 +7,6 @@ pub mod clicks;
 pub mod cold_start;
 pub mod distance;
 pub mod freshness;
+pub mod ratings;
 pub mod same_order;
 pub mod shared_term;

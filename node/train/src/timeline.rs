@@ -5,7 +5,8 @@ mod packed_timelines;
 pub use packed_timelines::PackedTimelines;
 
 use crate::{Positive, user_side::ItemKey};
-use docent_types::context::{EventDetails, RepeatedEvent, UserSideFeatures};
+use docent_placement::hash::fingerprint;
+use docent_types::context::{BadRating, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::visit::EventMoment;
 use std::{cmp::Reverse, sync::Arc};
 
@@ -150,6 +151,20 @@ impl UserTimeline {
     /// Returns true if the training positives have different timestamps. Data imported without timestamps does not.
     pub fn has_order(&self) -> bool {
         self.trained.first().zip(self.trained.last()).is_some_and(|(first, last)| first.last_ts_ms < last.last_ts_ms)
+    }
+
+    /// See [`UserSideFeatures::bad_ratings`].
+    pub fn bad_ratings(&self) -> &[BadRating] {
+        self.side_features.as_ref().map_or(&[], |features| &features.bad_ratings)
+    }
+
+    /// Returns true if a bad rating is held out: by its time, or else at random and as often as the user's likes are.
+    pub fn is_held_out(&self, rating: &BadRating) -> bool {
+        if let Some(cut_ms) = self.cut_ms {
+            return rating.timestamp_ms >= cut_ms;
+        }
+        let like_count = (self.trained.len() + self.held_out.len()).max(1) as u64;
+        (rating.item_fingerprint ^ fingerprint(&self.id)) % like_count < self.held_out.len() as u64
     }
 
     /// See [`UserSideFeatures::is_unnamed`].

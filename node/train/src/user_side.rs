@@ -377,6 +377,7 @@ pub(crate) fn history_bytes(user: &UserHistory) -> u64 {
     let mut bytes = size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives);
     if let Some(features) = &user.side_features {
         bytes += size_of_val(&**features) + size_of_val(&*features.contexts) + size_of_val(&*features.repeated_events);
+        bytes += size_of_val(&*features.bad_ratings);
         bytes += features.contexts.iter().map(|context| size_of_val(&*context.features)).sum::<usize>();
     }
     bytes as u64

@@ -6,6 +6,7 @@
 
 use super::{
     BASELINE_METRICS, COMPARISON_METRIC, MIN_COMPARED_USERS, QualityVerdict, SIGNIFICANCE_STANDARD_ERRORS, replay,
+    scoring,
 };
 use crate::metadata::RegisteredModel;
 use crate::model_import::ModelImportKind;
@@ -27,7 +28,7 @@ const COLLAPSED_SHARE: f64 = 0.5;
 /// model has been trained on some of the new events, and a new season does not look like noise.
 const LARGE_DATA_CHANGE: f64 = 0.25;
 /// A model can gain this share over the most popular items without reading histories, by preferring recent items.
-const NEGLIGIBLE_GAIN: f64 = 0.1;
+pub const NEGLIGIBLE_GAIN: f64 = 0.1;
 
 /// The NDCG@20 of a model and of the most popular items, on the same users.
 #[derive(Clone, Copy)]
@@ -85,6 +86,9 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
         return QualityVerdict::Worse(reason);
     }
     let QualityVerdict::Worse(text) = measured else { return measured };
+    if model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES) {
+        return QualityVerdict::Inconclusive(format!("{text}; that measures what was shown, and not what pleased"));
+    }
     let version = live.version;
     if has_same_settings(model, live) {
         if has_collapsed(model, live) {

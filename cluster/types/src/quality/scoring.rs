@@ -10,6 +10,12 @@ pub const WEIGHT_PREFIX: &str = "scoring.weight.";
 pub const NOT_REPLAYED_PREFIX: &str = "scoring.not_replayed.";
 /// About how many items without likes exceeded the limit of the replay.
 pub const OMITTED_ITEMS: &str = "scoring.omitted_items";
+/// The number of users with both likes and dislikes in the holdout, the weight of the term `ratings`, and the share of
+/// their pairs of a like and a dislike that are in the right order, with the term and without it.
+pub const RATING_METRICS: [&str; 4] = ["ratings.users", "ratings.weight", "ratings.auc", "ratings.auc_without"];
+/// Present if held-out likes only tell what was shown, so that a low NDCG is no evidence against the version. Jobs
+/// record it from format 35 on.
+pub const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
 
 /// Returns the notes for a version's summary.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
@@ -26,6 +32,19 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
             let change = if *weight == 0.0 { "is switched off".to_owned() } else { format!("has the weight {weight}") };
             notes.push(format!("the scoring term {term} made held-out lists worse, so it {change}"));
         }
+    }
+    match RATING_METRICS.map(|name| metrics.get(name)) {
+        [Some(users), Some(weight), Some(auc), Some(without)] => notes.push(format!(
+            "ratings have the weight {weight}: a held-out like outranks a dislike in {:.1} % of the pairs of {users} \
+             users, and in {:.1} % without them",
+            100.0 * auc,
+            100.0 * without
+        )),
+        [Some(_), ..] => notes.push("ratings have no weight, because too few dislikes were held out".to_owned()),
+        _ => {}
+    }
+    if metrics.contains_key(RATINGS_OUTWEIGH_CHOICES) {
+        notes.push("what users rate follows only what they are shown, so NDCG does not judge this version".to_owned());
     }
     let not_replayed: Vec<&str> =
         metrics.keys().filter_map(|metric| metric.strip_prefix(NOT_REPLAYED_PREFIX)).collect();

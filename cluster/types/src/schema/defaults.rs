@@ -94,6 +94,11 @@ pub(crate) fn states_preference(name: &str) -> bool {
     name != INTERACTION && (LIKE_TYPES.contains(&name) || CART_TYPES.contains(&name) || RATING_TYPES.contains(&name))
 }
 
+/// Returns true for the name of a default type that only undoes a like, such as `unfollow` or `remove_from_cart`.
+pub fn revokes_like(name: &str) -> bool {
+    NEGATIVE_TYPES.contains(&name) && (name.starts_with("un") || name.starts_with("remove_from_"))
+}
+
 /// Returns all default event types by name.
 pub(super) fn types() -> BTreeMap<String, EventType> {
     let groups: [(&[&str], EventType); 7] = [

@@ -7,6 +7,7 @@ use super::own_history::PastLikes;
 use crate::windows::{TimedLike, WindowValues};
 use docent_model::content::SparseVector;
 use docent_model::ranker::QueryFeatures;
+use docent_model::ratings::RatingVector;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::ContextFeature;
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,8 @@ pub struct CompositeQuery {
     pub(crate) sequence_vector: Vec<f32>,
     /// The user's vector among the imported ones, if the version has any.
     pub(crate) imported: Option<ImportedChannelQuery>,
+    /// The user's vector in the rating model, if the version has one.
+    pub(crate) rating_vector: Option<RatingVector>,
     /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
     pub(crate) recent_directions: [Vec<f32>; 2],
     /// The TF-IDF profile of the whole history.
@@ -87,6 +90,16 @@ impl CompositeQuery {
     /// Returns the ascending fingerprints of the items that only the repeats channel may propose.
     pub(crate) fn own_fingerprints(&self) -> &[u64] {
         if self.past_likes.is_empty() { &[] } else { self.history.sources().liked }
+    }
+
+    /// Returns the factor of each dislike in the graph filter. Together they count as no more than there are likes, or
+    /// a critical user's scores would all be 0. Versions without a rating model were fitted without this limit.
+    pub(crate) fn dislike_factor(&self) -> f32 {
+        let sources = self.history.sources();
+        if self.rating_vector.is_none() || sources.disliked.len() <= sources.liked.len() {
+            return 1.0;
+        }
+        sources.liked.len() as f32 / sources.disliked.len() as f32
     }
 
     /// Returns the content profiles, prepared for searching.

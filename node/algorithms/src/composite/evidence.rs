@@ -47,6 +47,14 @@ impl ModelParameters {
             attribute_match: by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum(),
             shared_term_match: strongest_match(shared, &item.terms),
             distance_km: scores.km_to_history.map(|km| km.min(km_to_request)),
+            predicted_rating: self.predicted_rating(query, item),
         }
+    }
+
+    /// It is 0 for an item that the user already likes, so that other people's ratings do not affect buying again.
+    fn predicted_rating(&self, query: &CompositeQuery, item: &ItemEntry) -> f32 {
+        let (Some(ratings), Some(user)) = (&self.ratings, &query.rating_vector) else { return 0.0 };
+        let is_liked = query.history.sources().liked.binary_search(&item.fingerprint).is_ok();
+        if is_liked { 0.0 } else { ratings.predict(user, item.fingerprint) }
     }
 }

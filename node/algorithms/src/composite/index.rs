@@ -299,9 +299,7 @@ impl CompositeIndex {
 
     fn scorer(&self, query: &CompositeQuery) -> RequestScorer<'_> {
         let mut scorer = RequestScorer::new(&self.model.ranker, ListKind::of(query), self.model.query_evidence(query));
-        if let Some(terms) = &mut scorer.terms {
-            terms.disable(&self.disabled_scoring);
-        }
+        scorer.terms.disable(&self.disabled_scoring);
         scorer.with_feature_order(&self.model.features)
     }
 

@@ -19,6 +19,7 @@ use crate::part::{ChannelSections, GlobalPart, PartFormatError, algorithm_code, 
 use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
 use docent_model::priors::ContextPrior;
+use docent_model::ratings::RatingModel;
 use docent_model::term_priors::TermPriors;
 use docent_scoring::TermParameters;
 use docent_scoring::terms::distance::TravelRange;
@@ -29,6 +30,22 @@ use docent_types::item::Item;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// The name of the section with the [`StoredRatings`], which belongs to no channel. It needs format 35.
+const RATINGS_SECTION: &str = "ratings";
+
+/// What the term `ratings` reads.
+#[derive(Serialize, Deserialize)]
+struct StoredRatings {
+    weight: f32,
+    model: RatingModel,
+}
+
+impl StoredRatings {
+    fn is_valid(&self) -> bool {
+        (0.0..f32::INFINITY).contains(&self.weight) && self.model.is_valid()
+    }
+}
 
 /// The global part of a composite model.
 #[derive(Serialize, Deserialize)]
@@ -77,13 +94,16 @@ impl CompositeGlobal {
             channels.insert(ContentChannel.name(), wire::encode(extension).into());
         }
         channels.update(trained_sections);
-        if let Some(terms) = ranker.terms() {
-            channels.update(&term_sections(terms));
-        }
+        channels.update(&term_sections(ranker.terms()));
         let features: Vec<String> = preset.feature_names().into_iter().filter(is_included).map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
         let ranker = StoredRanker::new(ranker, &resolved)?;
         Ok(CompositeGlobal { statistics, search_limits, channels, features, ranker })
+    }
+
+    /// Stores a rating model with the weight of its term.
+    pub(super) fn set_ratings(&mut self, model: RatingModel, weight: f32) {
+        self.channels.insert(RATINGS_SECTION, wire::encode(&StoredRatings { weight, model }).into());
     }
 
     /// Decodes and validates a part, and completes its vocabulary from the content channel's section.
@@ -173,6 +193,8 @@ pub struct ModelParameters {
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
     pub(crate) imported: Option<ImportedParameters>,
+    /// `None` unless enough users had bad ratings.
+    pub(super) ratings: Option<RatingModel>,
     /// `None` for a model that uses only ids.
     pub(super) term_priors: Option<TermPriors>,
     /// `None` for a blend with softmax, whose ranker scores similar items.
@@ -186,16 +208,21 @@ impl ModelParameters {
         if global.ranker.kind() != preset.ranker {
             return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker"));
         }
-        if let Some(unknown) = global.channels.names().find(|name| preset.channel_index(name).is_none()) {
+        if let Some(unknown) =
+            global.channels.names().find(|name| *name != RATINGS_SECTION && preset.channel_index(name).is_none())
+        {
             return Err(PartFormatError::UnknownChannel(unknown.to_owned()));
         }
         let windows = &global.statistics.windows;
         let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
         let mut ranker = global.ranker.load(&features)?;
-        ranker.set_terms(global.term_parameters()?);
+        let ratings = global.optional_section(RATINGS_SECTION, StoredRatings::is_valid)?;
+        let rating_weight = ratings.as_ref().map_or(0.0, |stored| stored.weight);
+        ranker.set_terms(TermParameters { rating_weight, ..global.term_parameters()? });
         Ok(Arc::new(ModelParameters {
             ranker,
             features,
+            ratings: ratings.map(|stored| stored.model),
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,

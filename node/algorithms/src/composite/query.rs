@@ -234,6 +234,10 @@ impl CompositeQuery {
             query.imported =
                 imported.build_query(feedback, &ContentPayload::imported_rows(rows, dim, imported.dim()))?;
         }
+        if let Some(ratings) = &model.ratings {
+            let sources = query.history.sources();
+            query.rating_vector = Some(ratings.fold_in(sources.liked, sources.disliked));
+        }
         let ranker = model.ranker.kind();
         if ranker == RankerKind::Blend {
             query.recent = Default::default();

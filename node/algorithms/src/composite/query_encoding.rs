@@ -61,6 +61,7 @@ query_sections! {
     "trending" => [counts_time_ms],
     "repeats" => [past_likes, repeat_share],
     "imported" => [imported],
+    "ratings" => [rating_vector],
 }
 
 pub(super) fn encode_query(query: &CompositeQuery) -> EncodedQuery {

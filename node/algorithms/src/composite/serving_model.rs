@@ -135,7 +135,7 @@ impl ServingModel for CompositeModel {
         let liked = LikedItem::from_feedback(feedback, rows, dim);
 
         let mut contributions = Vec::with_capacity(candidates.len());
-        if let ModelRanker::Blend(weights) = &self.parameters.ranker {
+        if let ModelRanker::Blend(weights, _) = &self.parameters.ranker {
             let from_graph = graph_contributions(feedback, candidates, edge_weights);
             for ((id, graph), vectors) in candidates.iter().zip(from_graph).zip(from_vectors) {
                 // The weights of EASE, if the version has it, follow those of the graph filter.

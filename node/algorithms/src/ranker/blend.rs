@@ -4,14 +4,16 @@
 //! `docent_model::blend` has the formula and the search for its weights.
 
 use super::features::FeatureInput;
+use super::rating_weight::fit_rating_weight;
 use super::{FittedRanker, ModelRanker, ReplayedUser};
 use crate::channels::vectors::VectorChannel;
 use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
 use docent_model::parallel;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, RankingExample};
+use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
-use docent_serving::algorithm::{Contributions, ScoreScale};
+use docent_serving::algorithm::Contributions;
 use docent_train::TrainError;
 use docent_types::training::AlgorithmSettings;
 use std::collections::BTreeMap;
@@ -68,15 +70,15 @@ pub(super) fn scores(blend: &Blend, history_len: u32, candidates: &[FeatureVecto
     candidates.iter().map(|features| user.score(&features[..blend.channels.len()]).unwrap_or(0.0)).collect()
 }
 
-/// Returns the scale of the scores of a user with `history_len` likes.
+/// Returns the difference in score that stands for a factor of e in the odds, for a user with `history_len` likes.
 ///
 /// All models estimate the same log-probability, and the search for their weights fixes only the ratio between them.
 /// A score is therefore that log-probability times the sum of their weights.
-pub(super) fn score_scale(blend: &Blend, history_len: u32) -> ScoreScale {
+pub(super) fn score_unit(blend: &Blend, history_len: u32) -> f32 {
     let user = blend.for_user(history_len as usize);
     let model_weights = user.weights().iter().take(MODEL_COUNT).chain(user.weights().get(EASE_INDEX));
     let weight_sum: f64 = model_weights.map(|weight| weight.max(0.0)).sum();
-    ScoreScale::LogOdds { unit: (weight_sum as f32).max(MIN_SCORE_UNIT) }
+    (weight_sum as f32).max(MIN_SCORE_UNIT)
 }
 
 /// Returns a blend in which no score has any effect.
@@ -137,6 +139,7 @@ pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings
 pub(crate) fn fit_blend(
     users: &[ReplayedUser],
     settings: &AlgorithmSettings,
+    ratings: Option<&RatingModel>,
     threads: usize,
 ) -> Result<FittedRanker, TrainError> {
     let initial = initial_blend(users, settings)?;
@@ -191,12 +194,16 @@ pub(crate) fn fit_blend(
     metrics.insert("blend.fit.gain".to_owned(), gain.mean());
     metrics.insert("blend.fit.standard_error".to_owned(), gain.standard_error());
     metrics.insert("blend.fit.required_gain".to_owned(), required_gain);
-    Ok(FittedRanker {
+    let mut fitted = FittedRanker {
         metrics,
         standalone_gains: algorithm_names.into_iter().zip(gains.iter().map(NdcgGain::mean)).collect(),
-        ranker: ModelRanker::Blend(blend),
-        cross_fitted: cross_fitted.map(ModelRanker::Blend),
-    })
+        ranker: ModelRanker::from_blend(blend),
+        cross_fitted: cross_fitted.map(ModelRanker::from_blend),
+    };
+    if let Some(ratings) = ratings {
+        fit_rating_weight(&mut fitted, users, ratings.popularity_z_score, threads);
+    }
+    Ok(fitted)
 }
 
 /// Returns true if EASE has scored any candidate.

@@ -26,6 +26,10 @@ pub struct ReplayedUser {
     pub requests: Vec<ReplayedRequest>,
     /// A sample of all kinds of replay points, on which the model terms are calibrated.
     pub samples: Vec<ReplayedRequest>,
+    /// A sample of the shown lists, if the version has a rating model.
+    pub shown_samples: Vec<ReplayedRequest>,
+    /// The request to order the user's held-out likes, which are its hits, and their held-out dislikes.
+    pub rated: Option<ReplayedRequest>,
     /// True if the user's events were held out from the time that is the same for everybody.
     pub is_split_at_common_time: bool,
     /// The number of `examples`, plus those without a hit.

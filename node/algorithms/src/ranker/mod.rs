@@ -6,6 +6,7 @@
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
 //! | `travel_range` | how near users stay to the items that they liked before |
+//! | `rating_weight` | how much predicted ratings count beside either ranker |
 //! | `request_scorer` | a ranker and the terms of a scoring plan, for one request |
 //! | `model_file` | reading and checking the file of an imported ranker |
 //! | `examples`, `example_split` | what rankers are fitted on, and its split for rankers from elsewhere |
@@ -20,6 +21,7 @@ pub mod features;
 pub(crate) mod learned;
 mod model_features;
 pub(crate) mod model_file;
+mod rating_weight;
 mod request_scorer;
 mod stored;
 mod travel_range;
@@ -64,31 +66,37 @@ impl RankerKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ModelRanker {
     Learned(Box<LearnedScorer>),
-    Blend(Blend),
+    Blend(Blend, TermParameters),
     /// Imported trees, after the built-in ranker for the queries that they do not score.
     Imported(Box<LearnedScorer>, Box<ImportedScorer>),
 }
 
 impl ModelRanker {
+    /// Returns a blend whose terms have no weight.
+    pub fn from_blend(blend: Blend) -> ModelRanker {
+        ModelRanker::Blend(blend, TermParameters::default())
+    }
+
     pub(crate) fn kind(&self) -> RankerKind {
         match self {
             ModelRanker::Learned(_) | ModelRanker::Imported(..) => RankerKind::Learned,
-            ModelRanker::Blend(_) => RankerKind::Blend,
+            ModelRanker::Blend(..) => RankerKind::Blend,
         }
     }
 
-    /// Returns the parameters of the model terms, or `None` for a blend, which has no such terms.
-    pub(crate) fn terms(&self) -> Option<&TermParameters> {
+    /// Returns the parameters of the model terms.
+    pub(crate) fn terms(&self) -> &TermParameters {
         match self {
-            ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) => Some(&scorer.terms),
-            ModelRanker::Blend(_) => None,
+            ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) => &scorer.terms,
+            ModelRanker::Blend(_, terms) => terms,
         }
     }
 
-    /// Replaces the parameters of the model terms, if the ranker has any.
+    /// Replaces the parameters of the model terms.
     pub(crate) fn set_terms(&mut self, terms: TermParameters) {
-        if let ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) = self {
-            scorer.terms = terms;
+        match self {
+            ModelRanker::Learned(scorer) | ModelRanker::Imported(scorer, _) => scorer.terms = terms,
+            ModelRanker::Blend(_, current) => *current = terms,
         }
     }
 
@@ -98,7 +106,8 @@ impl ModelRanker {
         for term in plan::PERSONAL.live_terms {
             metrics.insert(format!("{}{}", scoring::NOT_REPLAYED_PREFIX, term.name), 1.0);
         }
-        if let Some(TermParameters { calibration, .. }) = self.terms() {
+        if self.kind() == RankerKind::Learned {
+            let calibration = &self.terms().calibration;
             metrics.insert(scoring::UNLIKED_PENALTY.to_owned(), calibration.unliked_penalty.into());
             for (term, weight) in &calibration.weights {
                 metrics.insert(format!("{}{term}", scoring::WEIGHT_PREFIX), f64::from(*weight));
@@ -111,7 +120,7 @@ impl ModelRanker {
     pub(crate) fn uses_sequence_model(&self) -> bool {
         match self {
             ModelRanker::Learned(fitted) => fitted.uses_sequence_model(),
-            ModelRanker::Blend(_) => false,
+            ModelRanker::Blend(..) => false,
             ModelRanker::Imported(built_in, imported) => {
                 let used = imported.trees.used_columns();
                 built_in.uses_sequence_model() || features::SEQUENCE_FEATURES.iter().any(|index| used.contains(index))
@@ -123,7 +132,7 @@ impl ModelRanker {
     pub(crate) fn is_valid(&self) -> bool {
         match self {
             ModelRanker::Learned(fitted) => fitted.is_valid(),
-            ModelRanker::Blend(weights) => blend::is_valid(weights),
+            ModelRanker::Blend(weights, terms) => blend::is_valid(weights) && terms.is_valid(),
             ModelRanker::Imported(built_in, imported) => built_in.is_valid() && imported.is_valid(),
         }
     }

@@ -7,6 +7,7 @@ use super::{ImportedScorer, LearnedScorer, ModelFeatures, ModelRanker, blend};
 use crate::channels::CompositeQuery;
 use docent_model::blend::Blend;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, QueryFeatures};
+use docent_scoring::terms::cold_start::ColdStartLine;
 use docent_scoring::{ItemEvidence, ModelScorer, QueryEvidence, TermContext, TermParameters, plan};
 use docent_serving::algorithm::ScoreScale;
 use docent_types::query::FeatureContribution;
@@ -45,8 +46,7 @@ pub(crate) struct RequestScorer<'a> {
     query: QueryFeatures,
     /// The order in which the features are summed, if the model was trained with other features than this binary's.
     feature_order: Option<&'a [usize]>,
-    /// `None` for a blend, which has no model terms.
-    pub(crate) terms: Option<ModelScorer<'a>>,
+    pub(crate) terms: ModelScorer<'a>,
 }
 
 fn query_features(query: QueryEvidence) -> QueryFeatures {
@@ -57,7 +57,19 @@ impl<'a> RequestScorer<'a> {
     pub(crate) fn new(ranker: &'a ModelRanker, kind: ListKind, evidence: QueryEvidence) -> RequestScorer<'a> {
         let query = query_features(evidence);
         let (ranker, terms) = match ranker {
-            ModelRanker::Blend(weights) => (BaseRanker::Blend(weights), None),
+            ModelRanker::Blend(weights, parameters) => {
+                let plan = if kind == ListKind::Personal { &plan::BLEND } else { &plan::SIMILAR };
+                let context = TermContext {
+                    query: evidence,
+                    parameters,
+                    ranker_weights: [0.0; FEATURE_COUNT],
+                    ranker_distance_log_odds: 0.0,
+                    cold_start_line: ColdStartLine::DEFAULT,
+                    is_ranker_imported: false,
+                };
+                let terms = ModelScorer::new(plan.model_terms, context, blend::score_unit(weights, query.history_len));
+                (BaseRanker::Blend(weights), terms)
+            }
             // Imported trees have learned only what follows a history with trained items.
             ModelRanker::Imported(built_in, imported) if kind == ListKind::Personal && evidence.has_trained_item => {
                 let context = TermContext {
@@ -66,7 +78,7 @@ impl<'a> RequestScorer<'a> {
                     ..built_in.term_context(evidence, &built_in.terms)
                 };
                 let terms = ModelScorer::new(plan::IMPORTED_RANKER.model_terms, context, imported.unit);
-                (BaseRanker::Imported(imported), Some(terms))
+                (BaseRanker::Imported(imported), terms)
             }
             ModelRanker::Learned(fitted) | ModelRanker::Imported(fitted, _) => {
                 let plan = match kind {
@@ -76,7 +88,7 @@ impl<'a> RequestScorer<'a> {
                 };
                 let scorer = scorer_for(fitted, kind, evidence);
                 let terms = ModelScorer::new(plan.model_terms, scorer.term_context(evidence, &fitted.terms), 1.0);
-                (BaseRanker::Learned(Box::new(scorer)), Some(terms))
+                (BaseRanker::Learned(Box::new(scorer)), terms)
             }
         };
         RequestScorer { ranker, query, feature_order: None, terms }
@@ -90,9 +102,7 @@ impl<'a> RequestScorer<'a> {
     /// Returns each candidate's score. Both slices have one entry for each candidate.
     pub(crate) fn scores(&self, features: &[FeatureVector], evidence: &[ItemEvidence]) -> Vec<f32> {
         let mut scores = self.ranker_scores(features);
-        if let Some(terms) = &self.terms {
-            terms.add_terms(&mut scores, features, evidence);
-        }
+        self.terms.add_terms(&mut scores, features, evidence);
         scores
     }
 
@@ -137,7 +147,7 @@ impl<'a> RequestScorer<'a> {
             // The trees' mean score is due to no feature.
             parts.push(named_part("ranker.imported", ranker_score, imported.trees.mean_score()));
         }
-        for (name, value) in self.terms.iter().flat_map(|terms| terms.contributions(ranker_score, features, evidence)) {
+        for (name, value) in self.terms.contributions(ranker_score, features, evidence) {
             if value != 0.0 {
                 parts.push(named_part(name, value, value));
             }
@@ -147,11 +157,7 @@ impl<'a> RequestScorer<'a> {
 
     /// Returns how the scores relate to odds.
     pub(crate) fn score_scale(&self) -> ScoreScale {
-        match &self.ranker {
-            BaseRanker::Learned(_) => ScoreScale::LOGITS,
-            BaseRanker::Imported(imported) => ScoreScale::LogOdds { unit: imported.unit },
-            BaseRanker::Blend(weights) => blend::score_scale(weights, self.query.history_len),
-        }
+        ScoreScale::LogOdds { unit: self.terms.score_unit() }
     }
 }
 
@@ -210,6 +216,7 @@ mod tests {
             freshness: Some(FreshnessWeights { weights: [freshness; _], typical_bonus: freshness }),
             travel_range: Some(TravelRange { radius_km: 5.0, log_odds: 4.0 }),
             calibration: TermCalibration { unliked_penalty: 1.0, weights: [("prior.cart".to_owned(), 0.5)].into() },
+            rating_weight: 2.0,
         });
         ranker
     }
@@ -249,6 +256,7 @@ mod tests {
             positives in 0u32..5,
             attribute_match in 0f32..3.0,
             shared_term_match in 0f32..1.0,
+            predicted_rating in -1f32..1.0,
             distance_km in prop::option::of(0f32..30.0),
         ) {
             let names = Vec::from_iter(RankerKind::Learned.feature_names(&[]).into_iter().map(str::to_owned));
@@ -256,7 +264,8 @@ mod tests {
             let features = std::array::from_fn(|index| values.get(index).copied().unwrap_or(0.0));
             let query =
                 QueryEvidence { history_len, is_visit_start, has_trained_item, has_imported_vector, ends_with_purchase };
-            let evidence = ItemEvidence { positives, is_new, attribute_match, shared_term_match, distance_km };
+            let evidence =
+                ItemEvidence { positives, is_new, attribute_match, shared_term_match, distance_km, predicted_rating };
             let ranker = ranker(0.3);
             let scorer = RequestScorer::new(&ranker, kind, query);
 

@@ -52,7 +52,7 @@ impl StoredRanker {
             ModelRanker::Imported(built_in, imported) => {
                 StoredRanker::Imported(StoredScorer::new(built_in, indexes)?, imported.clone())
             }
-            ModelRanker::Blend(blend) => {
+            ModelRanker::Blend(blend, _) => {
                 let channels =
                     indexes.iter().map(|index| blend.channels.get(*index).copied().unwrap_or(blend::UNUSED_CHANNEL));
                 StoredRanker::Blend(Blend { channels: channels.collect() })
@@ -82,7 +82,7 @@ impl StoredRanker {
                 for (index, channel) in indexes.iter().zip(&stored.channels) {
                     blend.channels[*index] = *channel;
                 }
-                ModelRanker::Blend(blend)
+                ModelRanker::from_blend(blend)
             }
         };
         if ranker.is_valid() { Ok(ranker) } else { Err(OUT_OF_RANGE) }

@@ -152,7 +152,7 @@ async fn blend_phases_out_of_order_are_rejected() {
         let rejected = worker.handle(early.to_request(key)).await;
         assert!(matches!(rejected, Err(TrainError::OutOfOrder { .. })), "{rejected:?}");
     }
-    let blend = ModelRanker::Blend(Blend { channels: Vec::new() });
+    let blend = ModelRanker::from_blend(Blend { channels: Vec::new() });
     let without_channels = CompositeRequest::SetRankers([blend.clone(), blend]);
     assert!(worker.handle(without_channels.to_request(key)).await.is_err());
 }

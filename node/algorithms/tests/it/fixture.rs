@@ -286,6 +286,8 @@ impl DatasetView {
             attribute_features: user.attributes(),
             contexts: contexts.collect(),
             repeated_events: Vec::new(),
+            bad_ratings: Vec::new(),
+            is_new_rater: false,
         };
         Ok(UserHistory {
             slot: user.slot,

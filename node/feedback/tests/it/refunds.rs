@@ -11,7 +11,7 @@ use docent_types::connector_mark::ConnectorMark;
 use docent_types::event::Event;
 use docent_types::history_items::HistorySelector;
 use docent_types::order_line::{ORDERED_MS_KEY, OrderSource, STORE_KEY};
-use docent_types::schema::{EventType, FeedbackKind, HidePolicy};
+use docent_types::schema::{EventType, FeedbackKind, HidePolicy, RatingScale};
 
 /// By this day, no purchase hides its item any more.
 const MUCH_LATER: i64 = 400;
@@ -125,6 +125,15 @@ fn a_return_that_the_schema_declares_neutral_reduces_only_the_revenue() {
     assert_eq!(customer.results(), [].into());
     assert_eq!(customer.training().len(), 1);
     assert_likes_shirts(&customer);
+}
+
+#[test]
+fn a_neutral_rating_hides_its_item_except_from_buying_again() {
+    let mut customer = shirt_buyer([Event { value: Some(6.0), ..plain_event(5, "rating", "shirt/m") }]);
+    let rating = EventType::for_rating_scale(RatingScale { min: 1.0, max: 10.0 }, HidePolicy::Always);
+    customer.schema.types.insert("rating".to_owned(), rating);
+    assert_eq!(customer.history(MUCH_LATER).hidden.len(), 1);
+    assert_eq!(purchased(&customer), ["shirt/m"]);
 }
 
 #[test]

@@ -129,15 +129,15 @@ impl PostingLists {
     pub fn score_history(&self, history: SourceItems<'_>) -> SparseScores {
         let liked: Vec<(u64, f32)> = distinct(history.liked).into_iter().map(|source| (source, 1.0)).collect();
         let mut scores = self.score_weighted_sources(&liked);
-        self.subtract_dislikes(&mut scores, history.disliked);
+        self.subtract_dislikes(&mut scores, history.disliked, 1.0);
         scores
     }
 
-    /// Lowers the scores of the targets of the `disliked` fingerprints.
-    pub fn subtract_dislikes(&self, scores: &mut SparseScores, disliked: &[u64]) {
+    /// Lowers the scores of the targets of the `disliked` fingerprints, each of which counts `factor` times.
+    pub fn subtract_dislikes(&self, scores: &mut SparseScores, disliked: &[u64], factor: f32) {
         for source in distinct(disliked) {
             for (target, weight) in self.postings_for(source).iter() {
-                scores.subtract_down_to_zero(*target, DISLIKE_WEIGHT * weight);
+                scores.subtract_down_to_zero(*target, factor * DISLIKE_WEIGHT * weight);
             }
         }
     }

@@ -91,7 +91,7 @@ impl ChannelIndex for GraphIndex {
         let weights = query.history_weights.iter().copied().chain(std::iter::repeat(1.0));
         let liked: Vec<(u64, f32)> = sources.liked.iter().copied().zip(weights).collect();
         let [mut history, recent] = self.0.score_each([&liked, &query.recent[SHORT_TERM]]);
-        self.0.subtract_dislikes(&mut history, sources.disliked);
+        self.0.subtract_dislikes(&mut history, sources.disliked, query.dislike_factor());
         Box::new(GraphSearch { history, recent })
     }
 

@@ -98,6 +98,8 @@ pub enum CompositeBlob {
     ShownItems,
     /// Served by a user worker: the newest orders of some of a virtual worker's users, without their ids.
     OrderSample(u16),
+    /// Built by a user worker on request: the ratings of some of a virtual worker's users, without their ids.
+    RatingSample(u16),
     /// Built by an owner on request: the hashes of a virtual worker's items that have no likes.
     UnlikedItems(u16),
     /// Built by a user worker on request: the time of its users' newest like, and how many likes are purchases.

@@ -64,7 +64,10 @@ impl ReplayQuery {
 
     /// Returns a query for items that are new to the user.
     pub(super) fn without_repeats(query: CompositeQuery) -> ReplayQuery {
-        ReplayQuery { excluded: query.history.sources().liked.to_vec(), query: Arc::new(query) }
+        let liked = query.history.sources().liked.to_vec();
+        let mut replayed = ReplayQuery::with_repeats(query);
+        replayed.exclude(&liked);
+        replayed
     }
 }
 

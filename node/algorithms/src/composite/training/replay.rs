@@ -12,6 +12,8 @@
 //!
 //! A blend is fitted on one example per user, whose ground truth is all held-out items that are new to the user.
 
+mod held_out_ratings;
+
 use super::example_export::IdentifiedExample;
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
@@ -86,7 +88,7 @@ struct SelectedUser {
     clicked: Vec<ClickedList>,
     /// The item and time of each like that was chosen from a shown list, whether or not that list is in `clicked`.
     listed_likes: BTreeSet<(u32, i64)>,
-    /// The newest dislikes, sorted by item id. Empty for a blend.
+    /// The newest dislikes, sorted by item id. Empty for a blend without a rating model.
     dislikes: Vec<DislikedItem>,
 }
 
@@ -214,7 +216,13 @@ impl Replayer {
     fn select_users(&self, virtual_worker: u16, rows: Range<usize>) -> Result<Vec<SelectedUser>, TrainError> {
         let evaluated = self.evaluation.evaluated_users(rows.clone())?;
         let Some(options) = &self.options else {
-            return Ok(evaluated.into_iter().map(|row| self.without_points(row)).collect());
+            let mut users: Vec<SelectedUser> = evaluated.into_iter().map(|row| self.without_points(row)).collect();
+            if self.model.ratings.is_some() {
+                for selected in &mut users {
+                    selected.dislikes = self.read_dislikes(virtual_worker, selected.row)?;
+                }
+            }
+            return Ok(users);
         };
         let sampled_lists = self.shown_lists.by_row.range(rows.clone());
         let timelines = &self.evaluation.users.side.timelines.users;
@@ -293,7 +301,10 @@ impl Replayer {
         let mut replayed: Vec<ReplayedUser> = users.iter().map(|user| self.empty_result(user)).collect();
         let rows: Vec<usize> = users.iter().map(|user| user.row).collect();
         let replayer = self.clone();
-        let points = session.compute(move || replayer.plan_batch(&known, &users)).await??;
+        let plan =
+            move || Ok::<_, TrainError>((replayer.plan_batch(&known, &users)?, replayer.plan_ratings(&known, &users)?));
+        let (points, rated_points) = session.compute(plan).await??;
+        self.replay_ratings(owners, rated_points, &mut replayed).await?;
 
         if self.model.search_limits.is_pruned {
             self.measure_vector_recall(owners, &points, &mut replayed).await?;
@@ -411,11 +422,13 @@ impl Replayer {
         selected: &SelectedUser,
     ) -> Result<ReplayPoint, TrainError> {
         let user = self.user(selected.row);
-        let liked = user.interactions(selected.events.trained(), &self.event_types)?;
-        let feedback = UserFeedback { liked, ..UserFeedback::default() };
-        let query = self.build_query(user, known, feedback, selected.events.holdout_start_ms())?;
-        let point =
+        let query = self.query_before_holdout(known, selected)?;
+        let mut point =
             ReplayPoint::new(index, ReplayQuery::without_repeats(query), GroundTruth::whole_holdout(user, known));
+        if self.model.ratings.is_some() {
+            point.request =
+                Some(ReplayedRequest { discovery_count: point.ground_truth.count, ..ReplayedRequest::default() });
+        }
         Ok(ReplayPoint { whole_holdout: Some(GroundTruth::whole_holdout(user, known)), ..point })
     }
 
@@ -667,6 +680,9 @@ impl Replayer {
         candidates: &ScoredCandidates,
         is_sampled: bool,
     ) {
+        if is_sampled && point.shown.is_some() && self.model.ratings.is_some() {
+            user.shown_samples.push(self.request_among(&point.query.query, &point.ground_truth, candidates));
+        }
         // A like from a shown list would count against every term that brings in other items.
         let is_sampled = is_sampled && !point.is_report_only;
         let Some(mut request) = point.request.clone().filter(|request| is_sampled || request.weight > 0.0) else {

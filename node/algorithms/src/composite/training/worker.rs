@@ -6,6 +6,7 @@ mod imported_ranker;
 mod imported_vectors;
 mod incremental;
 mod order_sample;
+mod rating_sample;
 mod recent_likes;
 mod sequence;
 mod similarity_evaluation;
@@ -379,7 +380,7 @@ impl CompositeWorker {
         let mut metrics = BTreeMap::new();
         let ease = match &ranker {
             None => self.try_ease(item_count).await?,
-            Some(ModelRanker::Blend(blend)) if has_ease(blend) => Some(self.refit_ease(&mut metrics).await?),
+            Some(ModelRanker::Blend(blend, _)) if has_ease(blend) => Some(self.refit_ease(&mut metrics).await?),
             Some(_) => None,
         };
         if let Some(section) = ease {
@@ -388,7 +389,7 @@ impl CompositeWorker {
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
-            (None, RankerKind::Blend) => ModelRanker::Blend(initial_blend(&[], settings)?),
+            (None, RankerKind::Blend) => ModelRanker::from_blend(initial_blend(&[], settings)?),
         };
 
         if let Some(source) = self.vector_source() {
@@ -413,9 +414,13 @@ impl CompositeWorker {
             let catalog = self.encode_catalog_at_training(&mut metrics).await?;
             sections.insert(GraphChannel.name(), catalog.into());
         }
+        let ratings = self.fit_rating_model().await?;
         let preset = self.preset;
         let encode = move || {
-            let global = CompositeGlobal::new(&preset, statistics, search_limits, &ranker, &sections)?;
+            let mut global = CompositeGlobal::new(&preset, statistics, search_limits, &ranker, &sections)?;
+            if let Some(ratings) = ratings {
+                global.set_ratings(ratings, ranker.terms().rating_weight);
+            }
             global.encode()
         };
         let encoded = session.compute(encode).await?.map_err(PartFormatError::into_diverged)?;
@@ -535,9 +540,10 @@ impl CompositeWorker {
         let request = self.session.request.clone();
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
+        let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let work = move || match options {
-            Some(options) => fit_ranker(users, &options, imported, threads, &stop),
-            None => fit_blend(&users, &request.algorithm, threads),
+            Some(options) => fit_ranker(users, &options, imported, model.ratings.as_ref(), threads, &stop),
+            None => fit_blend(&users, &request.algorithm, model.ratings.as_ref(), threads),
         };
         let outcome = self.session.compute(work).await?;
         spiller.check_reads()?;
@@ -653,6 +659,7 @@ impl WorkerTrainer for CompositeWorker {
         let bytes: Bytes = match blob {
             CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
             CompositeBlob::PairCounts => self.count_pairs().await?.into(),
+            CompositeBlob::RatingSample(virtual_worker) => self.sample_ratings(virtual_worker).await?.into(),
             CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
             CompositeBlob::LikesByType => {
                 self.count_likes_by_type().await?;

@@ -6,6 +6,7 @@
 use super::training::{MIN_REPLAYED_USERS, ndcg_gain};
 use crate::ranker::{FittedRanker, ListKind, ModelRanker, ReplayedUser, RequestScorer};
 use docent_model::parallel;
+use docent_scoring::terms::ratings;
 use docent_scoring::{TermCalibration, TermParameters, plan};
 
 /// The penalties for unliked items that are tried, in log odds. No boost or surge could overcome a larger one.
@@ -18,13 +19,14 @@ const TOLERATED_LOSS: f64 = 0.01;
 
 /// Calibrates the terms of all of `fitted`'s rankers.
 pub(super) fn calibrate_terms(fitted: &mut FittedRanker, users: &[ReplayedUser], threads: usize) {
-    let Some(mut parameters) = fitted.ranker.terms().cloned() else { return };
+    let mut parameters = fitted.ranker.terms().clone();
     parameters.calibration = TermCalibration::default();
     let sampled: Vec<&ReplayedUser> = users.iter().filter(|user| !user.samples.is_empty()).collect();
     if sampled.len() >= MIN_REPLAYED_USERS {
         let replay = SampledReplay { users: sampled, rankers: &fitted.cross_fitted, threads };
         parameters = replay.choose_penalty(&parameters);
-        for term in plan::PERSONAL.model_terms {
+        // Held-out likes alone would always speak against the ratings, whose weight is fitted afterwards.
+        for term in plan::PERSONAL.model_terms.iter().filter(|term| term.name != ratings::TERM.name) {
             parameters = replay.choose_weight(&parameters, term.name);
         }
     }
@@ -75,12 +77,11 @@ impl SampledReplay<'_> {
         let mut means = vec![0.0; choices.len()];
         for request in user.samples.iter().filter(|request| request.relevant_count() > 0) {
             let scorer = RequestScorer::new(ranker, ListKind::Personal, request.query);
-            let Some(terms) = &scorer.terms else { continue };
             let features = request.example.candidates.unpack();
             let ranker_scores = scorer.ranker_scores(&features);
             for (mean, choice) in means.iter_mut().zip(choices) {
                 let mut scores = ranker_scores.clone();
-                terms.recalibrated(choice).add_terms(&mut scores, &features, &request.evidence);
+                scorer.terms.recalibrated(choice).add_terms(&mut scores, &features, &request.evidence);
                 *mean += request.page_ndcg(&features, &scores) / user.samples.len() as f64;
             }
         }
@@ -132,7 +133,7 @@ mod tests {
         fitted.set_terms(&TermParameters { freshness: Some(Default::default()), ..TermParameters::default() });
         let before = replay_metrics(users, &fitted, 1)[NDCG];
         calibrate_terms(&mut fitted, users, 1);
-        (fitted.ranker.terms().unwrap().calibration.clone(), [before, replay_metrics(users, &fitted, 1)[NDCG]])
+        (fitted.ranker.terms().calibration.clone(), [before, replay_metrics(users, &fitted, 1)[NDCG]])
     }
 
     #[test]

@@ -24,7 +24,7 @@ mod training;
 pub use imported::ImportedScorer;
 pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
-pub(crate) use training::{fit_ranker, standalone_ndcg};
+pub(crate) use training::{MIN_REPLAYED_USERS, fit_ranker, ndcg_gain, standalone_ndcg};
 
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
 use docent_types::training::{DatasetSize, flag, integer, number};

@@ -10,11 +10,13 @@ use super::imported::use_imported_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
 use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
+use crate::ranker::rating_weight::fit_rating_weight;
 use crate::ranker::travel_range::fit_travel_range;
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, LinearRanker, RankingExample, VisitRankers, WeightPrior};
+use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
 use docent_scoring::TermParameters;
@@ -24,7 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
 /// With fewer users than this, no gain counts as significant, whatever its standard error.
-pub(super) const MIN_REPLAYED_USERS: usize = 30;
+pub(crate) const MIN_REPLAYED_USERS: usize = 30;
 /// With fewer examples than this within visits or at their starts, one ranker is fitted for both.
 const MIN_EXAMPLES_PER_KIND: usize = 100;
 /// The pull towards the default weights. It matters only with a few hundred examples, where 16 did better than 1 on a
@@ -52,6 +54,7 @@ pub(crate) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
     options: &LearnedRankerOptions,
     imported: Option<TreeEnsemble>,
+    ratings: Option<&RatingModel>,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
@@ -86,6 +89,9 @@ pub(crate) fn fit_ranker(
     }
     fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
     let Some(trees) = imported else {
+        if let Some(ratings) = ratings {
+            fit_rating_weight(&mut fitted, &users, ratings.popularity_z_score, threads);
+        }
         let metrics = report::replay_metrics(&users, &fitted, threads);
         fitted.metrics.extend(metrics);
         return Ok(fitted);
@@ -293,7 +299,7 @@ pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2])
 }
 
 /// Returns the paired difference between two lists with a value for each user.
-pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
+pub(crate) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
     let mut gain = NdcgGain::default();
     for (candidate, baseline) in candidate.iter().zip(baseline) {
         let difference = candidate - baseline;

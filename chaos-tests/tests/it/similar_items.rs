@@ -59,3 +59,62 @@ fn similar_items_are_alternatives_and_include_new_ones() {
         assert!(metrics[name].as_f64().is_some_and(|value| value > 0.1 && value <= 1.0), "{name}: {metrics}");
     }
 }
+
+#[test]
+fn similar_items_learn_which_attribute_must_agree() {
+    let cluster = start_single_node();
+    let client = &cluster.client(0);
+    // The other attributes are rarer than the seller, so content alone prefers them.
+    let item = |id: &str, number: i64| {
+        let attributes = json!({
+            "seller": format!("s{}", number / 20),
+            "batch": format!("b{}", number % 241),
+            "shelf": format!("s{}", number % 251),
+            "crate": format!("c{}", number % 257),
+        });
+        json!({ "item_id": id, "attributes": attributes })
+    };
+    let mut items: Vec<Value> = (0..3_000).map(|number: i64| item(&number.to_string(), number)).collect();
+    items.push(item("unseen", 0));
+    for batch in items.chunks(500) {
+        must(client.put("/v1/items", &json!({ "items": batch })));
+    }
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+    let mut events = Vec::new();
+    for user in 0..900 {
+        for view in 0..3 {
+            let number: i64 = user % 150 * 20 + user / 150 * 3 + view;
+            events.push(event(user, &number.to_string(), "view", now_ms - DAY_MS + (view - 40 * user) * MINUTE_MS));
+        }
+    }
+    for batch in events.chunks(900) {
+        client.ingest(batch).unwrap();
+    }
+    cluster.run_cli(&["train", "--algorithm", "hybrid", "--wait", "--force"]).unwrap();
+
+    let metrics = &must(client.get("/v1/models"))["models"][0]["metrics"];
+    assert!(metrics["similar.weight.same.seller"].as_f64().is_some_and(|weight| weight > 1.0), "{metrics}");
+    eventually("an item without views gets the items of its seller", || {
+        let similar = item_ids(&must(client.get("/v1/items/unseen/similar?n=5")));
+        similar.iter().filter(|id| id.parse::<u32>().is_ok_and(|number| number < 20)).count() == 5
+    });
+}
+
+#[test]
+fn similar_items_compare_an_undeclared_price_as_a_number() {
+    let cluster = start_single_node();
+    let client = &cluster.client(0);
+    let mut items = Vec::new();
+    for (class, price) in [("cheap", 2_100_u32), ("dear", 40_000)] {
+        for number in 0..6 {
+            let attributes = json!({ "price": (price + 10 * number).to_string() });
+            items.push(json!({ "item_id": format!("{number}-{class}"), "title": "car", "attributes": attributes }));
+        }
+    }
+    must(client.put("/v1/items", &json!({ "items": items })));
+    cluster.run_cli(&["train", "--wait", "--force"]).unwrap();
+    eventually("a dear car gets the other dear ones", || {
+        let similar = item_ids(&must(client.get("/v1/items/0-dear/similar?n=5")));
+        similar.iter().filter(|id| id.ends_with("dear")).count() == 5
+    });
+}

@@ -21,7 +21,7 @@
 //! Raghavan and Schütze, *Introduction to Information Retrieval*, 7.1.3 and 7.1.4). The vocabulary stores the minimum
 //! impact of each term, so whether an item is a champion does not depend on the other items of its shard.
 
-use crate::arithmetic::{add_scaled, dot, inverse_norm, ln, power, with_norm};
+use crate::arithmetic::{add_scaled, dot, exp, inverse_norm, ln, power, with_norm};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -50,6 +50,15 @@ const MIN_EMBEDDING_FACTOR: f32 = 0.25;
 /// Returns true if the term with this number is not in the vocabulary.
 pub fn is_unknown_term(term: u32) -> bool {
     term >= UNKNOWN_TERM_NUMBERS.start
+}
+
+fn unknown_term_number(hash: u64) -> u32 {
+    UNKNOWN_TERM_NUMBERS.start + (hash % UNKNOWN_TERM_NUMBERS.len() as u64) as u32
+}
+
+/// The larger exponent suits content that complements other channels. Alone, it does better with the usual one.
+fn idf_exponent(has_trained_items: bool) -> f64 {
+    if has_trained_items { 1.5 } else { 1.0 }
 }
 
 /// Represents a term's number exactly as a finite `f32`.
@@ -207,9 +216,7 @@ impl Vocabulary {
         max_champions: u32,
     ) -> Vocabulary {
         let item_count = trained_count + untrained.count;
-        // The larger exponent suits content that complements other channels. Alone, it does better with the usual one.
-        let idf_exponent = if trained_count == 0 { 1.0 } else { 1.5 };
-        let idf = |count: f64| power(ln((item_count + 1) as f64 / count), idf_exponent) as f32;
+        let idf = |count: f64| power(ln((item_count + 1) as f64 / count), idf_exponent(trained_count > 0)) as f32;
 
         let TermCounts(mut counts) = counts;
         counts.retain(|(_, count)| *count > 1);
@@ -314,6 +321,28 @@ impl Vocabulary {
         self.look_up(hash).is_some()
     }
 
+    /// Returns the number that the term with this hash has in an item's vector.
+    pub fn term_number(&self, hash: u64) -> u32 {
+        self.look_up(hash).map_or_else(|| unknown_term_number(hash), |(number, _)| number)
+    }
+
+    /// Returns the number of items that had each term, by term number. The stored layout lacks the counts, so they are
+    /// recovered from the inverse document frequencies. The axes of embeddings get 1, since items differ in their values.
+    pub fn item_counts(&self, axis_count: u64) -> Vec<u32> {
+        let mut counts = vec![1; self.terms.len()];
+        let Some(extension) = self.extension else { return counts };
+        let root = 1.0 / idf_exponent(!self.centroids.is_empty());
+        let log_rarity = |idf: f32| if idf > 0.0 { power(f64::from(idf), root) } else { 0.0 };
+        // An unknown term is weighted as if the cube root of all items had it.
+        let log_item_count = 1.5 * log_rarity(extension.unknown_idf);
+        for (_, number, idf) in self.terms.iter().filter(|(hash, ..)| *hash >= axis_count) {
+            if let Some(count) = counts.get_mut(*number as usize) {
+                *count = exp(log_rarity(*idf) - log_item_count).recip().round() as u32;
+            }
+        }
+        counts
+    }
+
     /// Returns a term's number and inverse document frequency.
     fn look_up(&self, hash: u64) -> Option<(u32, f32)> {
         let bucket = &self.terms[self.buckets.positions(&self.terms, hash)];
@@ -356,8 +385,7 @@ impl Vocabulary {
             if let Some((number, idf)) = self.look_up(hash) {
                 known.push((number, frequency * idf));
             } else if let Some(extension) = self.extension {
-                let offset = hash % UNKNOWN_TERM_NUMBERS.len() as u64;
-                unknown.push((UNKNOWN_TERM_NUMBERS.start + offset as u32, frequency * extension.unknown_idf));
+                unknown.push((unknown_term_number(hash), frequency * extension.unknown_idf));
             }
         }
         ItemWeights { known: top_terms(known, MAX_ITEM_TERMS), unknown: top_terms(unknown, MAX_UNKNOWN_ITEM_TERMS) }
@@ -527,6 +555,7 @@ mod tests {
             let [(common, common_weight), (rare, rare_weight)] = vocabulary.vector(terms)[..] else { panic!() };
             assert!(vocabulary.is_champion(rare, rare_weight, popularity_factor(item, 0)));
             assert_eq!([common, rare].map(|term| vocabulary.champion_count(term)), [3, 2]);
+            assert_eq!([common, rare].map(|term| vocabulary.item_counts(0)[term as usize]), [20, 2]);
             if vocabulary.is_champion(common, common_weight, popularity_factor(item, 0)) {
                 champions_of_common_terms.push(item);
             }

@@ -1,6 +1,6 @@
 //! What all channels of a version know about the whole catalog, and how much of it a query may read.
 
-use super::content::{TextAnalysis, extract_terms, own_id_term};
+use super::content::{TextAnalysis, exact_number_terms, extract_terms, own_id_term};
 use crate::part::{ItemAttributeTypes, ItemContent};
 use crate::windows::FeatureWindows;
 use docent_model::content::{SparseVector, Vocabulary};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub(crate) struct CatalogStatistics {
     /// False if the model ignores the items' metadata.
     pub(crate) has_content: bool,
-    /// The attribute types at training time. A schema change takes effect with the next version.
+    /// The declared and inferred attribute types at training time. A schema change takes effect with the next version.
     pub(crate) attribute_types: ItemAttributeTypes,
     /// Reduces item embeddings so that they can be indexed as terms.
     pub(crate) projection: PcaProjection,
@@ -45,6 +45,9 @@ impl CatalogStatistics {
         if !self.vocabulary.contains(own_id) {
             content.terms.retain(|(term, _)| *term != own_id);
         }
+        // The vocabulary has exact values only of undeclared numbers, and only those that several items share.
+        let exact_numbers = exact_number_terms(item, &self.attribute_types);
+        content.terms.extend(exact_numbers.into_iter().filter(|(term, _)| self.vocabulary.contains(*term)));
         content
     }
 

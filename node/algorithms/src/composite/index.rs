@@ -8,6 +8,7 @@ use super::preset::CompositePreset;
 use super::query::ContentPayload;
 use super::query_encoding::{decode_shared_query, encode_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
+use super::similarity::fitted::PairFeatures;
 use super::similarity::{SimilarityScore, complement_discount};
 use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
@@ -241,11 +242,16 @@ impl CompositeIndex {
             return None;
         }
         let content = self.model.statistics.extract_content(item);
+        let scorer = self.model.similarity.as_ref();
+        let field_terms = scorer.map(|scorer| scorer.field_terms(item, &self.model.statistics)).unwrap_or_default();
         let mut state = self.state.write();
         let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
         let availability =
             item.effective_available_from_ms().map(|from_ms| from_ms..item.expires_ms.unwrap_or(i64::MAX));
-        let has_changed_content = state.set_content(&self.model, number, content, availability, digest);
+        let mut has_changed_content = state.set_content(&self.model, number, content, availability, digest);
+        let entry = state.items.entry_mut(number);
+        has_changed_content |= entry.field_terms != field_terms;
+        entry.field_terms = field_terms;
         Some(ContentUpdate { number, has_changed_content })
     }
 
@@ -490,9 +496,15 @@ impl IndexSearch<'_> {
         let mut scores = Vec::with_capacity(numbers.len());
         for &number in numbers {
             let channel_scores = self.channel_scores(number);
-            scores.push(scorer.score(self.query.viewed_positives, self.items.entry(number), &channel_scores));
+            scores.push(scorer.score(self.query, self.items.entry(number), &channel_scores));
         }
         Some(scores)
+    }
+
+    /// Describes the item with this number as a similar item, unless the model leaves those to its ranker.
+    pub(super) fn pair_features(&self, number: u32) -> Option<PairFeatures> {
+        let scorer = self.index.model.similarity.as_ref()?;
+        Some(scorer.features(self.query, self.items.entry(number), &self.channel_scores(number)))
     }
 
     /// Computes what the ranker and the model terms read about the items with these numbers.
@@ -725,6 +737,7 @@ impl Retriever for CompositeIndex {
         if let Some(number) = state.items.number(id) {
             state.deleted_count += usize::from(!state.items.entry(number).is_trained());
             state.set_content(&self.model, number, ItemContent::default(), None, 0);
+            state.items.entry_mut(number).field_terms = Box::default();
         }
     }
 }

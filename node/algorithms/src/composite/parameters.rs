@@ -1,6 +1,7 @@
 //! The global part of a composite model, which every node holds.
 
 use super::CompositePreset;
+use super::similarity::fitted::SimilarityParameters;
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
 use crate::channels::ease::EaseChannel;
@@ -12,6 +13,7 @@ use crate::channels::imported::channel::{ImportedChannel, ImportedParameters};
 use crate::channels::nearby::NearbyChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
+use crate::channels::transitions::TransitionsChannel;
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::channels::{CatalogStatistics, Channel, SearchLimits};
@@ -161,7 +163,10 @@ impl CompositeGlobal {
             return Ok(None);
         }
         let catalog = self.optional_section(GraphChannel.name(), CatalogAtTraining::is_valid)?.unwrap_or_default();
-        Ok(Some(SimilarityScorer { user_count: IalsGlobal::decode(vectors)?.users, catalog }))
+        let is_valid = |parameters: &SimilarityParameters| parameters.values().all(|value| value.is_finite());
+        let parameters: SimilarityParameters =
+            self.optional_section(TransitionsChannel.name(), is_valid)?.unwrap_or_default();
+        Ok(Some(SimilarityScorer::new(IalsGlobal::decode(vectors)?.users, catalog, &parameters, &self.statistics)))
     }
 
     /// Returns `None` if the version has no sequence model.

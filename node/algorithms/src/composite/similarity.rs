@@ -3,14 +3,31 @@
 //! The ranker predicts a user's next like, which is often a best seller or a complement, so it is not used. Behavior
 //! counts as far as both items have likes and are not bought in the same orders, and content decides the rest.
 //!
-//! The weights were chosen on held-out users of ml-latest-small, and those for orders on online-retail.
+//! A job fits the weights where it has enough visits. The defaults in this file were chosen on held-out users of
+//! ml-latest-small, and those for orders on online-retail.
 
-use crate::channels::{ChannelScores, SHORT_TERM};
-use crate::items::ItemEntry;
-use crate::ranker::features::log_scale;
+pub(super) mod fitted;
+pub(super) mod fitting;
+
+use crate::channels::content::field_terms;
+use crate::channels::{CatalogStatistics, ChannelScores, CompositeQuery, SHORT_TERM};
+use crate::items::{FieldTerm, ItemEntry};
+use crate::ranker::features::{log_scale, proximity};
 use docent_model::arithmetic::ln;
+use docent_types::DAY_MS;
+use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
+use fitted::{MAX_COMPARED_FIELDS, PairFeatures, SimilarityParameters, SimilarityWeights, compared_fields};
 use serde::{Deserialize, Serialize};
+
+/// The cluster format from which jobs infer attribute types and write [`SimilarityParameters`].
+pub(super) const FITTED_SIMILARITY_FORMAT: u8 = 35;
+/// Precedes the name of a fitted parameter in a job's metrics, which carry it through checkpoints to the refit.
+pub(super) const WEIGHT_METRIC_PREFIX: &str = "similar.weight.";
+/// The name of the parameter that holds [`CatalogAtTraining::trial_pages`].
+pub(super) const TRIAL_PAGES: &str = "trial_pages";
+/// The length of a typical list, and therefore the number of pages on which the average item is.
+pub(super) const LIST_LEN: usize = 10;
 
 /// The share of the fold-in's cosine that is subtracted from that of the two rows. Fold-in amplifies the directions in
 /// which few items vary, so the difference rests on the directions that many likes support.
@@ -65,6 +82,15 @@ impl CatalogAtTraining {
         self.unliked.as_ref().is_none_or(|unliked| unliked.is_sorted())
     }
 
+    /// Returns on how many pages of the items with one of its terms a new item is tried. The limit protects established
+    /// items, so it rises as their share of a `sample` of the catalog falls, and is `None` without any.
+    pub(super) fn trial_pages(&self, sample: &[Item]) -> Option<f32> {
+        let new_from_ms = self.last_like_ms?.saturating_sub(MAX_NEW_ITEM_DAYS as i64 * DAY_MS);
+        let dates = sample.iter().map(Item::effective_available_from_ms);
+        let established_count = dates.filter(|date_ms| date_ms.is_none_or(|date_ms| date_ms <= new_from_ms)).count();
+        (established_count > 0).then(|| (LIST_LEN * sample.len()) as f32 / established_count as f32)
+    }
+
     /// Returns true if an item had no time to collect likes. One without a date must have arrived after the training.
     pub(super) fn is_new(&self, item: &ItemEntry) -> bool {
         if let Some(age_days) = self.last_like_ms.and_then(|time_ms| item.age_days(time_ms)) {
@@ -77,7 +103,7 @@ impl CatalogAtTraining {
 
 /// The two parts of a similar item's score.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SimilarityScore {
+pub(crate) struct SimilarityScore {
     behavior: f32,
     content: f32,
 }
@@ -101,20 +127,124 @@ impl SimilarityScore {
 }
 
 /// Scores similar items for one model version.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SimilarityScorer {
     /// The number of users that the version was trained on.
-    pub(super) user_count: u64,
+    user_count: u64,
     pub(super) catalog: CatalogAtTraining,
+    /// The fields whose agreement is a feature.
+    pub(super) fields: Vec<String>,
+    /// `None` for a version that keeps the default score.
+    weights: Option<SimilarityWeights>,
+    /// `None` if new items are tried on every page, as in a model of 0.2.0.
+    trial_pages: Option<f32>,
+    /// The number of items with each term of the vocabulary.
+    term_item_counts: Vec<u32>,
 }
 
 impl SimilarityScorer {
+    pub(super) fn new(
+        user_count: u64,
+        catalog: CatalogAtTraining,
+        parameters: &SimilarityParameters,
+        statistics: &CatalogStatistics,
+    ) -> SimilarityScorer {
+        SimilarityScorer {
+            user_count,
+            catalog,
+            fields: compared_fields(parameters),
+            weights: SimilarityWeights::from_parameters(parameters),
+            trial_pages: parameters.get(TRIAL_PAGES).copied(),
+            term_item_counts: statistics.vocabulary.item_counts(statistics.projection.axis_count()),
+        }
+    }
+
+    /// Returns an item's [`ItemEntry::field_terms`].
+    pub(super) fn field_terms(&self, item: &Item, statistics: &CatalogStatistics) -> Box<[FieldTerm]> {
+        let mut terms = Vec::new();
+        for (field, name) in (0..).zip(&self.fields) {
+            for hash in field_terms(item, name, &statistics.attribute_types) {
+                terms.push(FieldTerm { field, term: statistics.vocabulary.term_number(hash) });
+            }
+        }
+        terms.into()
+    }
+
     /// Scores a candidate, given its channels' scores for a history that consists of the viewed item.
     pub(super) fn score(
+        &self,
+        query: &CompositeQuery,
+        candidate: &ItemEntry,
+        scores: &ChannelScores,
+    ) -> SimilarityScore {
+        match &self.weights {
+            Some(weights) => weights.score(&self.features(query, candidate, scores)),
+            None => self.default_score(query.viewed_positives, candidate, scores, self.is_trial(query, candidate)),
+        }
+    }
+
+    /// Computes what a fitted score reads, for serving and for the fit.
+    pub(super) fn features(
+        &self,
+        query: &CompositeQuery,
+        candidate: &ItemEntry,
+        scores: &ChannelScores,
+    ) -> PairFeatures {
+        let likes = candidate.positives as f32;
+        let popularity_ratio = (likes + 1.0) / (query.viewed_positives as f32 + 1.0);
+        // The vector of an item without likes is a guess, and that of an item with one is a single user's claim.
+        let support = likes * likes / (likes * likes + 1.0);
+        let behavior = [
+            support * scores.recent_cosines[SHORT_TERM],
+            support * scores.cosine,
+            support * log_scale(scores.graph, GRAPH_UNIT),
+            support * scaled_transitions(scores, popularity_ratio),
+            log_scale(likes, 1.0),
+        ];
+        let behavior_share = shrinkage_factor(query.viewed_positives, VIEWED_SHRINKAGE)
+            * complement_discount(scores)
+            * self.best_seller_discount(candidate.positives);
+
+        let mut agreement_percent = [0; MAX_COMPARED_FIELDS];
+        for labels in candidate.field_terms.chunk_by(|a, b| a.field == b.field) {
+            let shared_count = labels.iter().filter(|label| has_term(query, label.term)).count();
+            agreement_percent[usize::from(labels[0].field)] = (100 * shared_count / labels.len()) as u8;
+        }
+        let is_trial = self.is_trial(query, candidate);
+        PairFeatures {
+            fingerprint: candidate.fingerprint,
+            positives: candidate.positives,
+            behavior_share,
+            behavior: behavior.map(|value| behavior_share * value),
+            content: scores.content.max(0.0),
+            proximity: scores.km_to_history.map_or(0.0, proximity),
+            agreement_percent,
+            default_score: self.default_score(query.viewed_positives, candidate, scores, is_trial).total(),
+            is_trial,
+        }
+    }
+
+    /// Returns true if a candidate is new and is tried on the viewed item's page. Where many items have even the rarest
+    /// term that the two share, a hash chooses some of their pages. Every shard and replica makes the same choice.
+    fn is_trial(&self, query: &CompositeQuery, candidate: &ItemEntry) -> bool {
+        if !self.catalog.is_new(candidate) {
+            return false;
+        }
+        let Some(trial_pages) = self.trial_pages else { return true };
+        let shared_terms = candidate.terms.iter().filter(|(term, _)| has_term(query, *term));
+        let item_counts = shared_terms.map(|(term, _)| self.term_item_counts.get(*term as usize).copied().unwrap_or(1));
+        let Some(page_count) = item_counts.min() else { return false };
+        let viewed = query.history.sources().liked.first().copied().unwrap_or(0);
+        let draw = (viewed ^ candidate.fingerprint) % u64::from(page_count.max(1));
+        draw < trial_pages as u64
+    }
+
+    fn default_score(
         &self,
         viewed_positives: u32,
         candidate: &ItemEntry,
         scores: &ChannelScores,
+        is_trial: bool,
     ) -> SimilarityScore {
         let content_similarity = scores.content.max(0.0);
         let capped_similarity = content_similarity.min(1.0);
@@ -124,7 +254,7 @@ impl SimilarityScorer {
             * shrinkage_factor(candidate.positives, CANDIDATE_SHRINKAGE)
             * self.best_seller_discount(candidate.positives);
         let mut assumed = 0.0;
-        if self.catalog.is_new(candidate) {
+        if is_trial {
             assumed = (NEW_ITEM_BEHAVIOR * capped_similarity - observed).max(0.0);
         }
 
@@ -153,11 +283,19 @@ impl SimilarityScorer {
 fn behavior_similarity(scores: &ChannelScores, popularity_ratio: f32) -> f32 {
     let vectors = scores.recent_cosines[SHORT_TERM] - FOLD_IN_WEIGHT * scores.cosine;
     let graph = GRAPH_WEIGHT * log_scale(scores.graph, GRAPH_UNIT);
-    // A transition is normalized only by the likes of its source.
-    let normalized_transitions = scores.transitions[SHORT_TERM] / popularity_ratio.sqrt();
-    let transitions = TRANSITIONS_WEIGHT * log_scale(normalized_transitions, TRANSITIONS_UNIT);
+    let transitions = TRANSITIONS_WEIGHT * scaled_transitions(scores, popularity_ratio);
     let penalty = POPULARITY_PENALTY * ln(f64::from(popularity_ratio.max(1.0))) as f32;
     vectors + graph + transitions - penalty
+}
+
+fn scaled_transitions(scores: &ChannelScores, popularity_ratio: f32) -> f32 {
+    // A transition is normalized only by the likes of its source.
+    log_scale(scores.transitions[SHORT_TERM] / popularity_ratio.sqrt(), TRANSITIONS_UNIT)
+}
+
+/// Returns true if the viewed item has the term with this number.
+fn has_term(query: &CompositeQuery, term: u32) -> bool {
+    query.profile_lookup().weights(term).history != 0.0
 }
 
 fn shrinkage_factor(positives: u32, shrinkage: f32) -> f32 {
@@ -184,7 +322,9 @@ mod tests {
         };
         let mut items = IndexedItems::default();
         let number = items.push(id.into(), positives, Vec::new());
-        SimilarityScorer { user_count: 300, catalog }.score(viewed_positives, items.entry(number), &scores).total()
+        let scorer = SimilarityScorer { user_count: 300, catalog, ..SimilarityScorer::default() };
+        let query = CompositeQuery { viewed_positives, ..CompositeQuery::default() };
+        scorer.score(&query, items.entry(number), &scores).total()
     }
 
     fn same_fans() -> ChannelScores {
@@ -201,6 +341,26 @@ mod tests {
         assert!(score(100, "new", 0, only_content(0.8)) > neighbour);
         assert!(score(100, "new", 0, only_content(0.2)) < neighbour);
         assert!(score(100, "unwanted", 0, only_content(1.0)) < neighbour);
+    }
+
+    #[test]
+    fn a_page_tries_few_of_the_new_items_with_a_common_term_and_all_with_a_rare_one() {
+        let scorer = SimilarityScorer {
+            catalog: CatalogAtTraining { unliked: Some(Vec::new()), ..CatalogAtTraining::default() },
+            trial_pages: Some(10.0),
+            term_item_counts: vec![500, 3],
+            ..SimilarityScorer::default()
+        };
+        let query = CompositeQuery { profile: vec![(0, 0.6), (1, 0.8)], ..CompositeQuery::default() };
+        for (terms, expected) in [(&query.profile[..1], 5..=40), (&query.profile[..], 1_000..=1_000)] {
+            let mut trial_count = 0;
+            for number in 0..1_000 {
+                let mut entry = ItemEntry::new(format!("new-{number}").into(), 0, Vec::new());
+                entry.terms = terms.to_vec();
+                trial_count += u32::from(scorer.is_trial(&query, &entry));
+            }
+            assert!(expected.contains(&trial_count), "{trial_count}");
+        }
     }
 
     #[test]

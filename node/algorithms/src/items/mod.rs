@@ -18,6 +18,15 @@ const DAY_MS: f32 = 86_400_000.0;
 /// Stands for a number in subsets that has not been looked up yet.
 const UNKNOWN_SUBSET_NUMBER: u32 = u32::MAX;
 
+/// A label of one of the fields that similar items are compared by.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct FieldTerm {
+    /// The field's index among those that the version compares.
+    pub(crate) field: u8,
+    /// The label's term number.
+    pub(crate) term: u32,
+}
+
 /// What a composite model knows about one item.
 #[derive(Debug)]
 pub struct ItemEntry {
@@ -31,6 +40,8 @@ pub struct ItemEntry {
     pub is_visible: bool,
     /// The TF-IDF vector of the item's current metadata.
     pub terms: SparseVector,
+    /// The labels by which it agrees with a viewed item, ordered by field.
+    pub(crate) field_terms: Box<[FieldTerm]>,
     /// Latitude and longitude in degrees.
     pub location: Option<[f32; 2]>,
     /// The Unix milliseconds in which the item is available, or `None` if it has no date from which it is.
@@ -55,6 +66,7 @@ impl ItemEntry {
             repeaters: 0,
             is_visible: false,
             terms: SparseVector::new(),
+            field_terms: Box::default(),
             location: None,
             availability: None,
             groups: Vec::new(),

@@ -56,6 +56,21 @@ async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
 }
 
 #[tokio::test]
+async fn the_fit_of_similar_items_is_the_same_on_one_and_on_three_workers() {
+    let mut data = Arc::unwrap_or_clone(TestDataset::planted(800, 120).cyclic());
+    // Each user's likes become one visit.
+    for (_, _, timestamp_ms) in data.users.iter_mut().flat_map(|user| &mut user.positives) {
+        *timestamp_ms /= 1_000;
+    }
+    let data = Arc::new(data);
+    let plan = |assignment: WorkerAssignment| with_settings(time_split_plan(assignment), "trees=0");
+    let one = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    assert!(one.metrics.contains_key("similar.fit.gain"), "{:?}", one.metrics);
+    let three = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 3))).await.unwrap();
+    assert_eq!((hashes(&one), &one.metrics), (hashes(&three), &three.metrics));
+}
+
+#[tokio::test]
 async fn the_fitted_ranker_is_not_used_with_too_few_users() {
     let mut plan = hybrid_plan(random_assignment(2, 0));
     plan.settings.item_selection = ItemSelection { min_positives: 2, ..ItemSelection::default() };

@@ -11,7 +11,9 @@ mod text;
 mod unknown_terms;
 
 pub(crate) use profile_lookup::ProfileLookup;
-pub(crate) use term_extraction::{extract_terms, own_id_term};
+pub(crate) use term_extraction::{
+    CATEGORIES_FIELD, MAX_LABEL_BYTES, exact_number_terms, extract_terms, field_terms, own_id_term,
+};
 pub(crate) use text::TextAnalysis;
 
 use super::{

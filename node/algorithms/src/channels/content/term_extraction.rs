@@ -4,12 +4,12 @@
 use super::text::{TextAnalysis, fragments};
 use crate::part::{ItemAttributeTypes, ItemContent};
 use crate::windows;
-use docent_model::content::FRAGMENT_BIT;
+use docent_model::content::{FRAGMENT_BIT, TermFrequencies};
 use docent_model::embedding::quantize_embedding;
 use docent_placement::hash::fingerprint;
 use docent_serving::text_folding::fold;
 use docent_types::item::Item;
-use docent_types::schema::attribute::{AttributeType, parse_location, parse_numbers};
+use docent_types::schema::attribute::{AttributeType, parse_location, parse_number, parse_numbers};
 use docent_types::schema::feature::WindowFeatures;
 use std::collections::BTreeMap;
 use unicode_segmentation::UnicodeSegmentation;
@@ -17,7 +17,13 @@ use unicode_segmentation::UnicodeSegmentation;
 /// The maximum number of distinct terms per item. The description is read last, so it is what gets truncated.
 const MAX_TERMS_PER_ITEM: usize = 384;
 /// A text attribute that is longer than this is treated as prose and split into words.
-const MAX_LABEL_BYTES: usize = 64;
+pub(crate) const MAX_LABEL_BYTES: usize = 64;
+/// The name by which [`field_terms`] knows an item's categories.
+pub(crate) const CATEGORIES_FIELD: &str = "categories";
+/// The number of one field's labels that it returns.
+const MAX_LABELS_PER_FIELD: usize = 8;
+/// A number partly agrees with the buckets that lie within this factor of it, so that their borders matter less.
+const CLOSE_NUMBER_RATIO: f64 = 1.25;
 /// The words of a longer text get no fragments. Long texts on one subject share enough whole words.
 const MAX_FRAGMENTED_TEXT_CHARS: usize = 200;
 const MAX_FRAGMENTS_PER_ITEM: usize = 96;
@@ -46,6 +52,48 @@ fn term_hash(kind_fingerprint: u64, text_fingerprint: u64) -> u64 {
 /// Returns the term of the item's own id as a tag, which relates it to the items whose tags refer to it.
 pub(crate) fn own_id_term(item: &Item, analysis: TextAnalysis) -> u64 {
     whole_term("#tag", &item.item_id.as_str().to_lowercase(), analysis)
+}
+
+fn exact_number_label(value: &str) -> String {
+    format!("={}", value.trim())
+}
+
+/// Returns a term for the exact value of each attribute that is a number in `types`. An undeclared number may be a
+/// quantity or a code, so it counts both by its bucket and by its value.
+pub(crate) fn exact_number_terms(item: &Item, types: &ItemAttributeTypes) -> TermFrequencies {
+    let mut terms = TermFrequencies::new();
+    for (name, value) in &item.attributes {
+        if types.get(name) == Some(&AttributeType::Number) && !value.is_empty() {
+            terms.push((whole_term(name, &exact_number_label(value), TextAnalysis::Subwords), 1.0));
+        }
+    }
+    terms
+}
+
+/// Returns the terms that another item has if it agrees with this one in an attribute, or in its categories.
+pub(crate) fn field_terms(item: &Item, field: &str, types: &ItemAttributeTypes) -> Vec<u64> {
+    if field == CATEGORIES_FIELD {
+        return label_terms("#category", &item.categories);
+    }
+    let Some(value) = item.attributes.get(field) else { return Vec::new() };
+    match types.get(field).copied().unwrap_or(AttributeType::Text) {
+        AttributeType::Place => Vec::new(),
+        AttributeType::Text if value.len() > MAX_LABEL_BYTES => Vec::new(),
+        AttributeType::Tags => label_terms("#tag", &AttributeType::Tags.labels(value)),
+        AttributeType::Number => {
+            let Some(number) = parse_number(value) else { return Vec::new() };
+            let mut labels = vec![exact_number_label(value)];
+            for close in [number / CLOSE_NUMBER_RATIO, number, number * CLOSE_NUMBER_RATIO] {
+                labels.extend(AttributeType::Number.labels(&close.to_string()));
+            }
+            label_terms(field, &labels)
+        }
+        kind => label_terms(field, &kind.labels(value)),
+    }
+}
+
+fn label_terms(kind: &str, labels: &[String]) -> Vec<u64> {
+    labels.iter().take(MAX_LABELS_PER_FIELD).map(|label| whole_term(kind, label, TextAnalysis::Subwords)).collect()
 }
 
 /// Collects the terms of one item.

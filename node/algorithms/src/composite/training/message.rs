@@ -61,7 +61,7 @@ pub enum CompositeRequest {
     SampleOrders,
     /// Asks the chief worker to look for ancillary items in the samples. The response is a [`StatisticsReport`].
     FindAncillaryItems,
-    /// Asks the chief worker to measure similar items against item-kNN. The response is a [`StatisticsReport`].
+    /// Asks the chief worker to fit and measure similar items. The response is a [`StatisticsReport`].
     EvaluateSimilarItems,
     /// Asks a user worker to keep its examples for export after the job.
     KeepExamples { has_sequence_model: bool },
@@ -122,6 +122,10 @@ pub enum CompositeBlob {
     AncillaryItems,
     /// Built by a user worker on request: how many of its users like each pair of items. It needs format 35.
     PairCounts,
+    /// Built by an owner on request: a few of a virtual worker's items.
+    CatalogSample(u16),
+    /// Built by a user worker on request: what some of a virtual worker's users viewed in one visit, without their ids.
+    ComparedItems(u16),
 }
 
 impl AlgorithmMessage for CompositeBlob {

@@ -22,6 +22,7 @@
 //! | `evaluation` | ranking for the offline evaluation |
 
 mod ancillary_items;
+mod catalog_sample;
 mod dated_examples;
 mod driver;
 mod evaluation;

@@ -10,6 +10,7 @@ use super::statistics::visit_trained_items;
 use super::untrained_items::{MAX_UNTRAINED_PER_VIRTUAL_WORKER, ReplayedItems};
 use crate::channels::{CandidateList, CompositeQuery};
 use crate::composite::index::{CompositeIndex, IndexSearch, LockedIndex, add_candidates};
+use crate::composite::similarity::fitted::PairFeatures;
 use crate::composite::{CompositePreset, ModelParameters};
 use crate::part::CompositePart;
 use bytes::Bytes;
@@ -90,6 +91,8 @@ pub(super) enum OwnerCall {
     ListIds(Vec<u32>),
     /// Like [`Self::LookUp`], for the items that it did not find. They are described by their metadata, as in serving.
     LookUpUnindexed(Vec<Arc<str>>),
+    /// Like [`Self::Score`] for similar items, but the response has their [`PairFeatures`].
+    DescribePairs(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
 }
 
 impl AlgorithmMessage for OwnerCall {
@@ -224,6 +227,12 @@ impl OwnerIndex {
                 });
                 Ok(wire::encode(&scores))
             }
+            OwnerCall::DescribePairs(queries) => {
+                let pairs = parallel::map(threads, queries, |(query, numbers)| {
+                    OwnerSearch::new(&segments, &query).pair_features(&numbers)
+                });
+                Ok(wire::encode(&pairs))
+            }
             OwnerCall::Retrieve { queries, limit } => {
                 let retrieved = parallel::map(threads, queries, |query| {
                     let search = OwnerSearch::new(&segments, &query.query);
@@ -313,6 +322,15 @@ impl<'a> OwnerSearch<'a> {
         }
         let features = wire::pack_floats(features.as_flattened());
         OwnedFeatures { numbers: owned_numbers, fingerprints, evidence, features }
+    }
+
+    fn pair_features(&self, model_numbers: &[u32]) -> Vec<PairFeatures> {
+        let mut pairs = Vec::new();
+        for (segment, search) in &self.segments {
+            let numbers = model_numbers.iter().filter_map(|number| segment.number_in_index(*number));
+            pairs.extend(numbers.filter_map(|number| search.pair_features(number)));
+        }
+        pairs
     }
 
     fn scores(&self, model_numbers: &[u32]) -> Vec<(u64, f32)> {

@@ -4,6 +4,7 @@ use super::owner_index::{
     ChannelLists, FoundItem, OwnedFeatures, OwnerCall, ReplayQuery, candidate_numbers, merge_lists,
 };
 use crate::channels::CompositeQuery;
+use crate::composite::similarity::fitted::PairFeatures;
 use crate::part::decode_exact;
 use docent_model::ranker::FeatureVector;
 use docent_scoring::ItemEvidence;
@@ -13,6 +14,9 @@ use docent_train::{TrainError, wire};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+
+/// Queries, each with the ascending numbers of its candidates.
+type QueryCandidates = Vec<(Arc<CompositeQuery>, Vec<u32>)>;
 
 /// The items that some users refer to, by id.
 pub(super) type KnownItems = HashMap<Arc<str>, FoundItem>;
@@ -136,11 +140,35 @@ impl RemoteOwners<'_> {
         queries: Vec<ReplayQuery>,
         limit: usize,
     ) -> Result<Vec<Vec<(u64, f32)>>, TrainError> {
+        self.call_for_candidates(queries, limit, OwnerCall::Score).await
+    }
+
+    /// Returns the candidates of each query for similar items, ordered by fingerprint.
+    pub(super) async fn describe_pairs(
+        self,
+        queries: Vec<ReplayQuery>,
+        limit: usize,
+    ) -> Result<Vec<Vec<PairFeatures>>, TrainError> {
+        let mut lists: Vec<Vec<PairFeatures>> =
+            self.call_for_candidates(queries, limit, OwnerCall::DescribePairs).await?;
+        for pairs in &mut lists {
+            pairs.sort_unstable_by_key(|pair| pair.fingerprint);
+        }
+        Ok(lists)
+    }
+
+    /// Retrieves each query's candidates, and makes a call to which the owners respond with an entry for each.
+    async fn call_for_candidates<T: Clone + DeserializeOwned + Send + 'static>(
+        self,
+        queries: Vec<ReplayQuery>,
+        limit: usize,
+        call: fn(QueryCandidates) -> OwnerCall,
+    ) -> Result<Vec<Vec<T>>, TrainError> {
         let proposed = self.propose(queries.clone(), limit, false).await?;
         let to_score: Vec<_> =
             queries.into_iter().zip(&proposed).map(|(query, lists)| (query.query, candidate_numbers(lists))).collect();
         let mut merged = vec![Vec::new(); to_score.len()];
-        for response in self.call::<Vec<(u64, f32)>>(OwnerCall::Score(to_score)).await? {
+        for response in self.call::<Vec<T>>(call(to_score)).await? {
             for (merged, mut scored) in merged.iter_mut().zip(response) {
                 merged.append(&mut scored);
             }

@@ -3,9 +3,9 @@
 //! Owners count the terms of their items, and user workers count likes by context. The chief worker merges the counts,
 //! and fits everything else on a sample of the items.
 
+use super::catalog_sample::TrainingAttributeTypes;
 use super::timeline::TimelineView;
 use super::untrained_items::{MAX_UNTRAINED_PER_VIRTUAL_WORKER, UntrainedSummary};
-use crate::channels::content::{TextAnalysis, extract_terms};
 use crate::channels::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
 use crate::ranker::learned::LearnedRankerOptions;
@@ -91,14 +91,14 @@ impl ItemSummary {
         virtual_worker: u16,
         rows: &VectorPart,
         activity: &[ItemActivity],
+        types: &TrainingAttributeTypes,
     ) -> Result<ItemSummary, TrainError> {
         let schema = input.schema();
         let ids: Vec<&str> = rows.items.iter().map(|item| &*item.id).collect();
         let indexes: HashMap<&str, usize> = ids.iter().copied().zip(0..).collect();
         let mut contents = vec![ItemContent::default(); ids.len()];
         visit_trained_items(input, virtual_worker, &ids, &mut |item| {
-            contents[indexes[item.item_id.as_str()]] =
-                extract_terms(item, &schema.attributes.items, &schema.features, TextAnalysis::Subwords);
+            contents[indexes[item.item_id.as_str()]] = types.extract_content(item, &schema);
         })?;
         let term_counts = TermCounts::from_items(contents.iter().map(|content| &content.terms), 1.0);
 
@@ -115,7 +115,7 @@ impl ItemSummary {
         }
         let last_day = activity.iter().filter_map(|days| days.last()).map(|(day, _)| *day).max();
         let free_sample_size = SAMPLE_ITEMS_PER_VIRTUAL_WORKER - sample.len();
-        let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size)?;
+        let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size, types)?;
         Ok(ItemSummary { term_counts, sample, positives, last_day, untrained })
     }
 
@@ -192,6 +192,7 @@ pub(super) fn fit_statistics(
     summaries: Vec<ItemSummary>,
     context_likes: ContextLikes,
     schema: &Schema,
+    types: TrainingAttributeTypes,
     options: &LearnedRankerOptions,
     limits: SearchLimits,
 ) -> (CatalogStatistics, TermPriors, BTreeMap<String, f64>) {
@@ -253,13 +254,14 @@ pub(super) fn fit_statistics(
         (VOCABULARY_ITEMS_METRIC, item_count as f64),
         ("vocabulary.terms", vocabulary.term_count() as f64),
         ("vocabulary.dropped_terms", vocabulary.dropped_term_count() as f64),
+        ("vocabulary.inferred_attributes", types.inferred.len() as f64),
         ("context.features_with_terms", term_priors.feature_count() as f64),
         ("context.pairs", context_likes.counted_pairs as f64),
         ("context.dropped_pairs", context_likes.dropped_pairs as f64),
     ];
     let statistics = CatalogStatistics {
         has_content: true,
-        attribute_types: schema.attributes.items.clone(),
+        attribute_types: types.all,
         projection,
         vocabulary,
         priors: context_likes.counts.fit(positives),

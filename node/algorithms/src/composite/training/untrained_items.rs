@@ -1,6 +1,6 @@
 //! Reads the items that have no likes, so that the vocabulary and the evaluation cover the whole catalog.
 
-use crate::channels::content::{TextAnalysis, extract_terms};
+use super::catalog_sample::TrainingAttributeTypes;
 use crate::part::ItemContent;
 use docent_model::content::TermCounts;
 use docent_placement::hash::fingerprint;
@@ -73,6 +73,7 @@ impl UntrainedSummary {
         virtual_worker: u16,
         trained_ids: &[&str],
         sample_size: usize,
+        types: &TrainingAttributeTypes,
     ) -> Result<UntrainedSummary, TrainError> {
         let schema = input.schema();
         let trained_ids: HashSet<&str> = trained_ids.iter().copied().collect();
@@ -80,8 +81,7 @@ impl UntrainedSummary {
         input.visit_items(virtual_worker, &mut |item| {
             let id = item.item_id.as_str();
             if item.has_content() && !trained_ids.contains(id) {
-                let content = extract_terms(item, &schema.attributes.items, &schema.features, TextAnalysis::Subwords);
-                items.push((fingerprint(id), content));
+                items.push((fingerprint(id), types.extract_content(item, &schema)));
             }
         })?;
         items.sort_by_key(|(fingerprint, _)| *fingerprint);

@@ -10,8 +10,10 @@ mod rating_sample;
 mod recent_likes;
 mod sequence;
 mod similarity_evaluation;
+mod similarity_training;
 mod unliked_items;
 
+use super::catalog_sample::TrainingAttributeTypes;
 use super::evaluation::CompositeRanker;
 use super::example_export::{self, ExampleExport};
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
@@ -54,6 +56,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use similarity_training::complete_similarity_section;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -326,12 +329,14 @@ impl CompositeWorker {
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
         let has_statistics = self.options.is_some() && !is_incremental;
+        let sample = self.pull_catalog_sample().await?;
         let retained = self.retained.clone();
         let scratch = self.session.scratch_space();
         let threads = self.session.threads();
 
         let work = move || {
             let schema = input.schema();
+            let types = TrainingAttributeTypes::infer(&schema.attributes.items, &sample);
             parallel::map(threads, side.virtual_workers.clone(), |(virtual_worker, rows): (u16, Range<usize>)| {
                 let ids = side.items[rows].iter().map(|(_, id)| id);
                 let repeaters =
@@ -351,7 +356,7 @@ impl CompositeWorker {
                 if has_statistics {
                     let vectors = retained.parts.lock().get(&(virtual_worker, VectorChannel.name())).cloned();
                     let rows = VectorPart::decode(&vectors.ok_or_else(too_early)?.load()?)?;
-                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
+                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity, &types)?);
                 }
                 let summary = RetainedBytes::spill(&*scratch, summary.into());
                 Ok::<_, TrainError>((virtual_worker, AssembledPart { channels, activity, repeaters }, summary))
@@ -386,6 +391,7 @@ impl CompositeWorker {
         if let Some(section) = ease {
             sections.insert(EaseChannel.name(), section);
         }
+        let is_evaluated = ranker.is_none();
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -404,15 +410,23 @@ impl CompositeWorker {
             let omitted_count: usize = summaries.iter().map(ItemSummary::omitted_item_count).sum();
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
-            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
+            let catalog = self.encode_catalog_at_training(&mut metrics).await?;
+            sections.insert(GraphChannel.name(), catalog.into());
+            let sample = self.pull_catalog_sample().await?;
+            let fit = move || {
+                let types = TrainingAttributeTypes::infer(&schema.attributes.items, &sample);
+                complete_similarity_section(&mut sections, &sample, &types.all, is_evaluated)?;
+                let fitted = fit_statistics(summaries, context_likes, &schema, types, &options, search_limits);
+                Ok::<_, TrainError>((sections, fitted))
+            };
             let term_priors;
-            (statistics, term_priors, metrics) = session.compute(fit).await?;
+            let statistics_metrics;
+            (sections, (statistics, term_priors, statistics_metrics)) = session.compute(fit).await??;
+            metrics.extend(statistics_metrics);
             if omitted_count > 0 {
                 metrics.insert(OMITTED_ITEMS.to_owned(), omitted_count as f64);
             }
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
-            let catalog = self.encode_catalog_at_training(&mut metrics).await?;
-            sections.insert(GraphChannel.name(), catalog.into());
         }
         let ratings = self.fit_rating_model().await?;
         let preset = self.preset;
@@ -666,6 +680,8 @@ impl WorkerTrainer for CompositeWorker {
                 self.load_blob(blob).await?
             }
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
+            CompositeBlob::CatalogSample(virtual_worker) => self.sample_catalog(virtual_worker).await?,
+            CompositeBlob::ComparedItems(virtual_worker) => self.sample_compared_items(virtual_worker).await?.into(),
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             CompositeBlob::ParentSequenceGlobal => self.parent_sequence_global().await?,
             _ => self.load_blob(blob).await?,

@@ -1,15 +1,20 @@
-//! Measures the lists of similar items against item-kNN, for a sample of the items.
+//! Fits the score of similar items, and measures a sample of their lists against item-kNN and the most liked items.
 //!
 //! A list's *agreement* is the mean cosine between the fans of the viewed item and those of each listed item, in the
 //! held-out likes. The baseline lists the items with the largest shrunk cosine in the training likes (Deshpande and
 //! Karypis, *Item-based top-N recommendation algorithms*, 2004). Workers exchange only counts, so the result is the
 //! same on any number of nodes.
 
+use super::similarity_training::ComparedItems;
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;
+use crate::composite::ModelParameters;
+use crate::composite::similarity::fitting::{MIN_VISITS, SimilarityFit, VisitExample, fit_similarity};
+use crate::composite::similarity::{LIST_LEN, WEIGHT_METRIC_PREFIX};
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
 use crate::composite::training::owner_index::ReplayQuery;
-use crate::composite::training::owners::RemoteOwners;
+use crate::composite::training::owners::{KnownItems, RemoteOwners};
+use crate::composite::training::timeline::into_batches;
 use docent_model::AdjacencyMatrix;
 use docent_placement::hash::fingerprint;
 use docent_train::user_side::{ItemKey, UserSide};
@@ -17,10 +22,10 @@ use docent_train::{TrainError, wire};
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::quality::SIMILARITY_METRICS;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-const LIST_LEN: usize = 10;
 /// Added to the denominator of the baseline's cosine, so that a single shared fan does not make a neighbour.
 const KNN_SHRINKAGE: f32 = 10.0;
 
@@ -77,14 +82,59 @@ impl CompositeWorker {
         Ok(sums)
     }
 
-    /// Returns the [`SIMILARITY_METRICS`], or no metrics if the version will not serve these lists or if no user has two
-    /// held-out likes.
+    /// Fits the weights to a sample of the held-out visits.
+    async fn fit_similar_items(
+        &self,
+        model: &ModelParameters,
+        totals: &FanCounts,
+    ) -> Result<SimilarityFit, TrainError> {
+        if !self.can_fit_similarity() {
+            return Ok(SimilarityFit::default());
+        }
+        let samples: Vec<Vec<ComparedItems>> =
+            self.gather(&self.session.request.assignment.users, CompositeBlob::ComparedItems).await?;
+        let visits: Vec<ComparedItems> = samples.into_iter().flatten().collect();
+        if visits.len() < MIN_VISITS {
+            return Ok(SimilarityFit::default());
+        }
+
+        let owners = RemoteOwners(&self.session);
+        let mut examples: Vec<VisitExample> = Vec::new();
+        let batches = into_batches(visits, |_| 1);
+        for batch in batches {
+            let ids: BTreeSet<Arc<str>> = batch.iter().map(|visit| visit.viewed.clone()).collect();
+            let known = owners.look_up(ids).await?;
+            let mut queries = Vec::new();
+            let mut compared: Vec<Vec<u64>> = Vec::new();
+            for visit in batch {
+                if let Some(query) = similar_items_query(model, &known, totals, &visit.viewed)? {
+                    queries.push(query);
+                    compared.push(visit.others);
+                }
+            }
+            let lists = owners.describe_pairs(queries, LIST_LEN).await?;
+            let work = move || {
+                for (pairs, others) in lists.into_iter().zip(compared) {
+                    examples.push(VisitExample::new(pairs, &others));
+                }
+                examples
+            };
+            examples = self.session.compute(work).await?;
+        }
+        self.session.compute(move || fit_similarity(&examples)).await
+    }
+
+    /// Returns the outcome of the fit, and the [`SIMILARITY_METRICS`] if a user has two held-out likes. It returns no
+    /// metrics if the version will not serve these lists.
     pub(super) async fn evaluate_similar_items(&self) -> Result<StatisticsReport, TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let is_anonymous = self.session.item_input()?.schema().anonymity_threshold > NO_ANONYMITY_THRESHOLD;
-        if model.similarity.is_none() || is_anonymous {
+        let Some(scorer) = model.similarity.as_ref().filter(|_| !is_anonymous) else {
             return Ok(StatisticsReport::default());
-        }
+        };
+        let totals = Arc::new(self.sum_fan_counts(None).await?);
+        let fit = self.fit_similar_items(&model, &totals).await?;
+        let mut metrics = fit_metrics(&fit, &scorer.fields);
 
         let mut sample: BTreeSet<ItemKey> = BTreeSet::new();
         for node in self.session.request.assignment.user_nodes() {
@@ -93,39 +143,83 @@ impl CompositeWorker {
         }
         let owners = RemoteOwners(&self.session);
         let ids: BTreeSet<Arc<str>> = sample.iter().map(|(_, id)| id.clone()).collect();
-        let mut known = owners.look_up(ids).await?;
-        let totals = Arc::new(self.sum_fan_counts(None).await?);
+        let known = owners.look_up(ids).await?;
 
         let mut viewed_items = Vec::new();
         let mut queries = Vec::new();
         for (slot, id) in sample {
-            let positives = fans_of(&totals, fingerprint(&id)).trained;
-            let Some(item) = known.remove(&id).filter(|_| positives > 0) else { continue };
-            let query =
-                CompositeQuery::for_similar_items(&model, &id, item.payload, positives, SimilarityEvidence::All)?;
-            queries.push(ReplayQuery::without_repeats(query));
+            let Some(query) = similar_items_query(&model, &known, &totals, &id)? else { continue };
+            queries.push(query);
             viewed_items.push((slot, fingerprint(&id)));
         }
         if queries.is_empty() {
-            return Ok(StatisticsReport::default());
+            return Ok(StatisticsReport(metrics));
         }
 
         let item_count = queries.len() as f64;
-        let scored_lists = owners.score_candidates(queries, LIST_LEN).await?;
+        let mut scored_lists: Vec<Vec<(u64, f32)>> = Vec::new();
+        if let Some(weights) = &fit.weights {
+            for pairs in owners.describe_pairs(queries, LIST_LEN).await? {
+                scored_lists.push(pairs.iter().map(|pair| (pair.fingerprint, weights.score(pair).total())).collect());
+            }
+        } else {
+            scored_lists = owners.score_candidates(queries, LIST_LEN).await?;
+        }
+        let counts = totals.clone();
+        let popular = self.session.compute(move || most_liked(&counts)).await?;
+        let mut popular_sum = 0.0;
         let mut model_sum = 0.0;
         let mut knn_sum = 0.0;
         // One item's counts can be as long as the catalog, so they are fetched one at a time.
         for ((slot, viewed), scored) in viewed_items.into_iter().zip(scored_lists) {
             let shared = self.sum_fan_counts(Some((slot, viewed))).await?;
             let fans = SharedFans { viewed, shared, totals: totals.clone() };
+            popular_sum += fans.agreement(popular.iter().copied().filter(|(item, _)| *item != viewed).collect());
             let work = move || (fans.agreement(scored), fans.agreement(fans.knn_scores()));
             let (of_model, of_knn) = self.session.compute(work).await?;
             model_sum += of_model;
             knn_sum += of_knn;
         }
         let values = [item_count, model_sum / item_count, knn_sum / item_count];
-        Ok(StatisticsReport(SIMILARITY_METRICS.into_iter().map(str::to_owned).zip(values).collect()))
+        metrics.extend(SIMILARITY_METRICS.into_iter().map(str::to_owned).zip(values));
+        metrics.insert("similar.popular_agreement".to_owned(), popular_sum / item_count);
+        Ok(StatisticsReport(metrics))
     }
+}
+
+/// Builds the query for an item's page, or returns `None` if the version was not trained on the item.
+fn similar_items_query(
+    model: &ModelParameters,
+    known: &KnownItems,
+    totals: &FanCounts,
+    id: &str,
+) -> Result<Option<ReplayQuery>, TrainError> {
+    let positives = fans_of(totals, fingerprint(id)).trained;
+    let Some(item) = known.get(id).filter(|_| positives > 0) else { return Ok(None) };
+    let query = CompositeQuery::for_similar_items(model, id, item.payload.clone(), positives, SimilarityEvidence::All)?;
+    Ok(Some(ReplayQuery::without_repeats(query)))
+}
+
+fn fit_metrics(fit: &SimilarityFit, fields: &[String]) -> BTreeMap<String, f64> {
+    let mut metrics = BTreeMap::from([("similar.fit.enabled".to_owned(), f64::from(fit.weights.is_some()))]);
+    if fit.gain.user_count > 0.0 {
+        metrics.insert("similar.fit.visits".to_owned(), fit.gain.user_count);
+        metrics.insert("similar.fit.gain".to_owned(), fit.gain.mean());
+        metrics.insert("similar.fit.standard_error".to_owned(), fit.gain.standard_error());
+    }
+    if let Some(weights) = &fit.weights {
+        for (name, weight) in weights.to_parameters(fields) {
+            metrics.insert(format!("{WEIGHT_METRIC_PREFIX}{name}"), f64::from(weight));
+        }
+    }
+    metrics
+}
+
+/// Returns the items with the most training likes. They fill a list even without the viewed one.
+fn most_liked(totals: &FanCounts) -> Vec<(u64, f32)> {
+    let mut ranked: Vec<_> = totals.iter().map(|(item, count)| (Reverse(count.trained), *item)).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().take(LIST_LEN + 1).map(|(Reverse(likes), item)| (item, likes as f32)).collect()
 }
 
 /// Counts each item's fans among a worker's users, or among those who like the item with this slot and fingerprint.

@@ -1,0 +1,128 @@
+//! Collects the samples of items and of visits from which a job derives the parameters of similar items.
+
+use super::CompositeWorker;
+use crate::channels::graph::GraphChannel;
+use crate::channels::transitions::TransitionsChannel;
+use crate::channels::{Channel, EventTypeTable};
+use crate::composite::similarity::fitted::{FIELD_PREFIX, SimilarityParameters};
+use crate::composite::similarity::{CatalogAtTraining, FITTED_SIMILARITY_FORMAT, LIST_LEN, TRIAL_PAGES};
+use crate::composite::training::catalog_sample::{choose_compared_fields, sample_items};
+use crate::composite::training::message::CompositeBlob;
+use crate::composite::training::timeline::TimelineView;
+use crate::part::{ChannelSections, ItemAttributeTypes, decode_exact};
+use bytes::Bytes;
+use docent_placement::hash::fingerprint;
+use docent_train::{TrainError, wire};
+use docent_types::item::Item;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+/// The number of visits that each virtual worker contributes, 2,048 in total.
+const VISITS_PER_VIRTUAL_WORKER: usize = 32;
+/// The number of users with held-out events among whom it looks for them.
+const MAX_USERS_PER_VIRTUAL_WORKER: usize = 256;
+
+/// A part of one visit, without its user and its time.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ComparedItems {
+    pub(super) viewed: Arc<str>,
+    /// The fingerprints of the held-out items that were viewed shortly before or after it.
+    pub(super) others: Vec<u64>,
+}
+
+impl CompositeWorker {
+    /// Returns false for a model that uses only ids, and while a worker may lack the blobs and calls of the fit.
+    pub(super) fn can_fit_similarity(&self) -> bool {
+        self.options.is_some() && self.session.request.cluster_format >= FITTED_SIMILARITY_FORMAT
+    }
+
+    /// Builds [`CompositeBlob::CatalogSample`], and keeps it because every owner asks for it.
+    pub(super) async fn sample_catalog(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
+        let blob = CompositeBlob::CatalogSample(virtual_worker);
+        let is_built = self.results.lock().blobs.contains_key(&blob);
+        if !is_built {
+            let input = self.session.item_input()?;
+            let work = move || sample_items(&*input, virtual_worker).map(|items| wire::encode(&items));
+            self.serve(blob, self.session.compute(work).await??);
+        }
+        self.load_blob(blob).await
+    }
+
+    /// Returns the same sample on every worker. It is empty if the job infers nothing from one.
+    pub(super) async fn pull_catalog_sample(&self) -> Result<Vec<Item>, TrainError> {
+        let request = &self.session.request;
+        if !self.can_fit_similarity() || request.is_incremental() {
+            return Ok(Vec::new());
+        }
+        let samples: Vec<Vec<Item>> = self.gather(&request.assignment.items, CompositeBlob::CatalogSample).await?;
+        Ok(samples.into_iter().flatten().collect())
+    }
+
+    /// Builds [`CompositeBlob::ComparedItems`]. A user contributes one visit, however many events they send.
+    pub(super) async fn sample_compared_items(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
+        let users = self.session.users()?;
+        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
+        let work = move || {
+            let side = &users.side;
+            let owned = side.virtual_workers.iter().find(|(owned, _)| *owned == virtual_worker);
+            let rows = owned.map_or(0..0, |(_, rows)| rows.clone());
+            let held_out_rows = rows.filter(|row| side.timelines.users.has_held_out_events(*row));
+            let visits = held_out_rows.take(MAX_USERS_PER_VIRTUAL_WORKER).filter_map(|row| {
+                let timeline = side.timelines.users.decode(row);
+                choose_compared_items(TimelineView::from_decoded(side, &timeline), &event_types, side.user_hashes[row])
+            });
+            wire::encode(&Vec::from_iter(visits.take(VISITS_PER_VIRTUAL_WORKER)))
+        };
+        self.session.compute(work).await
+    }
+}
+
+/// Chooses one of a user's views that was followed by that of a held-out item in the same visit.
+fn choose_compared_items(user: TimelineView<'_>, event_types: &EventTypeTable, seed: u64) -> Option<ComparedItems> {
+    let mut views = user.events(seed).all;
+    // An event that hides its item, such as a rating, is a decision and not a comparison.
+    views.retain(|event| !event_types.of(event).is_purchase && !event_types.hides_at(event, event.timestamp_ms));
+    views.sort_by_key(|event| event.timestamp_ms);
+    let mut targets: HashSet<u32> = user.timeline.held_out.iter().map(|positive| positive.item).collect();
+    // Clicks on Docent's own lists would only confirm them.
+    for event in views.iter().filter(|event| event.details.is_recommended) {
+        targets.remove(&event.item);
+    }
+
+    let mut choices = Vec::new();
+    for visit in views.chunk_by(|earlier, later| !later.moment().starts_visit_after(earlier.moment())) {
+        for (index, (viewed, next)) in visit.iter().zip(&visit[1..]).enumerate() {
+            if viewed.timestamp_ms < next.timestamp_ms && viewed.item != next.item && targets.contains(&next.item) {
+                let around = index.saturating_sub(LIST_LEN / 2)..visit.len().min(index + 1 + LIST_LEN / 2);
+                choices.push((viewed.item, &visit[around]));
+            }
+        }
+    }
+    let (viewed, around) = choices.into_iter().min_by_key(|(item, _)| fingerprint(user.item_id(*item)) ^ seed)?;
+    let others = around.iter().filter(|event| event.item != viewed && targets.contains(&event.item));
+    let others: BTreeSet<u64> = others.map(|event| fingerprint(user.item_id(event.item))).collect();
+    Some(ComparedItems { viewed: user.item_id(viewed).clone(), others: others.into_iter().collect() })
+}
+
+/// Adds what depends on the catalog to the [`SimilarityParameters`] in `sections`, if the driver has sent any. The version
+/// that is evaluated also gets the fields whose weights are going to be fitted.
+pub(super) fn complete_similarity_section(
+    sections: &mut ChannelSections,
+    sample: &[Item],
+    types: &ItemAttributeTypes,
+    is_evaluated: bool,
+) -> Result<(), TrainError> {
+    let Some(section) = sections.non_empty(TransitionsChannel.name()) else { return Ok(()) };
+    let mut parameters: SimilarityParameters = decode_exact(section)?;
+    if is_evaluated {
+        let fields = choose_compared_fields(sample, types);
+        parameters = fields.into_iter().map(|field| (format!("{FIELD_PREFIX}{field}"), 0.0)).collect();
+    }
+    let catalog: CatalogAtTraining = decode_exact(sections.require(GraphChannel.name())?)?;
+    if let Some(pages) = catalog.trial_pages(sample) {
+        parameters.insert(TRIAL_PAGES.to_owned(), pages);
+    }
+    sections.insert(TransitionsChannel.name(), wire::encode(&parameters).into());
+    Ok(())
+}

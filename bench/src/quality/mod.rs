@@ -119,6 +119,9 @@ pub(crate) struct QualityArgs {
     /// Evaluate on a validation split of the training data, for choosing settings
     #[arg(long, conflicts_with = "dislikes")]
     validation: bool,
+    /// Instead of measuring, write one section's training data and test cases to this file, for `bench/run peers`
+    #[arg(long, value_name = "FILE.json", conflicts_with = "dislikes")]
+    write_split: Option<PathBuf>,
     /// Additional flags for training the model under test; baselines do not get them
     #[arg(long, default_value = "", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: String,
@@ -199,6 +202,14 @@ impl QualityArgs {
             "--validation cannot be combined with the section ids, which reads the test sets"
         );
         ensure!(self.chart.is_none() || self.only.contains(&QualitySection::Rerank), "--chart needs --only rerank");
+        if self.write_split.is_some() {
+            use QualitySection::{CompleteOrder, LaterVisit, NextClick, NextDays, NextOrder};
+            ensure!(
+                matches!(self.only[..], [LaterVisit | NextDays | NextClick | NextOrder | CompleteOrder]),
+                "--write-split needs --only with one of later-visit, next-days, next-click, next-order and \
+                 complete-order"
+            );
+        }
         if let Some(binary) = &self.binary {
             ensure!(binary.is_file(), "--binary {}: no such file", binary.display());
         }

@@ -31,6 +31,9 @@ pub(crate) fn online_retail(args: &QualityArgs, report: &mut QualityReport) -> R
     let postage = items.number_of(POSTAGE_CODE);
     protocol.cases.retain(|case| !case.relevant_items.contains(&postage));
     protocol.sample(args, usize::MAX);
+    if let Some(path) = &args.write_split {
+        return protocol.write_split(path, &[postage]);
+    }
     let co_occurrence = OrderCoOccurrence::new(&protocol.events);
     let baseline = protocol.score_baseline(|basket| co_occurrence.recommend(basket, postage));
     let requirement = QualityRequirement::ClearlyWinWithTarget(0.210);

@@ -32,6 +32,9 @@ pub(super) fn measure_later_visit(
     events.sort_by_cached_key(|event| (event.user, event.time_ms, seeded_random("ties", (event.user, event.item))));
     let mut protocol = split_protocol(&events, length_before_later_visit, args.validation);
     protocol.sample(args, usize::MAX);
+    if let Some(path) = &args.write_split {
+        return protocol.write_split(path, &[]);
+    }
 
     let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;

@@ -33,6 +33,9 @@ pub(crate) fn diginetica(args: &QualityArgs, report: &mut QualityReport) -> Resu
     let end_ms = sessions.len() as i64 * SESSION_INTERVAL_MS + DAY_MS;
     let mut protocol = EvaluationProtocol::new(view_events(&sessions), end_ms, cases, K);
     protocol.sample(args, SAMPLE_SIZE);
+    if let Some(path) = &args.write_split {
+        return protocol.write_split(path, &[]);
+    }
 
     let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;

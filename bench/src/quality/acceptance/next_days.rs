@@ -21,6 +21,10 @@ pub(crate) fn groceries(args: &QualityArgs, report: &mut QualityReport) -> Resul
 
 /// Measures at two more dates. Being ahead on them is a target, so a miss does not fail the run.
 pub(crate) fn groceries_at_other_dates(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    // The split that is written is that of the main date.
+    if args.write_split.is_some() {
+        return Ok(());
+    }
     report.make_requirements_optional();
     for date in ["2013-06-05", "2014-03-05"] {
         measure_groceries(args, report, date, QualityRequirement::Win)?;
@@ -52,6 +56,9 @@ pub(super) fn measure(
     requirement: QualityRequirement,
 ) -> Result<()> {
     protocol.sample(args, usize::MAX);
+    if let Some(path) = &args.write_split {
+        return protocol.write_split(path, &[]);
+    }
     let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;
     report.print_title(title, scores.len());

@@ -22,6 +22,9 @@ pub(crate) fn ta_feng(args: &QualityArgs, report: &mut QualityReport) -> Result<
     let orders = parse_orders(&datasets::read_text(TA_FENG, "baskets.json")?).context("cannot read baskets.json")?;
     let mut protocol = hold_out_last_orders(orders, args.validation);
     protocol.sample(args, SAMPLE_SIZE);
+    if let Some(path) = &args.write_split {
+        return protocol.write_split(path, &[]);
+    }
 
     let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;

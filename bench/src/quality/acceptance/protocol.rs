@@ -2,12 +2,13 @@
 
 use crate::quality::scoring::{ItemsByUser, QualityReport, ScoresByUser};
 use crate::quality::{QualityArgs, ablation};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
 use docent_chaos::test_cluster::TestCluster;
 use docent_model::metrics::RankingMetrics;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 pub(super) const DAY_MS: i64 = 86_400_000;
 
@@ -107,6 +108,27 @@ impl EvaluationProtocol {
     pub(super) fn score_baseline(&self, recommend: impl Fn(&[u32]) -> Vec<u32>) -> ScoresByUser {
         let lists: Vec<Vec<u32>> = self.cases.iter().map(|case| recommend(&case.known_items)).collect();
         self.score(&lists)
+    }
+
+    /// Writes what a cluster would get, and the cases, for `bench/peer_splits.py`. `ignored_items` are never hits.
+    pub(super) fn write_split(&self, path: &Path, ignored_items: &[u32]) -> Result<()> {
+        let mut events = Vec::new();
+        let mut catalog_items = self.listed_items.clone();
+        for event in self.events_ending_at(0) {
+            events.push(json!([event.user, event.item, event.time_ms, event.event_type, event.session]));
+            catalog_items.insert(event.item);
+        }
+        let mut catalog = self.metadata.items.clone();
+        catalog.retain(|item, _| catalog_items.contains(item));
+        let cases: Vec<Value> = self.cases.iter().map(|case| json!([case.request, case.relevant_items])).collect();
+        let split = json!({
+            "events": events,
+            "cases": cases,
+            "list_length": self.k,
+            "catalog": catalog,
+            "ignored_items": ignored_items,
+        });
+        std::fs::write(path, split.to_string()).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Returns the events to import if the requests are made at `now_ms`. Events that differ only in their session are
@@ -226,6 +248,25 @@ mod tests {
         let protocol = EvaluationProtocol::ending_with_last_event(events, Vec::new(), 10);
         let times: Vec<i64> = protocol.events_ending_at(5_000).iter().map(|event| event.time_ms).collect();
         assert_eq!(times, [4_970, 5_000]);
+    }
+
+    #[test]
+    fn a_written_split_has_the_cases_and_only_what_a_cluster_would_get() {
+        let case = TestCase { request: json!({ "user_id": "1" }), known_items: vec![7], relevant_items: [8].into() };
+        let mut protocol = EvaluationProtocol::new(vec![CorpusEvent::like(1, 7, 100); 2], 130, vec![case], 10);
+        protocol.metadata.items = (7..10).map(|item| (item, json!({}))).collect();
+        protocol.listed_items.insert(8);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        protocol.write_split(file.path(), &[5]).unwrap();
+        let written: Value = serde_json::from_slice(&std::fs::read(file.path()).unwrap()).unwrap();
+        let expected = json!({
+            "events": [[1, 7, -30, "like", null]],
+            "cases": [[{ "user_id": "1" }, [8]]],
+            "list_length": 10,
+            "catalog": { "7": {}, "8": {} },
+            "ignored_items": [5],
+        });
+        assert_eq!(written, expected);
     }
 
     #[test]

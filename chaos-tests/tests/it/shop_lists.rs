@@ -212,3 +212,30 @@ fn a_pending_event_counts_in_its_list_as_a_stored_one_would_and_leaves_no_trace(
     must(client.delete("/v1/users/newcomer"));
     assert_eq!(list("newcomer", &like)["backfilled"], 10, "an erasure must not lift the opt-out");
 }
+
+#[test]
+fn a_job_measures_each_kind_of_list_beside_recent_best_sellers() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    // Ten new customers a day buy a lamp with its bulb, and a shade on the next day.
+    let mut events = Vec::new();
+    for customer in 0..600 {
+        let style = customer * customer % 47;
+        for (product, delay_days) in [("lamp", 0), ("bulb", 0), ("shade", 1)] {
+            events.push(event(customer, &format!("{product}{style}"), "purchase", customer / 10 + delay_days));
+        }
+    }
+    for batch in events.chunks(600) {
+        client.ingest(batch).unwrap();
+    }
+    let printed = cluster.run_cli(&["train", "--dim", "8", "--wait", "--force"]).unwrap().replace('\n', " ");
+
+    let model = &must(client.get("/v1/models"))["models"][0];
+    assert!(model["metrics"]["replay.best_sellers.ndcg@20"].is_number(), "{model}");
+    let [_, similar, orders, visitors] = &model["lists"].as_array().unwrap()[..] else { panic!("{model}") };
+    assert_eq!((&orders["value"], &orders["verdict"]), (&json!(1.0), &json!("better")), "{orders}");
+    assert!(visitors["value"].as_f64() > Some(0.0) && visitors["baseline"]["value"].as_f64() > Some(0.0), "{visitors}");
+    for list in [similar, orders, visitors] {
+        assert!(printed.contains(list["text"].as_str().unwrap()), "{list}: {printed}");
+    }
+}

@@ -4,6 +4,7 @@ use crate::output;
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 use docent_types::quality::headline::QualityHeadline;
+use docent_types::quality::lists::ListReport;
 
 /// Returns true if the version continues from another one.
 pub(crate) fn is_incremental(model: &v1::Model) -> bool {
@@ -24,6 +25,12 @@ pub(crate) fn headline_lines(model: &v1::Model) -> Vec<String> {
         lines.extend(output::wrap_text(&format!("warning: {warning}")));
     }
     lines
+}
+
+/// Returns the lines on each kind of list except personal ones, whose figure is the headline.
+pub(crate) fn list_lines(model: &v1::Model) -> Vec<String> {
+    let [_personal, others @ ..] = ListReport::from_metrics(&model.metrics, is_incremental(model));
+    others.iter().flat_map(|report| output::wrap_text(&report.text)).collect()
 }
 
 /// Explains why a version has no metrics.
@@ -52,6 +59,7 @@ pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
         progress.seconds,
         output::format_bytes(progress.bytes)
     )];
+    lines.extend(list_lines(model));
 
     let mut notes: Vec<&str> = model.comparison.split("; ").collect();
     if let Some(headline) = headline(model) {

@@ -3,10 +3,12 @@
 use crate::external_schemas;
 use crate::model_uploads::ModelImport;
 use docent_types::Keyspace;
+use docent_types::list_kind::ListKind;
 use docent_types::metadata::{self, ModelState};
 use docent_types::quality::COMPARISON_METRIC;
 use docent_types::quality::baselines::{BaselineComparison, BaselineScore};
 use docent_types::quality::headline::{BaselineVerdict, QualityHeadline};
+use docent_types::quality::lists::ListReport;
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,6 +45,9 @@ pub struct Model {
     /// The main quality figure beside its baselines. Absent if nothing was held out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quality: Option<ModelQuality>,
+    /// The figure of each kind of list that jobs measure, or the reason why this version has none.
+    #[serde(default)]
+    pub lists: Vec<ListQuality>,
     /// Time at which it was registered, in milliseconds since 1970.
     pub created_ms: i64,
     /// Files with the user and item rows, by slot range.
@@ -73,6 +78,7 @@ impl From<metadata::RegisteredModel> for Model {
             global: (&model.global).into(),
             settings: (&model.settings).into(),
             quality: ModelQuality::from_metrics(&model.metrics, model.is_incremental()),
+            lists: ListQuality::from_metrics(&model.metrics, model.is_incremental()),
             metrics: model.metrics,
             created_ms: model.created_ms,
             parent: model.parent,
@@ -139,6 +145,39 @@ impl From<QualityHeadline> for ModelHeadline {
             baseline: headline.baseline.into(),
             is_replayed: headline.is_replayed,
             warnings: headline.warnings,
+        }
+    }
+}
+
+/// The quality of one kind of list on held-out events, without a scenario's rules. `popular` is a new visitor's list.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ListQuality {
+    #[schema(value_type = external_schemas::ListKind)]
+    pub list: ListKind,
+    /// The comparison in one sentence, or the reason why there is none.
+    pub text: String,
+    /// From 0 to 1, or null if it was not measured. The values of different kinds cannot be compared.
+    pub value: Option<f64>,
+    pub baseline: Option<QualityBaseline>,
+    #[schema(value_type = Option<external_schemas::BaselineVerdict>)]
+    pub verdict: Option<BaselineVerdict>,
+}
+
+impl ListQuality {
+    /// Reads the quality of each kind of list from a model's metrics.
+    pub fn from_metrics(metrics: &BTreeMap<String, f64>, is_incremental: bool) -> Vec<ListQuality> {
+        ListReport::from_metrics(metrics, is_incremental).into_iter().map(Into::into).collect()
+    }
+}
+
+impl From<ListReport> for ListQuality {
+    fn from(ListReport { kind, text, figure }: ListReport) -> ListQuality {
+        ListQuality {
+            list: kind,
+            text,
+            value: figure.as_ref().map(|figure| figure.value),
+            verdict: figure.as_ref().and_then(|figure| figure.verdict),
+            baseline: figure.map(|figure| figure.baseline.into()),
         }
     }
 }

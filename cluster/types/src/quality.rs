@@ -11,6 +11,7 @@ pub mod headline;
 pub mod imported_ranker;
 pub mod imported_vectors;
 pub mod left_out_users;
+pub mod lists;
 pub mod promotion;
 pub mod replay;
 pub mod scoring;
@@ -227,7 +228,8 @@ impl RegisteredModel {
         if self.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES) {
             return None;
         }
-        if let Some(headline) = self.headline().filter(|headline| headline.is_replayed) {
+        let headline = QualityHeadline::for_activation(&self.metrics, self.is_incremental());
+        if let Some(headline) = headline.filter(|headline| headline.is_replayed) {
             return replay::held_back_reason(&headline, &exposure);
         }
         let users = self.evaluated_users()?;

@@ -14,6 +14,7 @@ mod decline;
 pub mod exposure_report;
 #[cfg(test)]
 mod goal_tests;
+pub mod replay;
 mod stores;
 
 pub(crate) use clicks::RatedItem;

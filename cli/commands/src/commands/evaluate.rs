@@ -72,6 +72,7 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
     }
     output::print_line(format!("version {version}, {}", format_settings(&model)));
     model_summary::headline_lines(&model).into_iter().for_each(output::print_line);
+    model_summary::list_lines(&model).into_iter().for_each(output::print_line);
     output::print_line(overall_metrics_table(&model, &cutoffs));
     output::print_line(strata_table(&model, &cutoffs, "users by number of positives", "users"));
     output::print_line(strata_table(&model, &cutoffs, "held-out items by number of positives", "items"));

@@ -5,7 +5,7 @@ use crate::error::{CliError, Result};
 use crate::model_summary;
 use docent_api::jobs::{Job, JobProgress};
 use docent_api::model_uploads::ModelImport;
-use docent_api::models::{Model, ModelPart, ModelQuality};
+use docent_api::models::{ListQuality, Model, ModelPart, ModelQuality};
 use docent_api::schedules::Schedule;
 use docent_api::studies::{SearchRangeSpec, Study, Trial};
 use docent_proto::convert::metadata::settings_from_proto;
@@ -50,6 +50,7 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         job: model.job,
         settings: settings_from_proto(model.settings.as_ref()),
         quality: ModelQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),
+        lists: ListQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),
         metrics: model.metrics.clone(),
         created_ms: model.created_ms,
         parts: convert_all(&model.parts, model_part)?,

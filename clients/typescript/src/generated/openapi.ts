@@ -4346,6 +4346,19 @@ export interface components {
       /** @description Models, ordered by version. */
       models: components["schemas"]["Model"][];
     };
+    /** @description The quality of one kind of list on held-out events, without a scenario's rules. `popular` is a new visitor's list. */
+    ListQuality: {
+      baseline?: null | components["schemas"]["QualityBaseline"];
+      list: components["schemas"]["ListKind"];
+      /** @description The comparison in one sentence, or the reason why there is none. */
+      text: string;
+      /**
+       * Format: double
+       * @description From 0 to 1, or null if it was not measured. The values of different kinds cannot be compared.
+       */
+      value?: number | null;
+      verdict?: null | components["schemas"]["BaselineVerdict"];
+    };
     /** @description All scenarios. */
     ListScenariosResponse: {
       /** @description Scenarios by name, at most 100. */
@@ -4504,6 +4517,8 @@ export interface components {
        * @description Id of the job that trained it.
        */
       job: number;
+      /** @description The figure of each kind of list that jobs measure, or the reason why this version has none. */
+      lists?: components["schemas"]["ListQuality"][];
       /** @description Quality metrics, such as `ndcg@20`, and dataset counts. */
       metrics: {
         [key: string]: number;
@@ -6704,6 +6719,7 @@ export type ListJoinTokensResponse = components['schemas']['ListJoinTokensRespon
 export type ListKeysResponse = components['schemas']['ListKeysResponse'];
 export type ListKind = components['schemas']['ListKind'];
 export type ListModelsResponse = components['schemas']['ListModelsResponse'];
+export type ListQuality = components['schemas']['ListQuality'];
 export type ListScenariosResponse = components['schemas']['ListScenariosResponse'];
 export type ListSchedulesResponse = components['schemas']['ListSchedulesResponse'];
 export type ListStudiesResponse = components['schemas']['ListStudiesResponse'];

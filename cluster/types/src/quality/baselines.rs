@@ -1,6 +1,6 @@
 //! Picks a model's main quality figure from its metrics, with the baselines that were measured on the same users.
 
-use super::{BASELINE_METRICS, COMPARISON_METRIC, STANDALONE_SUFFIX, replay};
+use super::{BASELINE_METRICS, COMPARISON_METRIC, STANDALONE_SUFFIX, lists, replay};
 use std::collections::BTreeMap;
 
 /// A model's [`COMPARISON_METRIC`] beside that of simpler rankings.
@@ -48,6 +48,9 @@ impl BaselineComparison {
 }
 
 fn describe_replay_baseline(metric: &str) -> Option<String> {
+    if metric == lists::PERSONAL.best_sellers {
+        return Some(lists::BEST_SELLERS.to_owned());
+    }
     let baseline = replay::BASELINES.iter().find(|baseline| baseline.metric == metric)?;
     Some(baseline.description.to_owned())
 }

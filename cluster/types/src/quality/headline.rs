@@ -3,13 +3,13 @@
 
 use super::baselines::{BaselineComparison, BaselineScore};
 use super::exposure::{ExposureBaseline, ExposureComparison};
-use super::{BASELINE_METRICS, HOLDOUT_START_METRIC, MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS, replay};
+use super::{BASELINE_METRICS, HOLDOUT_START_METRIC, MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS, lists, replay};
 use crate::model_import::SEEN_HOLDOUT_METRIC;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A model's NDCG@20 beside that of the baseline which decides on its activation, measured on the same users.
+/// A model's NDCG@20 beside that of a baseline, measured on the same users.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QualityHeadline {
     pub value: f64,
@@ -36,13 +36,25 @@ pub enum BaselineVerdict {
 impl QualityHeadline {
     /// Reads the headline from a version's metrics, or returns `None` if its job measured no baseline.
     pub fn from_metrics(metrics: &BTreeMap<String, f64>, is_incremental: bool) -> Option<QualityHeadline> {
+        let headline = QualityHeadline::for_activation(metrics, is_incremental)?;
+        match lists::PERSONAL.read(metrics) {
+            Some(recent) if recent.baseline.value > headline.baseline.value => {
+                Some(QualityHeadline { warnings: headline.warnings, ..recent })
+            }
+            _ => Some(headline),
+        }
+    }
+
+    /// Reads the comparison that can hold a version back. It leaves out recent best sellers, which are tuned on the
+    /// holdout and would not be served in the version's place.
+    pub(super) fn for_activation(metrics: &BTreeMap<String, f64>, is_incremental: bool) -> Option<QualityHeadline> {
         let BaselineComparison { value, users, baselines } = BaselineComparison::from_metrics(metrics)?;
         let users = users?;
         let is_replayed = metrics.contains_key(replay::NDCG);
         let baseline_metric = if is_replayed { replay::best_baseline(metrics)? } else { BASELINE_METRICS[1] };
         let baseline = baselines.into_iter().find(|baseline| baseline.metric == baseline_metric)?;
         let standard_error = metrics.get(if is_replayed { replay::STANDARD_ERROR } else { BASELINE_METRICS[2] })?;
-        let margin = (users as f64 >= MIN_COMPARED_USERS).then_some(SIGNIFICANCE_STANDARD_ERRORS * standard_error);
+        let margin = margin(users, *standard_error);
 
         let mut warnings = Vec::new();
         if metrics.contains_key(SEEN_HOLDOUT_METRIC) {
@@ -70,6 +82,26 @@ impl QualityHeadline {
             _ => BaselineVerdict::Undecided,
         }
     }
+
+    /// Describes the comparison without naming the metric.
+    pub(super) fn describe_values(&self) -> String {
+        let QualityHeadline { value, baseline, users, .. } = self;
+        let relation = match self.verdict() {
+            BaselineVerdict::Better => "better than",
+            BaselineVerdict::Worse => "worse than",
+            BaselineVerdict::Undecided => "not clearly different from",
+        };
+        let gain = match self.margin {
+            Some(margin) => format!("{:+.4} ±{margin:.4} on {users} users", self.gain()),
+            None => format!("too few users to tell ({users})"),
+        };
+        format!("{value:.4}, {relation} {} ({:.4}): {gain}", baseline.description, baseline.value)
+    }
+}
+
+/// Returns [`QualityHeadline::margin`].
+pub(super) fn margin(users: u64, standard_error: f64) -> Option<f64> {
+    (users as f64 >= MIN_COMPARED_USERS).then_some(SIGNIFICANCE_STANDARD_ERRORS * standard_error)
 }
 
 fn seen_holdout_warning(metrics: &BTreeMap<String, f64>) -> String {
@@ -84,17 +116,7 @@ fn seen_holdout_warning(metrics: &BTreeMap<String, f64>) -> String {
 
 impl fmt::Display for QualityHeadline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let QualityHeadline { value, baseline, users, .. } = self;
-        let relation = match self.verdict() {
-            BaselineVerdict::Better => "better than",
-            BaselineVerdict::Worse => "worse than",
-            BaselineVerdict::Undecided => "not clearly different from",
-        };
-        write!(f, "NDCG@20 is {value:.4}, {relation} {} ({:.4}): ", baseline.description, baseline.value)?;
-        match self.margin {
-            Some(margin) => write!(f, "{:+.4} ±{margin:.4} on {users} users", self.gain()),
-            None => write!(f, "too few users to tell ({users})"),
-        }
+        write!(f, "NDCG@20 is {}", self.describe_values())
     }
 }
 
@@ -126,6 +148,16 @@ mod tests {
             let text = QualityHeadline::from_metrics(&replayed_metrics(value, users), false).unwrap().to_string();
             assert!(text.contains(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn stronger_best_sellers_decide_the_headline_but_not_the_activation() {
+        let mut metrics = replayed_metrics(0.4, 500.0);
+        metrics.insert(lists::PERSONAL.best_sellers.to_owned(), 0.5);
+        metrics.insert(lists::PERSONAL.standard_error.to_owned(), 0.01);
+        let text = QualityHeadline::from_metrics(&metrics, false).unwrap().to_string();
+        assert!(text.contains("worse than recent best sellers (0.5000): -0.1000 ±0.0200"), "{text}");
+        assert_eq!(QualityHeadline::for_activation(&metrics, false).unwrap().verdict(), BaselineVerdict::Better);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use docent_types::schema::{HidePolicy, Schema};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventTypeTraits {
     pub(crate) is_purchase: bool,
+    pub(crate) is_goal: bool,
+    pub(crate) counts_as_popular: bool,
     /// Whether its likes count for the trends that the ranker reads.
     pub(crate) makes_trends: bool,
     /// The probability that such a like leads to the goal, above 0 and at most 1.
@@ -25,6 +27,8 @@ impl EventTypeTable {
     pub(crate) fn new(schema: &Schema) -> EventTypeTable {
         let types = schema.types.iter().map(|(name, declared)| EventTypeTraits {
             is_purchase: schema.is_purchase(name),
+            is_goal: true,
+            counts_as_popular: declared.counts_as_popular,
             makes_trends: declared.counts_as_popular,
             goal_weight: 1.0,
             hides: declared.hides,
@@ -54,8 +58,14 @@ impl EventTypeTable {
 
     /// Returns the traits of an event's type.
     pub(crate) fn of(&self, event: &TimelineEvent) -> EventTypeTraits {
-        let unknown =
-            EventTypeTraits { is_purchase: false, makes_trends: true, goal_weight: 1.0, hides: HidePolicy::Never };
+        let unknown = EventTypeTraits {
+            is_purchase: false,
+            is_goal: true,
+            counts_as_popular: true,
+            makes_trends: true,
+            goal_weight: 1.0,
+            hides: HidePolicy::Never,
+        };
         self.0.get(usize::from(event.details.event_type)).copied().unwrap_or(unknown)
     }
 

@@ -342,11 +342,7 @@ impl CompositeIndex {
         let plan_scores = self.scorer(search.query).scores(&candidates.features, &candidates.evidence);
         let mut scores = Vec::with_capacity(numbers.len());
         for (features, plan_score) in candidates.features.iter().zip(plan_scores) {
-            let orders = features[BuiltInFeature::Orders as usize];
-            // The ranker also reads vectors and counts, which a single user can change.
-            let is_anonymous = self.model.statistics.has_anonymity_threshold;
-            let score = if is_anonymous { orders } else { plan_score };
-            scores.push((orders > 0.0 && !features::is_repeat(features)).then_some(score));
+            scores.push(bought_together_score(&self.model, features, plan_score));
         }
         scores
     }
@@ -357,6 +353,14 @@ impl CompositeIndex {
         let number = state.items.number(id)?;
         Some(state.channels.iter().filter_map(|channel| channel.edge_weights(number, sources)).flatten().collect())
     }
+}
+
+/// Returns a candidate's score as an addition to an order, or `None` if it may not be in that list.
+pub(super) fn bought_together_score(model: &ModelParameters, features: &FeatureVector, plan_score: f32) -> Option<f32> {
+    let orders = features[BuiltInFeature::Orders as usize];
+    // The ranker also reads vectors and counts, which a single user can change.
+    let score = if model.statistics.has_anonymity_threshold { orders } else { plan_score };
+    (orders > 0.0 && !features::is_repeat(features)).then_some(score)
 }
 
 /// An index that can be searched, because its items cannot change.

@@ -14,7 +14,7 @@ const TEST_FROM_PERCENT: usize = 75;
 /// Orders requests by time, and simultaneous ones by user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SplitKey {
-    time_ms: i64,
+    pub(super) time_ms: i64,
     user_bucket: u8,
 }
 

@@ -1,5 +1,6 @@
 //! The examples on which rankers are fitted. They contain no user ids, so they may leave their worker.
 
+use super::best_sellers::ByHalfLife;
 use super::{SplitKey, TravelSample};
 use docent_model::blend::top_n;
 use docent_model::metrics::RankingMetrics;
@@ -82,6 +83,9 @@ pub struct ReplayedRequest {
     pub repeat_count: u32,
     /// The number of those repeats that are hidden.
     pub hidden_repeat_count: u32,
+    /// The NDCG of recent best sellers, which the ranker worker adds if the data is split by time.
+    #[serde(skip)]
+    pub(crate) best_sellers_ndcg: Option<ByHalfLife<f64>>,
 }
 
 impl ReplayedRequest {

@@ -5,6 +5,7 @@
 //! | [`features`] | the features of the learned ranker, one file each |
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
+//! | `best_sellers` | the baseline with which a job compares each kind of list |
 //! | `travel_range` | how near users stay to the items that they liked before |
 //! | `rating_weight` | how much predicted ratings count beside either ranker |
 //! | `request_scorer` | a ranker and the terms of a scoring plan, for one request |
@@ -14,6 +15,7 @@
 //!
 //! A ranker scores each candidate by itself, so the results of several shards can be merged by score.
 
+pub(crate) mod best_sellers;
 pub(crate) mod blend;
 mod example_split;
 mod examples;

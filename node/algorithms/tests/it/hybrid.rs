@@ -45,6 +45,7 @@ async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
         one.metrics
     );
     assert_eq!(one.metrics["replay.common_cut"], 1.0);
+    assert!(one.metrics["replay.best_sellers.ndcg@20"] > 0.0, "{:?}", one.metrics);
     assert!(one.metrics["replay.ndcg@20"] > 2.0 * one.metrics["replay.baseline.ndcg@20"], "{:?}", one.metrics);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "cold-start users are in the published model");

@@ -15,6 +15,7 @@
 //! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
+//! | `list_sample` | the likes, orders and new visitors on which each kind of list is measured |
 //! | `spilled_examples` | keeping those examples in scratch files while the ranker is fitted |
 //! | `example_export` | keeping them with their users and items, for an export |
 //! | `dated_examples` | the candidates on which freshness is fitted |
@@ -28,6 +29,7 @@ mod driver;
 mod evaluation;
 mod example_export;
 mod like_log;
+mod list_sample;
 mod message;
 mod owner_index;
 mod owners;

@@ -5,6 +5,7 @@ mod ease;
 mod imported_ranker;
 mod imported_vectors;
 mod incremental;
+mod list_evaluation;
 mod order_sample;
 mod rating_sample;
 mod recent_likes;
@@ -36,6 +37,7 @@ use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
 use crate::part::{ChannelSections, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
+use crate::ranker::best_sellers::BestSellers;
 use crate::ranker::blend::{fit_blend, has_ease, initial_blend};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
 use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
@@ -517,6 +519,12 @@ impl CompositeWorker {
             let encode = move || RetainedBytes::spill(&*scratch, wire::encode(&users).into());
             let encoded = self.session.compute(encode).await?;
             self.results.lock().blobs.insert(CompositeBlob::Examples(*virtual_worker), encoded);
+            if let Some(cut_ms) = self.list_sample_cut_ms() {
+                let replayer = replayer.clone();
+                let rows = rows.clone();
+                let sample = self.session.compute(move || wire::encode(&replayer.sample_lists(rows, cut_ms))).await?;
+                self.serve(CompositeBlob::ListSample(*virtual_worker), sample);
+            }
             self.session.finish_unit_of_work(replayer.evaluation.users.side.virtual_workers.len());
         }
         Ok(())
@@ -543,7 +551,15 @@ impl CompositeWorker {
         let spiller = ExampleSpiller::default();
         let pulls = stream::iter(0..VIRTUAL_WORKERS)
             .map(|virtual_worker: u16| self.pull_examples(virtual_worker, spiller.clone()));
-        let users: Vec<ReplayedUser> = pulls.buffered(MAX_CONCURRENT_PULLS).try_concat().await?;
+        let mut users: Vec<ReplayedUser> = pulls.buffered(MAX_CONCURRENT_PULLS).try_concat().await?;
+        let list_sample = self.pull_list_sample().await?;
+        if let Some(sample) = list_sample.clone() {
+            let work = move || {
+                BestSellers::new(&sample.sales).score_requests(&mut users);
+                users
+            };
+            users = self.session.compute(work).await?;
+        }
         self.serve(CompositeBlob::SplitBoundaries, wire::encode(&SplitBoundaries::choose(&users)));
         let mut metrics = retrieval_metrics(&users);
         if self.vector_source().is_some() {
@@ -564,6 +580,10 @@ impl CompositeWorker {
         let mut fitted = outcome?;
         fitted.metrics.extend(metrics);
         fitted.metrics.extend(fitted.ranker.term_metrics());
+        if let Some(sample) = list_sample {
+            let list_metrics = self.evaluate_lists(sample, fitted.cross_fitted.clone()).await?;
+            fitted.metrics.extend(list_metrics);
+        }
         Ok(TrainResponse::Algorithm(fitted.to_encoded()))
     }
 
@@ -585,7 +605,9 @@ impl CompositeWorker {
         let mut results = self.results.lock();
         results.cross_fitted_rankers = Some(rankers);
         results.shown_lists = Arc::default();
-        results.blobs.retain(|blob, _| !matches!(blob, CompositeBlob::Examples(_) | CompositeBlob::ItemLikes(_)));
+        results.blobs.retain(|blob, _| {
+            !matches!(blob, CompositeBlob::Examples(_) | CompositeBlob::ItemLikes(_) | CompositeBlob::ListSample(_))
+        });
         Ok(())
     }
 

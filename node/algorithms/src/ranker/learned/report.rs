@@ -1,10 +1,11 @@
-//! Compares the replayed lists, as they would have been served, with those of three simple baselines.
+//! Compares the replayed lists, as they would have been served, with those of simple baselines.
 //!
 //! The baselines rank the same candidates as the model, under the same page rules. That does not handicap them, because
 //! the channels propose the most popular items, the best sellers of the week and the user's favourites. Every user counts
 //! the same.
 
 use super::training::ndcg_gain;
+use crate::ranker::best_sellers::{ByHalfLife, PairedNdcg, compare_with_best_sellers};
 use crate::ranker::features::{BuiltInFeature, is_repeat};
 use crate::ranker::{
     FittedRanker, ListKind, ModelRanker, ReplayedRequest, ReplayedUser, RequestScorer, SplitBoundaries,
@@ -16,6 +17,7 @@ use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, NDCG_CUTOFF, RankingExample};
 use docent_model::reduction_tree::TreeSum;
 use docent_types::quality::imported_ranker::COMPARISON_METRICS;
+use docent_types::quality::lists::PERSONAL;
 use docent_types::quality::replay::{self, BASELINES, PARTS};
 use docent_types::ranker_examples::ExampleSplit;
 use std::collections::BTreeMap;
@@ -70,6 +72,7 @@ impl Mean {
 struct UserScores {
     model: Mean,
     baselines: [Mean; BASELINES.len()],
+    best_sellers: ByHalfLife<Mean>,
     /// The model on each of [`PARTS`].
     parts: [Mean; PARTS.len()],
     /// The share of the likes that were repeats.
@@ -111,6 +114,17 @@ impl UserScores {
             let scores: Vec<f32> = candidates.iter().map(score).collect();
             mean.add(request.page_ndcg(&candidates, &scores), weight);
         }
+        for (mean, ndcg) in self.best_sellers.iter_mut().zip(request.best_sellers_ndcg.into_iter().flatten()) {
+            mean.add(ndcg, weight);
+        }
+    }
+
+    fn paired_with_best_sellers(&self) -> Option<PairedNdcg> {
+        let mut paired = PairedNdcg { served: self.model.value()?, best_sellers: Default::default() };
+        for (ndcg, mean) in paired.best_sellers.iter_mut().zip(self.best_sellers) {
+            *ndcg = mean.value()?;
+        }
+        Some(paired)
     }
 }
 
@@ -218,6 +232,10 @@ fn summarize(users: &[UserScores], has_common_cut: bool) -> BTreeMap<String, f64
     let Some(model) = mean_over_users(users, |user| user.model) else { return BTreeMap::new() };
 
     let mut metrics = BTreeMap::new();
+    let paired = Vec::from_iter(users.iter().filter_map(UserScores::paired_with_best_sellers));
+    if !paired.is_empty() {
+        metrics.extend(compare_with_best_sellers(PERSONAL, &paired));
+    }
     let mut best_index = 0;
     let mut best_ndcg = f64::NEG_INFINITY;
     for (index, baseline) in BASELINES.iter().enumerate() {

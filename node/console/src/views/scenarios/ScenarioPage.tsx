@@ -14,6 +14,7 @@ import { ActionDialog, Button, Card, EmptyState, Loaded, Notice, Page } from "@/
 import { Differences } from "./Differences";
 import { useDrafts } from "./drafts";
 import { FeesCard } from "./FeesCard";
+import { ListQuality } from "./ListQuality";
 import { ScenarioEditor } from "./ScenarioEditor";
 import { SnippetDialog } from "./SnippetDialog";
 
@@ -53,6 +54,11 @@ export function ScenarioPage({ name, saved }: ScenarioProps) {
       ) : (
         <Card>
           <EmptyState icon={ListX} title={previous ? "This scenario was deleted" : "There is no such scenario"} />
+        </Card>
+      )}
+      {saved && (
+        <Card title="Quality" description="How well such lists predicted held-out events, from 0 to 1, without rules.">
+          <ListQuality kind={saved.list} />
         </Card>
       )}
       <div className="columns">

@@ -29,6 +29,7 @@ import {
 } from "@/ui";
 import { useDrafts } from "./drafts";
 import { FeesCard } from "./FeesCard";
+import { ListQuality } from "./ListQuality";
 import { ScenarioPage } from "./ScenarioPage";
 import { KIND_CHOICES, summarizeRules } from "./wording";
 
@@ -83,6 +84,7 @@ const COLUMNS: Column<ScenarioRow>[] = [
   { header: "Kind of list", cell: ({ list }) => (list ? LIST_KINDS[list].label : "As requested") },
   { header: "Fallback", isSecondary: true, cell: ({ fallback }) => (fallback ? LIST_KINDS[fallback].label : "None") },
   { header: "Rules", isSecondary: true, cell: summarizeRules },
+  { header: "Quality", isSecondary: true, cell: ({ list }) => <ListQuality kind={list ?? "recommendations"} /> },
 ];
 
 function ScenarioTable({ scenarios }: { scenarios: Map<string, Scenario> }) {

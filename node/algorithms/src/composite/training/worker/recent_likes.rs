@@ -105,7 +105,7 @@ fn outcomes_by_type(likes: &mut [TimelineEvent], levels: &[OutcomeLevel]) -> Vec
 pub(super) struct RecentLikeCounts {
     groups: Vec<(LikeGroupKey, u64)>,
     /// See [`REPORTED_PURCHASES_METRIC`].
-    reported_purchases: Option<u64>,
+    pub(super) reported_purchases: Option<u64>,
 }
 
 impl RecentLikeCounts {
@@ -167,6 +167,7 @@ impl RecentLikeCounts {
                 let share =
                     converted.get(name.as_str()).map_or(0.0, |count| *count as f32 / likes[name.as_str()] as f32);
                 traits.goal_weight = share.max(MIN_GOAL_WEIGHT);
+                traits.is_goal = false;
             }
         }
         table

@@ -1,6 +1,7 @@
 // The quality of a job's model.
 
 import type { Model } from "@docent/client";
+import { capitalize } from "@/lib/format";
 import { ApiText, Card, type Column, Table } from "@/ui";
 import { MetricName } from "../quality/MetricName";
 import { MAIN_METRICS, type MainMetric, readMetric } from "../quality/metrics";
@@ -22,10 +23,16 @@ export function QualitySection({ model }: { model: Model }) {
   // A warning that has a semicolon is split into several notes.
   const shownTexts = headline ? [headline.text, ...headline.warnings] : [];
   const furtherNotes = notes.filter((note) => !shownTexts.some((text) => text.includes(note)));
+  const otherLists = model.lists?.filter(({ list }) => list !== "recommendations") ?? [];
   return (
     <div className="columns">
       <Card title="Quality">
         <QualitySummary model={model} />
+        {otherLists.map(({ list, text }) => (
+          <p key={list} className="small">
+            {capitalize(text)}
+          </p>
+        ))}
         {furtherNotes.length > 0 && (
           <details className="evaluation-notes">
             <summary>Notes from the evaluation</summary>

@@ -1,7 +1,7 @@
 //! The global part of a composite model, which every node holds.
 
 use super::CompositePreset;
-use super::similarity::fitted::SimilarityParameters;
+use super::similarity::fitted::{SIMILARITY_SECTION, SimilarityParameters};
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
 use crate::channels::ease::EaseChannel;
@@ -13,7 +13,6 @@ use crate::channels::imported::channel::{ImportedChannel, ImportedParameters};
 use crate::channels::nearby::NearbyChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
-use crate::channels::transitions::TransitionsChannel;
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::channels::{CatalogStatistics, Channel, SearchLimits};
@@ -96,6 +95,11 @@ impl CompositeGlobal {
             channels.insert(ContentChannel.name(), wire::encode(extension).into());
         }
         channels.update(trained_sections);
+        if statistics.has_content
+            && let Some(section) = trained_sections.get(SIMILARITY_SECTION)
+        {
+            channels.insert(SIMILARITY_SECTION, section.clone());
+        }
         channels.update(&term_sections(ranker.terms()));
         let features: Vec<String> = preset.feature_names().into_iter().filter(is_included).map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
@@ -164,8 +168,7 @@ impl CompositeGlobal {
         }
         let catalog = self.optional_section(GraphChannel.name(), CatalogAtTraining::is_valid)?.unwrap_or_default();
         let is_valid = |parameters: &SimilarityParameters| parameters.values().all(|value| value.is_finite());
-        let parameters: SimilarityParameters =
-            self.optional_section(TransitionsChannel.name(), is_valid)?.unwrap_or_default();
+        let parameters: SimilarityParameters = self.optional_section(SIMILARITY_SECTION, is_valid)?.unwrap_or_default();
         Ok(Some(SimilarityScorer::new(IalsGlobal::decode(vectors)?.users, catalog, &parameters, &self.statistics)))
     }
 
@@ -213,8 +216,10 @@ impl ModelParameters {
         if global.ranker.kind() != preset.ranker {
             return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker"));
         }
-        if let Some(unknown) =
-            global.channels.names().find(|name| *name != RATINGS_SECTION && preset.channel_index(name).is_none())
+        if let Some(unknown) = global
+            .channels
+            .names()
+            .find(|name| ![RATINGS_SECTION, SIMILARITY_SECTION].contains(name) && preset.channel_index(name).is_none())
         {
             return Err(PartFormatError::UnknownChannel(unknown.to_owned()));
         }

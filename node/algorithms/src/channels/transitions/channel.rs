@@ -1,6 +1,4 @@
 //! Transitions as a channel of a composite model.
-//!
-//! Its section of the global part holds the parameters of similar items.
 
 use super::{TransitionsAlgorithm, TransitionsOptions, build_worker};
 use crate::channels::graph::merge_neighbour_parts;

@@ -17,7 +17,10 @@ pub(crate) const FIELD_PREFIX: &str = "same.";
 const BEST_SELLER_PENALTY: &str = "best_seller_penalty";
 const TRIAL_SCALE: &str = "trial_scale";
 
-/// A version's parameters for similar items by name. It is the transitions channel's section of the global part.
+/// The name of the global part's section with the [`SimilarityParameters`]. It belongs to no channel, and needs format 35.
+pub(crate) const SIMILARITY_SECTION: &str = "similarity";
+
+/// A version's parameters for similar items by name.
 pub(crate) type SimilarityParameters = BTreeMap<String, f32>;
 
 /// What is known about a viewed item and one candidate.

@@ -10,10 +10,9 @@ use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_wo
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
-use crate::channels::transitions::TransitionsChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
-use crate::composite::similarity::fitted::SimilarityParameters;
+use crate::composite::similarity::fitted::{SIMILARITY_SECTION, SimilarityParameters};
 use crate::composite::similarity::{FITTED_SIMILARITY_FORMAT, WEIGHT_METRIC_PREFIX};
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
@@ -259,7 +258,7 @@ async fn build_global_part(
                 parameters.insert(name.to_owned(), *value as f32);
             }
         }
-        sections.insert(TransitionsChannel.name(), wire::encode(&parameters).into());
+        sections.insert(SIMILARITY_SECTION, wire::encode(&parameters).into());
     }
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await

@@ -2,9 +2,8 @@
 
 use super::CompositeWorker;
 use crate::channels::graph::GraphChannel;
-use crate::channels::transitions::TransitionsChannel;
 use crate::channels::{Channel, EventTypeTable};
-use crate::composite::similarity::fitted::{FIELD_PREFIX, SimilarityParameters};
+use crate::composite::similarity::fitted::{FIELD_PREFIX, SIMILARITY_SECTION, SimilarityParameters};
 use crate::composite::similarity::{CatalogAtTraining, FITTED_SIMILARITY_FORMAT, LIST_LEN, TRIAL_PAGES};
 use crate::composite::training::catalog_sample::{choose_compared_fields, sample_items};
 use crate::composite::training::message::CompositeBlob;
@@ -113,7 +112,7 @@ pub(super) fn complete_similarity_section(
     types: &ItemAttributeTypes,
     is_evaluated: bool,
 ) -> Result<(), TrainError> {
-    let Some(section) = sections.non_empty(TransitionsChannel.name()) else { return Ok(()) };
+    let Some(section) = sections.non_empty(SIMILARITY_SECTION) else { return Ok(()) };
     let mut parameters: SimilarityParameters = decode_exact(section)?;
     if is_evaluated {
         let fields = choose_compared_fields(sample, types);
@@ -123,6 +122,6 @@ pub(super) fn complete_similarity_section(
     if let Some(pages) = catalog.trial_pages(sample) {
         parameters.insert(TRIAL_PAGES.to_owned(), pages);
     }
-    sections.insert(TransitionsChannel.name(), wire::encode(&parameters).into());
+    sections.insert(SIMILARITY_SECTION, wire::encode(&parameters).into());
     Ok(())
 }

@@ -126,8 +126,7 @@ pub enum CompositeBlob {
     CatalogSample(u16),
     /// Built by a user worker on request: what some of a virtual worker's users viewed in one visit, without their ids.
     ComparedItems(u16),
-    /// Served by a user worker after a replay, since format 35: a virtual worker's newest likes, held-out orders and
-    /// new visitors.
+    /// Served by a user worker after a replay: a virtual worker's newest likes, held-out orders and new visitors.
     ListSample(u16),
 }
 

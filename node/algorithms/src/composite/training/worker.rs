@@ -519,7 +519,7 @@ impl CompositeWorker {
             let encode = move || RetainedBytes::spill(&*scratch, wire::encode(&users).into());
             let encoded = self.session.compute(encode).await?;
             self.results.lock().blobs.insert(CompositeBlob::Examples(*virtual_worker), encoded);
-            if let Some(cut_ms) = self.list_sample_cut_ms() {
+            if let Some(cut_ms) = replayer.common_cut_ms {
                 let replayer = replayer.clone();
                 let rows = rows.clone();
                 let sample = self.session.compute(move || wire::encode(&replayer.sample_lists(rows, cut_ms))).await?;

@@ -25,20 +25,13 @@ use docent_types::quality::lists::{BOUGHT_TOGETHER, NEW_VISITORS};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The cluster format from which all workers serve [`CompositeBlob::ListSample`].
-const LIST_SAMPLE_FORMAT: u8 = 35;
 /// The number of moments for which a new visitor's list is computed. Its baseline is just as old.
 const POPULAR_LIST_COUNT: usize = 8;
 
 impl CompositeWorker {
-    /// Returns the time of the cut if this job compares its lists with recent best sellers.
-    pub(super) fn list_sample_cut_ms(&self) -> Option<i64> {
-        let cut = self.session.time_cut()?;
-        (self.session.request.cluster_format >= LIST_SAMPLE_FORMAT).then_some(cut.cut_ms)
-    }
-
+    /// Returns `None` unless the data is split at one time.
     pub(super) async fn pull_list_sample(&self) -> Result<Option<Arc<ListSample>>, TrainError> {
-        if self.list_sample_cut_ms().is_none() {
+        if self.session.time_cut().is_none() {
             return Ok(None);
         }
         let samples = self.gather(&self.session.request.assignment.users, CompositeBlob::ListSample).await?;

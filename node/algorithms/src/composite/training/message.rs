@@ -126,6 +126,8 @@ pub enum CompositeBlob {
     CatalogSample(u16),
     /// Built by a user worker on request: what some of a virtual worker's users viewed in one visit, without their ids.
     ComparedItems(u16),
+    /// Like [`Self::ComparedItems`], of only those users for whom a backend has sent an event.
+    ComparedByNamedUsers(u16),
     /// Served by a user worker after a replay: a virtual worker's newest likes, held-out orders and new visitors.
     ListSample(u16),
 }

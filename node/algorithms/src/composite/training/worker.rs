@@ -703,7 +703,12 @@ impl WorkerTrainer for CompositeWorker {
             }
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
             CompositeBlob::CatalogSample(virtual_worker) => self.sample_catalog(virtual_worker).await?,
-            CompositeBlob::ComparedItems(virtual_worker) => self.sample_compared_items(virtual_worker).await?.into(),
+            CompositeBlob::ComparedItems(virtual_worker) => {
+                self.sample_compared_items(virtual_worker, false).await?.into()
+            }
+            CompositeBlob::ComparedByNamedUsers(virtual_worker) => {
+                self.sample_compared_items(virtual_worker, true).await?.into()
+            }
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             CompositeBlob::ParentSequenceGlobal => self.parent_sequence_global().await?,
             _ => self.load_blob(blob).await?,

@@ -5,7 +5,6 @@
 //! Karypis, *Item-based top-N recommendation algorithms*, 2004). Workers exchange only counts, so the result is the
 //! same on any number of nodes.
 
-use super::similarity_training::ComparedItems;
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;
 use crate::composite::ModelParameters;
@@ -91,9 +90,7 @@ impl CompositeWorker {
         if !self.can_fit_similarity() {
             return Ok(SimilarityFit::default());
         }
-        let samples: Vec<Vec<ComparedItems>> =
-            self.gather(&self.session.request.assignment.users, CompositeBlob::ComparedItems).await?;
-        let visits: Vec<ComparedItems> = samples.into_iter().flatten().collect();
+        let visits = self.pull_compared_items().await?;
         if visits.len() < MIN_VISITS {
             return Ok(SimilarityFit::default());
         }

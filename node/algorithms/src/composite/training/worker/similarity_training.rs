@@ -58,8 +58,21 @@ impl CompositeWorker {
         Ok(samples.into_iter().flatten().collect())
     }
 
+    /// Returns held-out visits of the users who may also choose the goal, so that invented visitors decide no weight.
+    pub(super) async fn pull_compared_items(&self) -> Result<Vec<ComparedItems>, TrainError> {
+        let has_reported_orders = self.pull_recent_likes().await?.reported_purchases.is_some();
+        let blob: fn(u16) -> CompositeBlob =
+            if has_reported_orders { CompositeBlob::ComparedByNamedUsers } else { CompositeBlob::ComparedItems };
+        let samples: Vec<Vec<ComparedItems>> = self.gather(&self.session.request.assignment.users, blob).await?;
+        Ok(samples.into_iter().flatten().collect())
+    }
+
     /// Builds [`CompositeBlob::ComparedItems`]. A user contributes one visit, however many events they send.
-    pub(super) async fn sample_compared_items(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
+    pub(super) async fn sample_compared_items(
+        &self,
+        virtual_worker: u16,
+        only_named: bool,
+    ) -> Result<Vec<u8>, TrainError> {
         let users = self.session.users()?;
         let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         let work = move || {
@@ -67,8 +80,10 @@ impl CompositeWorker {
             let owned = side.virtual_workers.iter().find(|(owned, _)| *owned == virtual_worker);
             let rows = owned.map_or(0..0, |(_, rows)| rows.clone());
             let held_out_rows = rows.filter(|row| side.timelines.users.has_held_out_events(*row));
-            let visits = held_out_rows.take(MAX_USERS_PER_VIRTUAL_WORKER).filter_map(|row| {
-                let timeline = side.timelines.users.decode(row);
+            let timelines = held_out_rows.map(|row| (row, side.timelines.users.decode(row)));
+            let trusted =
+                timelines.filter(|(_, user)| if only_named { !user.is_unnamed() } else { !user.is_unproven() });
+            let visits = trusted.take(MAX_USERS_PER_VIRTUAL_WORKER).filter_map(|(row, timeline)| {
                 choose_compared_items(TimelineView::from_decoded(side, &timeline), &event_types, side.user_hashes[row])
             });
             wire::encode(&Vec::from_iter(visits.take(VISITS_PER_VIRTUAL_WORKER)))

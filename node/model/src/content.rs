@@ -327,7 +327,7 @@ impl Vocabulary {
     }
 
     /// Returns the number of items that had each term, by term number. The stored layout lacks the counts, so they are
-    /// recovered from the inverse document frequencies. The axes of embeddings get 1, since items differ in their values.
+    /// recovered from the inverse document frequencies. The axes of embeddings get 0, since sharing one means nothing.
     pub fn item_counts(&self, axis_count: u64) -> Vec<u32> {
         let mut counts = vec![1; self.terms.len()];
         let Some(extension) = self.extension else { return counts };
@@ -335,9 +335,10 @@ impl Vocabulary {
         let log_rarity = |idf: f32| if idf > 0.0 { power(f64::from(idf), root) } else { 0.0 };
         // An unknown term is weighted as if the cube root of all items had it.
         let log_item_count = 1.5 * log_rarity(extension.unknown_idf);
-        for (_, number, idf) in self.terms.iter().filter(|(hash, ..)| *hash >= axis_count) {
+        for (hash, number, idf) in &self.terms {
             if let Some(count) = counts.get_mut(*number as usize) {
-                *count = exp(log_rarity(*idf) - log_item_count).recip().round() as u32;
+                let recovered = exp(log_rarity(*idf) - log_item_count).recip().round() as u32;
+                *count = if *hash < axis_count { 0 } else { recovered };
             }
         }
         counts

@@ -82,13 +82,15 @@ impl CatalogAtTraining {
         self.unliked.as_ref().is_none_or(|unliked| unliked.is_sorted())
     }
 
-    /// Returns on how many pages of the items with one of its terms a new item is tried. The limit protects established
-    /// items, so it rises as their share of a `sample` of the catalog falls, and is `None` without any.
+    /// Returns on how many pages of the items with one of its terms a new item is tried. It falls with the share of
+    /// established items in a `sample` of the catalog, so that a term's trials fill up to about a quarter of the average list.
+    /// It is `None` if there are no such items to protect.
     pub(super) fn trial_pages(&self, sample: &[Item]) -> Option<f32> {
         let new_from_ms = self.last_like_ms?.saturating_sub(MAX_NEW_ITEM_DAYS as i64 * DAY_MS);
         let dates = sample.iter().map(Item::effective_available_from_ms);
         let established_count = dates.filter(|date_ms| date_ms.is_none_or(|date_ms| date_ms <= new_from_ms)).count();
-        (established_count > 0).then(|| (LIST_LEN * sample.len()) as f32 / established_count as f32)
+        // A term that only an item and its successor have must always pass.
+        (established_count > 0).then(|| (LIST_LEN * established_count).div_ceil(sample.len()).max(2) as f32)
     }
 
     /// Returns true if an item had no time to collect likes. One without a date must have arrived after the training.
@@ -138,7 +140,7 @@ pub(super) struct SimilarityScorer {
     weights: Option<SimilarityWeights>,
     /// `None` if new items are tried on every page, as in a model of 0.2.0.
     trial_pages: Option<f32>,
-    /// The number of items with each term of the vocabulary.
+    /// The number of items with each term of the vocabulary, or 0 for an axis of the embeddings.
     term_item_counts: Vec<u32>,
 }
 
@@ -231,12 +233,20 @@ impl SimilarityScorer {
             return false;
         }
         let Some(trial_pages) = self.trial_pages else { return true };
+        // An embedding alone does not tell how many items are as close.
+        if candidate.terms.iter().all(|(term, _)| self.item_count(*term) == 0) {
+            return !candidate.terms.is_empty();
+        }
         let shared_terms = candidate.terms.iter().filter(|(term, _)| has_term(query, *term));
-        let item_counts = shared_terms.map(|(term, _)| self.term_item_counts.get(*term as usize).copied().unwrap_or(1));
-        let Some(page_count) = item_counts.min() else { return false };
+        let item_counts = shared_terms.map(|(term, _)| self.item_count(*term));
+        let Some(page_count) = item_counts.filter(|count| *count > 0).min() else { return false };
         let viewed = query.history.sources().liked.first().copied().unwrap_or(0);
-        let draw = (viewed ^ candidate.fingerprint) % u64::from(page_count.max(1));
+        let draw = (viewed ^ candidate.fingerprint) % u64::from(page_count);
         draw < trial_pages as u64
+    }
+
+    fn item_count(&self, term: u32) -> u32 {
+        self.term_item_counts.get(term as usize).copied().unwrap_or(1)
     }
 
     fn default_score(
@@ -348,18 +358,30 @@ mod tests {
         let scorer = SimilarityScorer {
             catalog: CatalogAtTraining { unliked: Some(Vec::new()), ..CatalogAtTraining::default() },
             trial_pages: Some(10.0),
-            term_item_counts: vec![500, 3],
+            term_item_counts: vec![0, 500, 3],
             ..SimilarityScorer::default()
         };
-        let query = CompositeQuery { profile: vec![(0, 0.6), (1, 0.8)], ..CompositeQuery::default() };
-        for (terms, expected) in [(&query.profile[..1], 5..=40), (&query.profile[..], 1_000..=1_000)] {
+        let query = CompositeQuery { profile: vec![(0, 0.5), (1, 0.6), (2, 0.8)], ..CompositeQuery::default() };
+        // The first term is an axis of the embeddings.
+        for (term_count, expected) in [(1, 1_000..=1_000), (2, 5..=40), (3, 1_000..=1_000)] {
             let mut trial_count = 0;
             for number in 0..1_000 {
                 let mut entry = ItemEntry::new(format!("new-{number}").into(), 0, Vec::new());
-                entry.terms = terms.to_vec();
+                entry.terms = query.profile[..term_count].to_vec();
                 trial_count += u32::from(scorer.is_trial(&query, &entry));
             }
             assert!(expected.contains(&trial_count), "{trial_count}");
+        }
+    }
+
+    #[test]
+    fn the_more_items_are_new_the_fewer_pages_try_each() {
+        let catalog = CatalogAtTraining { last_like_ms: Some(DAY_MS), ..CatalogAtTraining::default() };
+        let established = Item::stub(docent_types::ItemId::new("a").unwrap());
+        for (new_count, pages) in [(3, Some(10.0)), (50, Some(5.0)), (99, Some(2.0)), (100, None)] {
+            let mut sample = vec![Item { published_ms: Some(DAY_MS), ..established.clone() }; new_count];
+            sample.resize(100, established.clone());
+            assert_eq!(catalog.trial_pages(&sample), pages);
         }
     }
 

@@ -217,12 +217,17 @@ fn a_pending_event_counts_in_its_list_as_a_stored_one_would_and_leaves_no_trace(
 fn a_job_measures_each_kind_of_list_beside_recent_best_sellers() {
     let cluster = start_single_node();
     let client = cluster.client(0);
-    // Ten new customers a day buy a lamp with its bulb, and a shade on the next day.
+    // Ten new customers a day buy a lamp with its bulb, and a shade on the next day. They also compare two vases.
     let mut events = Vec::new();
     for customer in 0..600 {
         let style = customer * customer % 47;
         for (product, delay_days) in [("lamp", 0), ("bulb", 0), ("shade", 1)] {
             events.push(event(customer, &format!("{product}{style}"), "purchase", customer / 10 + delay_days));
+        }
+        for (product, delay_ms) in [("vase", 60_000), ("urn", 120_000)] {
+            let mut view = event(customer, &format!("{product}{style}"), "view", customer / 10);
+            view["timestamp"] = json!(view["timestamp"].as_i64().unwrap() + delay_ms);
+            events.push(view);
         }
     }
     for batch in events.chunks(600) {
@@ -235,6 +240,7 @@ fn a_job_measures_each_kind_of_list_beside_recent_best_sellers() {
     let [_, similar, orders, visitors] = &model["lists"].as_array().unwrap()[..] else { panic!("{model}") };
     assert_eq!((&orders["value"], &orders["verdict"]), (&json!(1.0), &json!("better")), "{orders}");
     assert!(visitors["value"].as_f64() > Some(0.0) && visitors["baseline"]["value"].as_f64() > Some(0.0), "{visitors}");
+    assert_eq!(similar["verdict"], "better", "{similar}");
     for list in [similar, orders, visitors] {
         assert!(printed.contains(list["text"].as_str().unwrap()), "{list}: {printed}");
     }

@@ -176,7 +176,7 @@ impl From<ListReport> for ListQuality {
             list: kind,
             text,
             value: figure.as_ref().map(|figure| figure.value),
-            verdict: figure.as_ref().and_then(|figure| figure.verdict),
+            verdict: figure.as_ref().map(QualityHeadline::verdict),
             baseline: figure.map(|figure| figure.baseline.into()),
         }
     }

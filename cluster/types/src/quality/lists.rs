@@ -2,8 +2,8 @@
 //! line, the API and the console all show what is decided here.
 
 use super::baselines::BaselineScore;
-use super::headline::{BaselineVerdict, QualityHeadline, margin};
-use super::{HOLDOUT_START_METRIC, SIMILARITY_METRICS, replay};
+use super::headline::{QualityHeadline, margin};
+use super::{HOLDOUT_START_METRIC, replay};
 use crate::list_kind::ListKind;
 use std::collections::BTreeMap;
 
@@ -27,6 +27,12 @@ pub const PERSONAL: ListMetrics = ListMetrics {
     best_sellers: "replay.best_sellers.ndcg@20",
     standard_error: "replay.best_sellers.standard_error",
 };
+pub const SIMILAR: ListMetrics = ListMetrics {
+    users: "similar.users",
+    value: "similar.ndcg@20",
+    best_sellers: "similar.best_sellers.ndcg@20",
+    standard_error: "similar.best_sellers.standard_error",
+};
 pub const BOUGHT_TOGETHER: ListMetrics = ListMetrics {
     users: "bought_together.users",
     value: "bought_together.ndcg@20",
@@ -45,34 +51,16 @@ impl ListMetrics {
         let users = *metrics.get(self.users)? as u64;
         Some(QualityHeadline {
             value: *metrics.get(self.value)?,
-            baseline: read_baseline(metrics, self.best_sellers, BEST_SELLERS)?,
+            baseline: BaselineScore {
+                metric: self.best_sellers.to_owned(),
+                description: BEST_SELLERS.to_owned(),
+                value: *metrics.get(self.best_sellers)?,
+            },
             users,
             margin: margin(users, *metrics.get(self.standard_error)?),
             is_replayed: true,
             warnings: Vec::new(),
         })
-    }
-}
-
-fn read_baseline(metrics: &BTreeMap<String, f64>, metric: &str, description: &str) -> Option<BaselineScore> {
-    Some(BaselineScore { metric: metric.to_owned(), description: description.to_owned(), value: *metrics.get(metric)? })
-}
-
-/// A list's value and that of its baseline, each from 0 to 1.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ListFigure {
-    pub value: f64,
-    pub baseline: BaselineScore,
-    /// `None` if the job does not estimate the noise of this figure.
-    pub verdict: Option<BaselineVerdict>,
-    text: String,
-}
-
-impl From<QualityHeadline> for ListFigure {
-    fn from(comparison: QualityHeadline) -> ListFigure {
-        let text = comparison.describe_values();
-        let verdict = Some(comparison.verdict());
-        ListFigure { value: comparison.value, baseline: comparison.baseline, verdict, text }
     }
 }
 
@@ -82,16 +70,15 @@ pub struct ListReport {
     pub kind: ListKind,
     /// The comparison in one sentence, or the reason why there is none.
     pub text: String,
-    pub figure: Option<ListFigure>,
+    pub figure: Option<QualityHeadline>,
 }
 
 impl ListReport {
     /// Reads the reports on personal lists, similar items, bought together and a new visitor's list.
     pub fn from_metrics(metrics: &BTreeMap<String, f64>, is_incremental: bool) -> [ListReport; 4] {
-        let personal = QualityHeadline::from_metrics(metrics, is_incremental).map(ListFigure::from).ok_or(NO_HOLDOUT);
+        let personal = QualityHeadline::from_metrics(metrics, is_incremental).ok_or(NO_HOLDOUT);
         let mut others = [
-            similar_items_figure(metrics)
-                .ok_or("this needs the hybrid model, users with several held-out likes, and no anonymity threshold"),
+            replayed_figure(metrics, SIMILAR, "no known user viewed several items in a held-out visit"),
             replayed_figure(metrics, BOUGHT_TOGETHER, "no held-out order has several items"),
             replayed_figure(metrics, NEW_VISITORS, "no new visitor reached the goal in the held-out period"),
         ];
@@ -107,9 +94,9 @@ impl ListReport {
         ]
     }
 
-    fn new(kind: ListKind, title: &str, figure: Result<ListFigure, &str>) -> ListReport {
+    fn new(kind: ListKind, title: &str, figure: Result<QualityHeadline, &str>) -> ListReport {
         let text = match &figure {
-            Ok(figure) => format!("{title}: {}", figure.text),
+            Ok(figure) => format!("{title}: {}", figure.describe_values()),
             Err(reason) => format!("{title}: no figure, because {reason}"),
         };
         ListReport { kind, text, figure: figure.ok() }
@@ -120,23 +107,14 @@ fn replayed_figure(
     metrics: &BTreeMap<String, f64>,
     names: ListMetrics,
     no_users_reason: &'static str,
-) -> Result<ListFigure, &'static str> {
+) -> Result<QualityHeadline, &'static str> {
     if metrics.contains_key(names.users) {
-        return names.read(metrics).map(ListFigure::from).ok_or(no_users_reason);
+        return names.read(metrics).ok_or(no_users_reason);
     }
     if !metrics.contains_key(HOLDOUT_START_METRIC) {
         return Err("the events have no times, or none were held out by time");
     }
-    Err("the algorithm or release that trained this version does not measure it")
-}
-
-fn similar_items_figure(metrics: &BTreeMap<String, f64>) -> Option<ListFigure> {
-    let items = metrics.get(SIMILARITY_METRICS[0])?;
-    let value = *metrics.get(SIMILARITY_METRICS[1])?;
-    let baseline = read_baseline(metrics, SIMILARITY_METRICS[2], "item-kNN")?;
-    let text =
-        format!("agreement {value:.4}, beside {} ({:.4}), on {items} items", baseline.description, baseline.value);
-    Some(ListFigure { value, baseline, verdict: None, text })
+    Err("it is not measured with this version's algorithm, release or anonymity threshold")
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use docent_model::ranker::{
 use std::ops::Range;
 
 /// With fewer visits than this, about ten for each weight, the default score is kept.
-pub(crate) const MIN_VISITS: usize = 200;
+const MIN_VISITS: usize = 200;
 /// At none of these percentiles may the listed items have more likes than under the default score.
 const POPULARITY_PERCENTILES: [usize; 3] = [50, 80, 95];
 
@@ -57,25 +57,38 @@ pub(crate) struct SimilarityFit {
     pub(crate) weights: Option<SimilarityWeights>,
     /// The gain over the default score, with each half of the visits ranked by the weights of the other.
     pub(crate) gain: NdcgGain,
+    /// Each visit's NDCG under the score that will be served, cross-validated in the same way.
+    pub(crate) served_ndcgs: Vec<f64>,
 }
 
 pub(crate) fn fit_similarity(visits: &[VisitExample]) -> SimilarityFit {
-    let mut fit = SimilarityFit::default();
+    let served_ndcgs = visits.iter().map(|visit| visit.ndcg(|pair| pair.default_score)).collect();
+    let mut fit = SimilarityFit { served_ndcgs, ..SimilarityFit::default() };
     if visits.len() < MIN_VISITS {
         return fit;
     }
     let (first, second) = visits.split_at(visits.len() / 2);
-    for (training, validation) in [(first, second), (second, first)] {
-        let Some(weights) = fit_weights(training) else { continue };
+    let mut fitted_ndcgs = Vec::with_capacity(visits.len());
+    for (validation, training) in [(first, second), (second, first)] {
+        let weights = fit_weights(training);
         for visit in validation {
-            let gain = visit.ndcg(|pair| weights.score(pair).total()) - visit.ndcg(|pair| pair.default_score);
-            fit.gain.sum += gain;
-            fit.gain.sum_of_squares += gain * gain;
+            fitted_ndcgs.push(visit.ndcg(|pair| match &weights {
+                Some(weights) => weights.score(pair).total(),
+                None => pair.default_score,
+            }));
         }
+    }
+    for (fitted, default) in fitted_ndcgs.iter().zip(&fit.served_ndcgs) {
+        let gain = fitted - default;
+        fit.gain.sum += gain;
+        fit.gain.sum_of_squares += gain * gain;
     }
     fit.gain.user_count = visits.len() as f64;
     if fit.gain.mean() > fit.gain.standard_error() {
         fit.weights = fit_weights(visits);
+    }
+    if fit.weights.is_some() {
+        fit.served_ndcgs = fitted_ndcgs;
     }
     fit
 }
@@ -168,7 +181,9 @@ mod tests {
 
     #[test]
     fn a_field_that_visitors_keep_to_gets_weight_and_noise_gets_none() {
-        let weights = fit_similarity(&visits(|_| {})).weights.unwrap();
+        let fit = fit_similarity(&visits(|_| {}));
+        assert_eq!(fit.served_ndcgs.iter().filter(|ndcg| **ndcg > 0.0).count(), MIN_VISITS);
+        let weights = fit.weights.unwrap();
         assert!(weights.metadata[2] > 3.0 && weights.metadata[3] < 0.01, "{weights:?}");
     }
 

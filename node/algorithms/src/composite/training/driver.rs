@@ -307,9 +307,10 @@ async fn fit_and_evaluate(
     job.report_step_share(TrainingPhase::FitRanker, 1.0, None);
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
-    job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
+    // This reads the replay's samples, which the workers drop when they get the rankers.
     let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
     job.evaluation_results.metrics.extend(metrics);
+    job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
     // The evaluation reads the position bias from these metrics.
     job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluate(trained).await?;

@@ -50,7 +50,7 @@ pub(super) struct ListSample {
 }
 
 impl ListSample {
-    /// Joins the samples of all virtual workers, and sorts the sales, orders and visitors by time.
+    /// Joins the samples of all virtual workers, and sorts the sales and the visitors by time.
     pub(super) fn merge(samples: Vec<ListSample>) -> ListSample {
         let mut merged = ListSample::default();
         for sample in samples {
@@ -60,7 +60,6 @@ impl ListSample {
             merged.new_visitors.extend(sample.new_visitors);
         }
         merged.sales.sort_unstable();
-        merged.orders.sort_by_key(|order| order.other_lines.time_ms);
         merged.new_visitors.sort_by_key(|visitor| visitor.time_ms);
         merged
     }

@@ -57,7 +57,8 @@ impl CompositeWorker {
             let mut metrics =
                 compare_with_best_sellers(NEW_VISITORS, &score_visitors(&sample, counts_goals, anonymity_threshold));
             if let Some(served) = order_ndcgs {
-                metrics.extend(compare_with_best_sellers(BOUGHT_TOGETHER, &score_orders(&sample, served)));
+                let carts = sample.orders.iter().map(|order| (&*order.cart_item, &order.other_lines));
+                metrics.extend(compare_with_best_sellers(BOUGHT_TOGETHER, &score_item_pages(&sample, carts, served)));
             }
             metrics
         };
@@ -135,14 +136,20 @@ fn ndcg(list: impl Iterator<Item = u64>, wanted: &WantedItems) -> f64 {
     RankingMetrics::from_hits(hits, wanted.fingerprints.len(), NDCG_CUTOFF).ndcg
 }
 
-fn score_orders(sample: &ListSample, served: Vec<f64>) -> Vec<PairedNdcg> {
+/// Pairs the NDCG that was `served` on each item's page with that of the best sellers other than the item.
+pub(super) fn score_item_pages<'a>(
+    sample: &ListSample,
+    pages: impl Iterator<Item = (&'a str, &'a WantedItems)>,
+    served: Vec<f64>,
+) -> Vec<PairedNdcg> {
+    let mut pages = Vec::from_iter(pages.zip(served));
+    pages.sort_by_key(|((_, wanted), _)| wanted.time_ms);
     let mut baseline = BestSellers::new(&sample.sales);
     let mut scores = Vec::new();
-    for (order, served) in sample.orders.iter().zip(served) {
-        let in_cart = fingerprint(&order.cart_item);
-        let rankings = baseline.advance_to(order.other_lines.time_ms);
-        let best_sellers =
-            rankings.map(|ranking| ndcg(ranking.items().filter(|item| *item != in_cart), &order.other_lines));
+    for ((item_id, wanted), served) in pages {
+        let own = fingerprint(item_id);
+        let rankings = baseline.advance_to(wanted.time_ms);
+        let best_sellers = rankings.map(|ranking| ndcg(ranking.items().filter(|item| *item != own), wanted));
         scores.push(PairedNdcg { served, best_sellers });
     }
     scores

@@ -1,27 +1,30 @@
-//! Fits the score of similar items, and measures a sample of their lists against item-kNN and the most liked items.
+//! Fits the score of similar items, and measures their lists against recent best sellers and item-kNN.
 //!
 //! A list's *agreement* is the mean cosine between the fans of the viewed item and those of each listed item, in the
 //! held-out likes. The baseline lists the items with the largest shrunk cosine in the training likes (Deshpande and
 //! Karypis, *Item-based top-N recommendation algorithms*, 2004). Workers exchange only counts, so the result is the
 //! same on any number of nodes.
 
+use super::list_evaluation::score_item_pages;
+use super::similarity_training::ComparedItems;
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;
 use crate::composite::ModelParameters;
-use crate::composite::similarity::fitting::{MIN_VISITS, SimilarityFit, VisitExample, fit_similarity};
+use crate::composite::similarity::fitting::{SimilarityFit, VisitExample, fit_similarity};
 use crate::composite::similarity::{LIST_LEN, WEIGHT_METRIC_PREFIX};
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
 use crate::composite::training::owner_index::ReplayQuery;
 use crate::composite::training::owners::{KnownItems, RemoteOwners};
 use crate::composite::training::timeline::into_batches;
+use crate::ranker::best_sellers::compare_with_best_sellers;
 use docent_model::AdjacencyMatrix;
 use docent_placement::hash::fingerprint;
 use docent_train::user_side::{ItemKey, UserSide};
 use docent_train::{TrainError, wire};
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::quality::SIMILARITY_METRICS;
+use docent_types::quality::lists::SIMILAR;
 use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -81,22 +84,19 @@ impl CompositeWorker {
         Ok(sums)
     }
 
-    /// Fits the weights to a sample of the held-out visits.
+    /// Fits the weights to a sample of the held-out visits, and returns them with the metrics of [`SIMILAR`].
     async fn fit_similar_items(
         &self,
         model: &ModelParameters,
         totals: &FanCounts,
-    ) -> Result<SimilarityFit, TrainError> {
+    ) -> Result<(SimilarityFit, Vec<(String, f64)>), TrainError> {
         if !self.can_fit_similarity() {
-            return Ok(SimilarityFit::default());
+            return Ok((SimilarityFit::default(), Vec::new()));
         }
         let visits = self.pull_compared_items().await?;
-        if visits.len() < MIN_VISITS {
-            return Ok(SimilarityFit::default());
-        }
-
         let owners = RemoteOwners(&self.session);
         let mut examples: Vec<VisitExample> = Vec::new();
+        let mut replayed: Vec<ComparedItems> = Vec::new();
         let batches = into_batches(visits, |_| 1);
         for batch in batches {
             let ids: BTreeSet<Arc<str>> = batch.iter().map(|visit| visit.viewed.clone()).collect();
@@ -106,7 +106,8 @@ impl CompositeWorker {
             for visit in batch {
                 if let Some(query) = similar_items_query(model, &known, totals, &visit.viewed)? {
                     queries.push(query);
-                    compared.push(visit.others);
+                    compared.push(visit.others.fingerprints.iter().copied().collect());
+                    replayed.push(visit);
                 }
             }
             let lists = owners.describe_pairs(queries, LIST_LEN).await?;
@@ -118,7 +119,15 @@ impl CompositeWorker {
             };
             examples = self.session.compute(work).await?;
         }
-        self.session.compute(move || fit_similarity(&examples)).await
+        let fit = self.session.compute(move || fit_similarity(&examples)).await?;
+
+        let Some(sample) = self.pull_list_sample().await? else { return Ok((fit, Vec::new())) };
+        let work = move || {
+            let pages = replayed.iter().map(|visit| (&*visit.viewed, &visit.others));
+            let scores = score_item_pages(&sample, pages, fit.served_ndcgs.clone());
+            (fit, compare_with_best_sellers(SIMILAR, &scores))
+        };
+        self.session.compute(work).await
     }
 
     /// Returns the outcome of the fit, and the [`SIMILARITY_METRICS`] if a user has two held-out likes. It returns no
@@ -130,8 +139,9 @@ impl CompositeWorker {
             return Ok(StatisticsReport::default());
         };
         let totals = Arc::new(self.sum_fan_counts(None).await?);
-        let fit = self.fit_similar_items(&model, &totals).await?;
+        let (fit, comparison) = self.fit_similar_items(&model, &totals).await?;
         let mut metrics = fit_metrics(&fit, &scorer.fields);
+        metrics.extend(comparison);
 
         let mut sample: BTreeSet<ItemKey> = BTreeSet::new();
         for node in self.session.request.assignment.user_nodes() {
@@ -162,16 +172,12 @@ impl CompositeWorker {
         } else {
             scored_lists = owners.score_candidates(queries, LIST_LEN).await?;
         }
-        let counts = totals.clone();
-        let popular = self.session.compute(move || most_liked(&counts)).await?;
-        let mut popular_sum = 0.0;
         let mut model_sum = 0.0;
         let mut knn_sum = 0.0;
         // One item's counts can be as long as the catalog, so they are fetched one at a time.
         for ((slot, viewed), scored) in viewed_items.into_iter().zip(scored_lists) {
             let shared = self.sum_fan_counts(Some((slot, viewed))).await?;
             let fans = SharedFans { viewed, shared, totals: totals.clone() };
-            popular_sum += fans.agreement(popular.iter().copied().filter(|(item, _)| *item != viewed).collect());
             let work = move || (fans.agreement(scored), fans.agreement(fans.knn_scores()));
             let (of_model, of_knn) = self.session.compute(work).await?;
             model_sum += of_model;
@@ -179,7 +185,6 @@ impl CompositeWorker {
         }
         let values = [item_count, model_sum / item_count, knn_sum / item_count];
         metrics.extend(SIMILARITY_METRICS.into_iter().map(str::to_owned).zip(values));
-        metrics.insert("similar.popular_agreement".to_owned(), popular_sum / item_count);
         Ok(StatisticsReport(metrics))
     }
 }
@@ -210,13 +215,6 @@ fn fit_metrics(fit: &SimilarityFit, fields: &[String]) -> BTreeMap<String, f64> 
         }
     }
     metrics
-}
-
-/// Returns the items with the most training likes. They fill a list even without the viewed one.
-fn most_liked(totals: &FanCounts) -> Vec<(u64, f32)> {
-    let mut ranked: Vec<_> = totals.iter().map(|(item, count)| (Reverse(count.trained), *item)).collect();
-    ranked.sort_unstable();
-    ranked.into_iter().take(LIST_LEN + 1).map(|(Reverse(likes), item)| (item, likes as f32)).collect()
 }
 
 /// Counts each item's fans among a worker's users, or among those who like the item with this slot and fingerprint.

@@ -6,6 +6,7 @@ use crate::channels::{Channel, EventTypeTable};
 use crate::composite::similarity::fitted::{FIELD_PREFIX, SIMILARITY_SECTION, SimilarityParameters};
 use crate::composite::similarity::{CatalogAtTraining, FITTED_SIMILARITY_FORMAT, LIST_LEN, TRIAL_PAGES};
 use crate::composite::training::catalog_sample::{choose_compared_fields, sample_items};
+use crate::composite::training::list_sample::WantedItems;
 use crate::composite::training::message::CompositeBlob;
 use crate::composite::training::timeline::TimelineView;
 use crate::part::{ChannelSections, ItemAttributeTypes, decode_exact};
@@ -22,16 +23,17 @@ const VISITS_PER_VIRTUAL_WORKER: usize = 32;
 /// The number of users with held-out events among whom it looks for them.
 const MAX_USERS_PER_VIRTUAL_WORKER: usize = 256;
 
-/// A part of one visit, without its user and its time.
+/// A part of one visit, without its user.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ComparedItems {
     pub(super) viewed: Arc<str>,
-    /// The fingerprints of the held-out items that were viewed shortly before or after it.
-    pub(super) others: Vec<u64>,
+    /// The held-out items that were viewed shortly before or after it. The time is the visit's start, so that its own
+    /// views make no best sellers.
+    pub(super) others: WantedItems,
 }
 
 impl CompositeWorker {
-    /// Returns false for a model that uses only ids, and while a worker may lack the blobs and calls of the fit.
+    /// Returns false for a model that uses only ids, and while a node may be unable to serve the outcome.
     pub(super) fn can_fit_similarity(&self) -> bool {
         self.options.is_some() && self.session.request.cluster_format >= FITTED_SIMILARITY_FORMAT
     }
@@ -109,14 +111,15 @@ fn choose_compared_items(user: TimelineView<'_>, event_types: &EventTypeTable, s
         for (index, (viewed, next)) in visit.iter().zip(&visit[1..]).enumerate() {
             if viewed.timestamp_ms < next.timestamp_ms && viewed.item != next.item && targets.contains(&next.item) {
                 let around = index.saturating_sub(LIST_LEN / 2)..visit.len().min(index + 1 + LIST_LEN / 2);
-                choices.push((viewed.item, &visit[around]));
+                choices.push((viewed.item, &visit[around], visit[0].timestamp_ms));
             }
         }
     }
-    let (viewed, around) = choices.into_iter().min_by_key(|(item, _)| fingerprint(user.item_id(*item)) ^ seed)?;
+    let (viewed, around, time_ms) =
+        choices.into_iter().min_by_key(|(item, ..)| fingerprint(user.item_id(*item)) ^ seed)?;
     let others = around.iter().filter(|event| event.item != viewed && targets.contains(&event.item));
-    let others: BTreeSet<u64> = others.map(|event| fingerprint(user.item_id(event.item))).collect();
-    Some(ComparedItems { viewed: user.item_id(viewed).clone(), others: others.into_iter().collect() })
+    let fingerprints: BTreeSet<u64> = others.map(|event| fingerprint(user.item_id(event.item))).collect();
+    Some(ComparedItems { viewed: user.item_id(viewed).clone(), others: WantedItems { time_ms, fingerprints } })
 }
 
 /// Adds what depends on the catalog to the [`SimilarityParameters`] in `sections`, if the driver has sent any. The version

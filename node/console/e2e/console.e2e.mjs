@@ -622,6 +622,13 @@ describe("a shop's files on one node", () => {
     assert.equal((await client.scenarios.get("lanterns")).boost_formula, formula);
   });
 
+  step("sees the live version's figure with that scenario", async () => {
+    await tab.openView("Scenarios");
+    await link("lanterns").click();
+    await page.getByRole("heading", { name: "Quality", exact: true }).waitFor();
+    await page.getByText(/^Personal lists: \d\.\d{4}, /).waitFor();
+  });
+
   step("sees where imported vectors come from, and that they may have seen the held-out events", async () => {
     const ids = Array.from({ length: 60 }, (_, index) => `P${index}`);
     const vectors = Float32Array.from(ids.flatMap((_, index) => [Math.cos(index / 10), Math.sin(index / 10)]));

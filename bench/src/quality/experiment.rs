@@ -94,7 +94,7 @@ impl<'a> QualityExperiment<'a> {
         let needs_most_users = self.ground_truth.len() * 2 > self.seen.len();
         let mut lists =
             if needs_most_users { self.cluster.export_recommendations(self.k)? } else { RankingsByUser::new() };
-        // An export omits users who would get only popular items, so those are queried directly.
+        // An export omits users whom the cluster has never seen, so those are queried directly.
         let mut missing = self.ground_truth.clone();
         missing.retain(|user, _| !lists.contains_key(user));
         lists.extend(recommend_for_users(&self.cluster, &missing, |_| json!({ "n": self.k }))?);

@@ -3,8 +3,9 @@
 use crate::RecommendHandlers;
 use docent_api::operations::Operation;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
+use docent_gateway::data::users::UserAccess;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
-use docent_types::query::{Degradation, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, UserId};
 use futures::future::BoxFuture;
@@ -33,8 +34,7 @@ pub struct RecommendationPage {
 /// One user's list in an export of recommendations.
 struct ExportedList {
     user_id: UserId,
-    /// False after an opt-out or an erasure, even one during the export.
-    has_consent: bool,
+    is_skipped: bool,
     item_ids: Vec<ItemId>,
     warnings: Vec<String>,
 }
@@ -48,7 +48,7 @@ impl RecommendationPage {
                     page.warnings.push(warning);
                 }
             }
-            if list.has_consent && !list.item_ids.is_empty() {
+            if !list.is_skipped {
                 page.users.push((list.user_id, list.item_ids));
             }
         }
@@ -58,7 +58,8 @@ impl RecommendationPage {
 
 impl<'a> RecommendHandlers<'a> {
     /// Streams every user's list under `rules` and a scenario, ordered by shard and pseudonym. Users without events
-    /// get the list of a new visitor. A user is skipped after an opt-out, or if the list is empty.
+    /// get the list of a new visitor. A user is skipped after an opt-out or an erasure, or if the list is empty. So is
+    /// an anonymous visitor without a personal list, whom no mail can reach.
     ///
     /// # Errors
     /// `Invalid` for the rules; `NotFound` if no model is live or the scenario is unknown. The stream ends with
@@ -128,9 +129,11 @@ impl<'a> RecommendHandlers<'a> {
             return Err(Error::new(ErrorKind::Conflict, "the scenario changed during the export; export again"));
         }
         check_complete(&response)?;
+        let is_personalized = response.items.iter().any(|item| item.source == ItemSource::Model);
+        let is_unknown_visitor = !is_personalized && UserAccess::new(self.gateway).is_anonymous_visitor(&user_id)?;
         Ok(ExportedList {
             user_id: self.gateway.id_translator().present_user_id(&user_id)?,
-            has_consent: response.is_for_consenting_user,
+            is_skipped: !response.is_for_consenting_user || response.items.is_empty() || is_unknown_visitor,
             item_ids: response.items.into_iter().map(|item| item.item_id).collect(),
             warnings: response.warnings,
         })

@@ -28,7 +28,7 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     fake.state().users.extend((0..700).map(|i| user(&format!("u{i}"), Some(vec![1.0, i as f32]))));
     let mut opted_out = user("opted-out", None);
     opted_out.1.consent.recommend = false;
-    fake.state().users.extend([user("blank", None), opted_out]);
+    fake.state().users.extend([user("blank", None), user("publishable:passer-by", None), opted_out]);
     let gateway = fake.gateway();
     let pages: Vec<_> = gateway
         .recommendations()

@@ -190,7 +190,7 @@ impl PopularityCounts {
             self.add_bucket(BucketCounts { start, goals: weight, ..empty });
             if let Some(store) = goal.store {
                 let goals = StoreGoals::from_weight(decayed_weight(start, layout.day()));
-                self.update_stores(|stores| stores.goals.add_at(store, &goals, weight.into()));
+                self.update_stores(|stores| stores.add_to_store(store, &goals, weight.into()));
             }
         }
     }

@@ -4,7 +4,7 @@
 //! count instead, so a shard that has any counts again every day.
 
 use super::SCORE_PER_LIKE;
-use crate::exposure::{Additive, SparseSums};
+use crate::exposure::Additive;
 use docent_placement::hash::fingerprint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -46,7 +46,8 @@ impl Additive for StoreGoals {
 /// The goals of an item or of the catalog by store, or a change of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreCounts {
-    pub goals: SparseSums<StoreHash, StoreGoals>,
+    /// Without zeros. It is a tree, because a marketplace may name each of its many sellers as a store.
+    pub goals: BTreeMap<StoreHash, StoreGoals>,
     /// Only the catalog has these: the weights by store and by *bin*, which is one byte of the hash of an item's id.
     /// They show how much stores differ, even to a node that has only some of the items.
     pub bins: BTreeMap<(StoreHash, u8), i64>,
@@ -55,13 +56,20 @@ pub struct StoreCounts {
 impl StoreCounts {
     /// Returns the goals of one store.
     pub fn of_store(&self, store: StoreHash) -> StoreGoals {
-        let entries = self.goals.entries();
-        entries.binary_search_by_key(&store, |(key, _)| *key).map(|index| entries[index].1).unwrap_or_default()
+        self.goals.get(&store).copied().unwrap_or_default()
+    }
+
+    pub(super) fn add_to_store(&mut self, store: StoreHash, goals: &StoreGoals, factor: i64) {
+        let sum = self.goals.entry(store).or_default();
+        sum.add_times(goals, factor);
+        if *sum == StoreGoals::default() {
+            self.goals.remove(&store);
+        }
     }
 
     pub(super) fn add_to_bins(&mut self, item_id: &str, item: &StoreCounts) {
         let bin = fingerprint(item_id) as u8;
-        for (store, goals) in item.goals.entries() {
+        for (store, goals) in &item.goals {
             self.add_to_bin((*store, bin), goals.weight);
         }
     }
@@ -77,8 +85,8 @@ impl StoreCounts {
 
 impl Additive for StoreCounts {
     fn add_times(&mut self, other: &StoreCounts, factor: i64) {
-        for (store, goals) in other.goals.entries() {
-            self.goals.add_at(*store, goals, factor);
+        for (store, goals) in &other.goals {
+            self.add_to_store(*store, goals, factor);
         }
         for (key, weight) in &other.bins {
             self.add_to_bin(*key, factor * weight);

@@ -27,7 +27,7 @@ pub(super) struct StoreRankings {
 impl StoreRankings {
     /// Applies a change to an item whose counts were `old`.
     pub(super) fn update_item(&mut self, id: &ItemId, old: Option<&StoreCounts>, change: &StoreCounts) {
-        for (store, goals) in change.goals.entries() {
+        for (store, goals) in &change.goals {
             let old_weight = old.map_or(0, |old| old.of_store(*store).weight);
             let new_weight = old_weight + goals.weight;
             let sold = self.sold.entry(*store).or_default();
@@ -50,7 +50,7 @@ impl StoreRankings {
         }
         let total: i64 = bin_totals.iter().sum();
         let degrees_of_freedom = bin_totals.iter().filter(|weight| **weight > 0).count().saturating_sub(1);
-        for (store, goals) in catalog.goals.entries() {
+        for (store, goals) in &catalog.goals {
             if degrees_of_freedom == 0 || goals.squared_weight <= 0 || goals.weight >= total {
                 continue;
             }

@@ -215,6 +215,8 @@ struct PopularityEntry {
     discounted: Option<Box<[BucketCounts]>>,
     /// Saves reading the buckets of most items when the rules for bursts change.
     may_have_burst: bool,
+    /// Does the same when the traffic changes. A variant has its product's likes, so its own events cannot tell.
+    may_decline: bool,
 }
 
 impl PopularityEntry {
@@ -378,6 +380,8 @@ impl PopularityIndex {
             entry.counts.add(change);
             // Spare capacity would add half as much again to the memory of a large catalog's counts.
             entry.counts.buckets.shrink_to_fit();
+            let like_count: i64 = entry.counts.buckets.iter().map(|bucket| i64::from(bucket.likes)).sum();
+            entry.may_decline = like_count >= MIN_BASELINE_LIKES;
             entry.may_have_burst = bursts::may_have_burst(&entry.counts.buckets);
             entry.discounted = bursts::discount(&entry.counts.buckets, &burst_rules);
             entry.score = entry.decayed_score(now, &rules);
@@ -395,10 +399,12 @@ impl PopularityIndex {
         }
         let previous = self.rules;
         self.refit_score_rules();
-        if self.rules.conversion != previous.conversion {
-            self.recompute_scores();
-        } else if self.rules.traffic != previous.traffic {
+        if self.rules.traffic != previous.traffic {
             self.rescore_declines();
+        }
+        // The click index does not depend on conversion, so queries need not wait for it to be rebuilt.
+        if self.rules.conversion != previous.conversion {
+            self.rebuild_ranking();
         }
     }
 
@@ -414,7 +420,7 @@ impl PopularityIndex {
 
     fn rescore_declines(&mut self) {
         let mut rescored = Vec::new();
-        for (key, entry) in self.items.iter().filter(|(_, entry)| entry.counts.event_count >= MIN_BASELINE_LIKES) {
+        for (key, entry) in self.items.iter().filter(|(_, entry)| entry.may_decline) {
             let score = entry.decayed_score(self.now, &self.rules);
             if score != entry.score {
                 rescored.push((key.id.clone(), score));
@@ -517,6 +523,11 @@ impl PopularityIndex {
     }
 
     fn recompute_scores(&mut self) {
+        self.rebuild_ranking();
+        self.rebuild_click_index();
+    }
+
+    fn rebuild_ranking(&mut self) {
         self.window_rankings.get_mut().clear();
         for (key, entry) in &mut self.items {
             let was_unliked = entry.is_unliked();
@@ -528,7 +539,6 @@ impl PopularityIndex {
         self.ranked =
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
         self.revision += 1;
-        self.rebuild_click_index();
     }
 
     /// Applies `change` to an item's entry, which is created if necessary, and updates everything that is derived from

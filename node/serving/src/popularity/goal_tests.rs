@@ -66,6 +66,16 @@ fn sales_outrank_views_once_there_are_enough_however_old_the_data_is() {
 }
 
 #[test]
+fn a_variant_without_events_of_its_own_declines_with_its_product() {
+    let mut shop = TestShop::with_events_of_age(40);
+    shop.add("sledge-red", 1_000, None);
+    assert_eq!(shop.index.event_count(&ItemId::new("sledge-red").unwrap()), 0);
+    shop.event_ms = NOW_MS - DAY_MS;
+    shop.add("sandal", 300, None);
+    assert_eq!(shop.best(PopularityFilter::default()), "sandal");
+}
+
+#[test]
 fn a_store_has_its_own_best_sellers_only_if_enough_sales_show_a_difference() {
     for age_days in [0, 5_000] {
         let mut shop = TestShop::with_events_of_age(age_days);

@@ -24,6 +24,7 @@ struct PackedRow {
     start: usize,
     has_order: bool,
     has_held_out_events: bool,
+    has_bad_ratings: bool,
     decoded: OnceLock<Box<UserTimeline>>,
 }
 
@@ -95,6 +96,7 @@ impl PackedTimelines {
             start: self.bytes.len(),
             has_order: timeline.has_order(),
             has_held_out_events: timeline.has_held_out_events(),
+            has_bad_ratings: !timeline.bad_ratings().is_empty(),
             decoded: OnceLock::new(),
         });
         self.bytes.extend_from_slice(&wire::encode(&DeltaTimeline {
@@ -175,6 +177,11 @@ impl PackedTimelines {
     /// Returns a row's [`UserTimeline::has_held_out_events`] without decoding it.
     pub fn has_held_out_events(&self, row: usize) -> bool {
         self.rows.get(row).is_some_and(|packed| packed.has_held_out_events)
+    }
+
+    /// Returns true if a row has any [`UserTimeline::bad_ratings`], without decoding it.
+    pub fn has_bad_ratings(&self, row: usize) -> bool {
+        self.rows.get(row).is_some_and(|packed| packed.has_bad_ratings)
     }
 
     /// Returns true if any user has attributes, contexts or distinct timestamps.

@@ -35,11 +35,12 @@ impl RatingSample {
     fn new(side: &UserSide, virtual_worker: u16) -> RatingSample {
         let ranges = side.virtual_workers.iter().filter(|(number, _)| *number == virtual_worker);
         let mut rows: Vec<usize> = ranges.flat_map(|(_, rows)| rows.clone()).collect();
+        rows.retain(|row| side.timelines.users.has_bad_ratings(*row));
         rows.sort_by_key(|row| side.user_hashes[*row]);
 
         let mut sample = RatingSample::default();
         for row in rows {
-            let Some(user) = side.timelines.users.get(row) else { continue };
+            let user = side.timelines.users.decode(row);
             let is_newcomer = user.side_features.as_ref().is_some_and(|features| features.is_new_rater);
             let group = if is_newcomer { &mut sample.newcomers } else { &mut sample.established };
             let mut ratings = Vec::new();

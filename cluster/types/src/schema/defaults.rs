@@ -51,8 +51,8 @@ const LIKE_TYPES: [&str; 21] = [
 pub(crate) const PURCHASE_TYPES: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
 /// Days for which a purchased item stays hidden.
 const PURCHASE_HIDE_DAYS: u32 = 90;
-/// Dislikes, and actions that revoke a like.
-const NEGATIVE_TYPES: [&str; 19] = [
+/// Dislikes, and actions that take back an order.
+const NEGATIVE_TYPES: [&str; 11] = [
     "block",
     "cancel",
     "dislike",
@@ -60,12 +60,15 @@ const NEGATIVE_TYPES: [&str; 19] = [
     "hide",
     "not_interested",
     "refund",
-    "remove_from_cart",
-    "remove_from_wishlist",
     "report",
     "return",
     "skip",
     "thumbs_down",
+];
+/// Actions that revoke a like.
+const REVOKING_TYPES: [&str; 8] = [
+    "remove_from_cart",
+    "remove_from_wishlist",
     "unbookmark",
     "unfavorite",
     "unfollow",
@@ -96,17 +99,18 @@ pub(crate) fn states_preference(name: &str) -> bool {
 
 /// Returns true for the name of a default type that only undoes a like, such as `unfollow` or `remove_from_cart`.
 pub fn revokes_like(name: &str) -> bool {
-    NEGATIVE_TYPES.contains(&name) && (name.starts_with("un") || name.starts_with("remove_from_"))
+    REVOKING_TYPES.contains(&name)
 }
 
 /// Returns all default event types by name.
 pub(super) fn types() -> BTreeMap<String, EventType> {
-    let groups: [(&[&str], EventType); 7] = [
+    let groups: [(&[&str], EventType); 8] = [
         (&CART_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&ENGAGEMENT_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&LIKE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Always)),
         (&PURCHASE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS))),
         (&NEGATIVE_TYPES, EventType::new(FeedbackKind::Negative, HidePolicy::Always)),
+        (&REVOKING_TYPES, EventType::new(FeedbackKind::Negative, HidePolicy::Always)),
         (&IMPRESSION_TYPES, EventType::new(FeedbackKind::Impression, HidePolicy::Never)),
         (&RATING_TYPES, rating()),
     ];

@@ -3,7 +3,6 @@
 
 use super::learned::{MIN_REPLAYED_USERS, ndcg_gain};
 use super::{FittedRanker, ListKind, ModelRanker, ReplayedRequest, ReplayedUser, RequestScorer};
-use docent_model::blend::search::SIGNIFICANCE_STANDARD_ERRORS;
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
 use docent_scoring::TermParameters;
@@ -12,7 +11,7 @@ use docent_types::quality::scoring::{RATING_METRICS, RATINGS_OUTWEIGH_CHOICES};
 
 /// The weights that are tried. Under the last, the ranker only orders items with similar ratings.
 const WEIGHTS: [f32; 9] = [0.0, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0];
-/// The share of the NDCG of users' own choices that the term may cost, at the far end of the confidence interval.
+/// The share of the NDCG of users' own choices that the term may cost.
 const MAX_CHOICE_LOSS: f64 = 0.03;
 /// From this many standard errors on, better items are clearly rated more often.
 const MIN_POPULARITY_Z_SCORE: f32 = 3.0;
@@ -47,17 +46,13 @@ pub(super) fn fit_rating_weight(
     let chance = vec![0.5; rater_count];
     let mut allowed: Vec<usize> = vec![0];
     for (index, shares) in rated.iter().enumerate().skip(1) {
-        let gain = ndcg_gain(shares, &rated[0]);
-        let is_supported = if is_mostly_recommended {
-            // The live version chose these items for their predicted ratings, which hides most of the gain.
-            true
-        } else if are_choices_informative {
-            let loss = ndcg_gain(&choices[0], &choices[index]);
-            let worst_loss = loss.mean() + SIGNIFICANCE_STANDARD_ERRORS * loss.standard_error();
-            gain.is_significant() && worst_loss <= MAX_CHOICE_LOSS * mean(&choices[0])
-        } else {
-            gain.mean() > 0.0 && ndcg_gain(shares, &chance).is_significant()
-        };
+        // Both figures count at face value. A few hundred users can prove neither a gain nor a small loss, so asking
+        // for proof would switch the term off where the ranker is weakest.
+        let helps = mean(shares) > mean(&rated[0]) && ndcg_gain(shares, &chance).is_significant();
+        let loses_choices =
+            are_choices_informative && mean(&choices[index]) < (1.0 - MAX_CHOICE_LOSS) * mean(&choices[0]);
+        // The live version chose recommended items for their predicted ratings, which hides most of the gain.
+        let is_supported = is_mostly_recommended || (helps && !loses_choices);
         if is_supported && !ndcg_gain(&shown[0], &shown[index]).is_significant() {
             allowed.push(index);
         }
@@ -180,12 +175,17 @@ mod tests {
             samples: vec![request(3.0, 0, positives)],
             ..ReplayedUser::default()
         };
+        let mut users = vec![user; 40];
+        // Any weight costs these two their choice. That loss is tolerable, but too uncertain to be proven so.
+        for undecided in &mut users[..2] {
+            undecided.samples = vec![request(0.1, 0, positives)];
+        }
         let weights = ChannelWeights { base: 1.0, slope: 0.0 };
         let channel = BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights };
         let ranker = ModelRanker::from_blend(Blend { channels: vec![channel; 3] });
         let cross_fitted = [ranker.clone(), ranker.clone()];
         let mut fitted = FittedRanker { ranker, cross_fitted, metrics: [].into(), standalone_gains: [].into() };
-        fit_rating_weight(&mut fitted, &vec![user; 40], popularity_z_score, 1);
+        fit_rating_weight(&mut fitted, &users, popularity_z_score, 1);
         fitted.ranker.terms().rating_weight
     }
 

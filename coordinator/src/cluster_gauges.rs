@@ -8,7 +8,7 @@ use docent_types::CollectionId;
 use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, TrainingJob};
-use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay};
+use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay, scoring};
 use std::collections::BTreeMap;
 
 /// Returns the label that names a collection. There is none while the default collection is the only one.
@@ -92,7 +92,10 @@ fn add_models(page: &mut GaugePage, collection: &CollectionState, labels: &[(&st
     if let Some(ndcg) = model.metrics.get(model_metric) {
         page.set("docent_model_ndcg", labels, *ndcg);
     }
-    if let Some(ndcg) = model.metrics.get(baseline_metric) {
+    // A version that trails the baseline on purpose would raise an alert for as long as it is live.
+    if !model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES)
+        && let Some(ndcg) = model.metrics.get(baseline_metric)
+    {
         page.set("docent_model_baseline_ndcg", labels, *ndcg);
     }
 }

@@ -28,7 +28,7 @@ use docent_types::metadata::{
     ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
 };
 use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
-use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS};
+use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS, scoring};
 use docent_types::schedule::ACCEPTED_EVENTS_METRIC;
 use docent_types::schema::Schema;
 use docent_types::training::{
@@ -330,6 +330,14 @@ impl JobRunner {
             model.global.hash = self.part_store.put(&global)?;
             model.global.bytes = global.len() as u64;
             model.metrics.insert(ASSOCIATIONS_METRIC.to_owned(), rule_count as f64);
+        }
+        if job.settings.algorithm.is_incremental()
+            && let Some(version) = job.settings.algorithm.warm_from()
+            && let Some(parent) = view.collection.models.get(&version)
+        {
+            for name in scoring::INHERITED_METRICS {
+                model.metrics.extend(parent.metrics.get(name).map(|value| (name.to_owned(), *value)));
+            }
         }
         if may_have_seen_holdout(&job.settings, &model.metrics) {
             model.metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);

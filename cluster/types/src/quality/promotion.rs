@@ -86,7 +86,7 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
         return QualityVerdict::Worse(reason);
     }
     let QualityVerdict::Worse(text) = measured else { return measured };
-    if model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES) {
+    if is_loss_due_to_ratings(model, live) {
         return QualityVerdict::Inconclusive(format!("{text}; that measures what was shown, and not what pleased"));
     }
     let version = live.version;
@@ -104,6 +104,18 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
         ));
     }
     QualityVerdict::Worse(text)
+}
+
+/// Returns true if the version gives up NDCG on purpose, by weighing ratings more than the live one. A broken model
+/// also finds nothing personal in users' choices, so the live version must not have found that either.
+fn is_loss_due_to_ratings(model: &RegisteredModel, live: &RegisteredModel) -> bool {
+    let [weight, live_weight] = [model, live].map(|version| version.metric(scoring::RATING_WEIGHT).unwrap_or(0.0));
+    let is_live_personal = PopularityComparison::on_holdout(live).is_some_and(PopularityComparison::has_clear_gain);
+    let orders_shown_items_worse = model.live_comparison().is_some_and(|paired| paired.exposure.is_worse());
+    model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES)
+        && weight > live_weight
+        && !is_live_personal
+        && !orders_shown_items_worse
 }
 
 /// Returns true if two jobs asked for the same model. What they derived from their data may differ.
@@ -257,6 +269,18 @@ mod tests {
             figures.extend([(replay::NDCG, ndcg), (replay::BASELINE_NDCG, 0.3), (replay::STANDARD_ERROR, 0.005)]);
             figures.extend([(replay::USERS, 400.0), (RULES_METRIC, 1.0)]);
             assert_eq!(CollectionState::default().held_back_reason(&staged(&figures)).is_some(), expected);
+        }
+    }
+
+    #[test]
+    fn ratings_excuse_a_collapse_only_against_an_impersonal_version_that_weighs_them_less() {
+        let model = with_metric(retrained(0.01, 0.01, 1_010.0), scoring::RATINGS_OUTWEIGH_CHOICES, 1.0);
+        let model = with_metric(model, scoring::RATING_WEIGHT, 32.0);
+        for (live_ndcg, live_weight, expected) in [(0.05, 0.0, false), (0.2, 0.0, true), (0.05, 32.0, true)] {
+            let live = with_metric(retrained(live_ndcg, 0.2, 1_000.0), scoring::RATING_WEIGHT, live_weight);
+            let mut collection = catalog(0);
+            collection.models.get_mut(&5).unwrap().metrics = live.metrics;
+            assert_eq!(collection.held_back_reason(&model).is_some(), expected, "{live_ndcg} and {live_weight}");
         }
     }
 

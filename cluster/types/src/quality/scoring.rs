@@ -10,12 +10,16 @@ pub const WEIGHT_PREFIX: &str = "scoring.weight.";
 pub const NOT_REPLAYED_PREFIX: &str = "scoring.not_replayed.";
 /// About how many items without likes exceeded the limit of the replay.
 pub const OMITTED_ITEMS: &str = "scoring.omitted_items";
+/// The weight of the term `ratings`.
+pub const RATING_WEIGHT: &str = "ratings.weight";
 /// The number of users with both likes and dislikes in the holdout, the weight of the term `ratings`, and the share of
 /// their pairs of a like and a dislike that are in the right order, with the term and without it.
-pub const RATING_METRICS: [&str; 4] = ["ratings.users", "ratings.weight", "ratings.auc", "ratings.auc_without"];
+pub const RATING_METRICS: [&str; 4] = ["ratings.users", RATING_WEIGHT, "ratings.auc", "ratings.auc_without"];
 /// Present if held-out likes only tell what was shown, so that a low NDCG is no evidence against the version. Jobs
 /// record it from format 35 on.
 pub const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
+/// The metrics that an incremental version takes from its parent, whose ranker it keeps.
+pub const INHERITED_METRICS: [&str; 2] = [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES];
 
 /// Returns the notes for a version's summary.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {

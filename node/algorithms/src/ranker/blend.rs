@@ -10,7 +10,7 @@ use crate::channels::vectors::VectorChannel;
 use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
 use docent_model::parallel;
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, RankingExample};
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, NDCG_CUTOFF, RankingExample};
 use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_serving::algorithm::Contributions;
@@ -30,8 +30,6 @@ const EASE_SHARE: f32 = 0.875;
 const MODEL_COUNT: usize = 2;
 /// The smallest unit of a blend's scores, so that boosts also work where popularity has nearly all the weight.
 const MIN_SCORE_UNIT: f32 = 0.5;
-/// The weights are fitted to maximize NDCG at this cutoff.
-const CUTOFF: usize = 20;
 const FULL_WEIGHT: ChannelWeights = ChannelWeights { base: 1.0, slope: 0.0 };
 const NO_WEIGHT: ChannelWeights = ChannelWeights { base: 0.0, slope: 0.0 };
 pub(super) const UNUSED_CHANNEL: BlendChannel =
@@ -256,7 +254,7 @@ fn required_gain(initial: &Blend, halves: &[Vec<BlendExample>; 2]) -> f64 {
     }
     let examples = halves.iter().flatten();
     let example_count = examples.clone().count().max(1);
-    let ndcg_sum: f64 = examples.map(|example| example.ndcg(&initial_weights, CUTOFF)).sum();
+    let ndcg_sum: f64 = examples.map(|example| example.ndcg(&initial_weights, NDCG_CUTOFF)).sum();
     MIN_RELATIVE_GAIN * ndcg_sum / example_count as f64
 }
 
@@ -316,7 +314,7 @@ fn ndcg_gains(
 ) -> Vec<NdcgGain> {
     let current = weights(blend);
     let per_example =
-        parallel::map(threads, examples.iter().collect(), |example| example.gains(&current, proposals, CUTOFF));
+        parallel::map(threads, examples.iter().collect(), |example| example.gains(&current, proposals, NDCG_CUTOFF));
     let mut sums = vec![NdcgGain::default(); proposals.len()];
     for gains in per_example {
         sums.add(gains);

@@ -6,9 +6,10 @@ use super::preset::CompositePreset;
 use super::query::{self, ContentPayload, LikedItem};
 use super::query_encoding::decode_query;
 use crate::channels::graph::serving::{graph_contributions, weights_payload};
+use crate::channels::ials;
 use crate::channels::{CompositeQuery, LONG_TERM};
 use crate::part::CompositePart;
-use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
+use crate::ranker::features::{graph, log_scale, transitions_long_term};
 use crate::ranker::{ModelRanker, RankerKind, blend};
 use docent_feedback::context_features;
 use docent_model::content::similarity;
@@ -203,7 +204,7 @@ impl CandidateEvidence<'_> {
             ]);
         }
 
-        let units = [graph::UNIT, transitions_long_term::UNIT, embedding_log_dot::UNIT, SEQUENCE_UNIT, CONTENT_UNIT];
+        let units = [graph::UNIT, transitions_long_term::UNIT, ials::SCORE_UNIT, SEQUENCE_UNIT, CONTENT_UNIT];
         let mut scales = Vec::with_capacity(units.len());
         for (channel, unit) in units.into_iter().enumerate() {
             let score: f32 = parts_by_like.iter().map(|parts| parts[channel]).sum();

@@ -74,8 +74,8 @@ docent_types::settings! {
     }
 }
 
-/// The unit of iALS scores in a blend. A predicted preference below it carries almost no information.
-const BLEND_SCORE_UNIT: f32 = 0.001;
+/// The unit of iALS scores on a logarithmic scale. A predicted preference below it carries almost no information.
+pub(crate) const SCORE_UNIT: f32 = 0.001;
 
 /// The iALS algorithm.
 pub struct IalsAlgorithm;
@@ -218,7 +218,7 @@ impl VectorAlgorithm for IalsAlgorithm {
         let IalsGlobal { settings, item_gramian, items, means, .. } = IalsGlobal::decode(global)?;
         let solver = FoldInSolver::new(settings, TrainingKernel::detect(), &item_gramian, items)?;
         // A score estimates the probability of a like.
-        let score_scale = ScoreScale::Odds { smoothing: BLEND_SCORE_UNIT };
+        let score_scale = ScoreScale::Odds { smoothing: SCORE_UNIT };
         Ok(VectorParameters {
             encoder: UserEncoder::ridge(solver, means.all.len()),
             means,
@@ -232,7 +232,7 @@ impl VectorAlgorithm for IalsAlgorithm {
     fn blend_channel(&self, _: &AlgorithmSettings) -> docent_types::Result<BlendChannel> {
         Ok(BlendChannel {
             scale: ScoreTransform::Logarithm,
-            unit: BLEND_SCORE_UNIT,
+            unit: SCORE_UNIT,
             is_sum: false,
             weights: ChannelWeights { base: 1.0, slope: 0.0 },
         })

@@ -1,13 +1,11 @@
 //! The inner product of the user's vector and the item's, on a logarithmic scale.
 
 use super::{FeatureInput, RankingFeature, log_scale};
-
-/// The unit of the logarithmic scale. A predicted preference below this value carries almost no information.
-pub(crate) const UNIT: f32 = 1e-3;
+use crate::channels::ials;
 
 pub(super) const FEATURE: RankingFeature =
     RankingFeature { name: "embedding.log_dot", default_weight: 0.5, short_history_weight: 0.0, value };
 
 fn value(input: &FeatureInput<'_>) -> f32 {
-    log_scale(input.scores.inner_product, UNIT)
+    log_scale(input.scores.inner_product, ials::SCORE_UNIT)
 }

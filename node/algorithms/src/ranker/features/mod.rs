@@ -11,7 +11,7 @@ mod content_strongest;
 mod content_vector;
 mod embedding_cosine;
 mod embedding_dot;
-pub(crate) mod embedding_log_dot;
+mod embedding_log_dot;
 mod embedding_long_term;
 mod embedding_short_term;
 pub(crate) mod graph;

@@ -8,14 +8,13 @@ use crate::click_rates::{
 use docent_feedback::popularity_counts::PopularityCounts;
 use docent_index::prefetch;
 use docent_placement::hash::fingerprint;
+use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_types::ItemId;
 use docent_types::burst::{BurstRule, HistoryDepth};
 use docent_types::click_model::{ClickFeature, ClickVector};
 
 /// An item counts as new for this many days after the day of its publication.
 const NEW_ITEM_DAYS: i32 = 7;
-/// A model scores an item with fewer likes than this by its content, and so knows little about it.
-const MIN_KNOWN_ITEM_LIKES: i64 = 3;
 /// The items without a category count as one category.
 const NO_CATEGORY: CategoryHash = 0;
 /// The click rate that is assumed until exposure is known.
@@ -67,7 +66,7 @@ impl PopularityEntry {
         let mut row = ItemRow::new(self.score.likes, self.category_hashes(hashes), self.counts.exposure.is_some());
         // The score is 0 below the anonymity threshold.
         row.is_known_to_model =
-            self.score.value != 0 && !self.is_new(now) && unlisted_likes(&self.counts) >= MIN_KNOWN_ITEM_LIKES;
+            self.score.value != 0 && !self.is_new(now) && unlisted_likes(&self.counts) > i64::from(MAX_FEW_LIKES);
         row
     }
 

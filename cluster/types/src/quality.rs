@@ -55,9 +55,9 @@ pub const RANKER_METRICS: [&str; 4] = ["ranker.enabled", "ranker.trees", "ranker
 pub const LOGGED_EXAMPLE_METRICS: [&str; 2] = ["ranker.stored_recommendations", "ranker.position_bias"];
 
 /// The minimum number of users for a comparison to count.
-const MIN_COMPARED_USERS: f64 = 30.0;
-/// A version is held back if it is worse by more than this many standard errors.
-const SIGNIFICANCE_STANDARD_ERRORS: f64 = 2.0;
+pub const MIN_COMPARED_USERS: f64 = 30.0;
+/// A version or an item has proved worse once it is behind by more than this many standard errors.
+pub const SIGNIFICANCE_STANDARD_ERRORS: f64 = 2.0;
 /// Two jobs' own metrics are comparable only if their numbers of positives differ by at most this fraction.
 const MAX_POSITIVES_DRIFT: f64 = 0.05;
 

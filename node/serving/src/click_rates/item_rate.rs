@@ -1,6 +1,8 @@
 //! How often an item leads to the goal, relative to what was expected: its click rate times its rate of conversion (Ma
 //! et al. 2018). Each is the posterior of a Poisson count under a Gamma prior.
 
+use docent_types::quality::SIGNIFICANCE_STANDARD_ERRORS;
+
 /// For an item about which the model knows nothing, the priors count as this many clicks and conversions.
 const PRIOR_CLICKS: f32 = 2.0;
 const PRIOR_CONVERSIONS: f32 = 4.0;
@@ -137,7 +139,8 @@ impl ItemRate {
     /// This is optimistic Thompson sampling (Chapelle and Li 2011) with an exponential tail, so the chance of a trial
     /// falls by a constant factor with each step by which the item suits the user less.
     pub(crate) fn trial_bonus(self, random: u32) -> Option<f32> {
-        let upper_bound = self.mean() * (1.0 + 2.0 / (self.outcomes.clicks + self.prior.clicks).sqrt());
+        let margin = SIGNIFICANCE_STANDARD_ERRORS as f32 / (self.outcomes.clicks + self.prior.clicks).sqrt();
+        let upper_bound = self.mean() * (1.0 + margin);
         if self.evidence() >= MAX_TRIAL_EVIDENCE || upper_bound < POOR_RATE {
             return None;
         }

@@ -21,12 +21,12 @@ use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
 use docent_scoring::TermParameters;
 use docent_train::TrainError;
-use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
+use docent_types::quality::{LOGGED_EXAMPLE_METRICS, MIN_COMPARED_USERS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
 /// With fewer users than this, no gain counts as significant, whatever its standard error.
-pub(crate) const MIN_REPLAYED_USERS: usize = 30;
+pub(crate) const MIN_REPLAYED_USERS: usize = MIN_COMPARED_USERS as usize;
 /// With fewer examples than this within visits or at their starts, one ranker is fitted for both.
 const MIN_EXAMPLES_PER_KIND: usize = 100;
 /// The pull towards the default weights. It matters only with a few hundred examples, where 16 did better than 1 on a

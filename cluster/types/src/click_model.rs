@@ -10,6 +10,9 @@ use std::ops::{Index, IndexMut};
 /// The number of days, including today (UTC), for which an impression or a served list counts.
 pub const EXPOSURE_DAYS: u32 = 28;
 
+/// Users are assumed to look at position p with the probability `p^-bias`. No estimate of the bias exceeds this.
+pub const MAX_POSITION_BIAS: f64 = 2.0;
+
 /// An input of the click model. Stored recommendations hold them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClickFeature {

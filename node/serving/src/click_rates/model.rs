@@ -5,7 +5,7 @@ use super::item_rate::{ItemOutcomes, RatePrior};
 use docent_feedback::exposure::{
     Additive, CatalogExposure, ClickSums, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS, UserTrust,
 };
-use docent_types::click_model::{ClickFeature, ClickVector};
+use docent_types::click_model::{ClickFeature, ClickVector, MAX_POSITION_BIAS};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -71,7 +71,7 @@ fn weight_priors(trust: f32, ignored_weight: f32, position_bias: f32) -> [Weight
         WeightPrior { feature: CategoryRate, mean: 1.0, precision: 20.0, range: 0.0..=2.0 }.with_trust(trust, 0.5),
         WeightPrior { feature: Ignored, mean: ignored_weight, precision: 10.0, range: -4.0..=0.0 },
         WeightPrior { feature: Clicked, mean: -1.0, precision: 2.0, range: -8.0..=3.0 },
-        WeightPrior { feature: Position, mean: position_bias, precision: 20.0, range: 0.0..=2.0 },
+        WeightPrior { feature: Position, mean: position_bias, precision: 20.0, range: 0.0..=MAX_POSITION_BIAS },
     ]
 }
 
@@ -303,7 +303,7 @@ impl ExpectedRates {
 /// Returns the bias, in tenths, under which the clicks by position are likeliest. It is too high where better items come
 /// first, which the regression corrects for Docent's own lists.
 fn observed_position_bias(catalog: &ExposureCounts) -> f32 {
-    let candidates = (0..=20).map(|tenths| tenths as f32 / 10.0);
+    let candidates = (0..=(10.0 * MAX_POSITION_BIAS) as u32).map(|tenths| tenths as f32 / 10.0);
     let scored = candidates.map(|bias| (position_bias_log_posterior(catalog, bias), bias));
     scored.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(DEFAULT_POSITION_BIAS, |(_, bias)| bias)
 }

@@ -26,6 +26,7 @@ pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
 pub(crate) use training::{MIN_REPLAYED_USERS, fit_ranker, ndcg_gain, standalone_ndcg};
 
+use docent_types::click_model::MAX_POSITION_BIAS;
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
 use docent_types::training::{DatasetSize, flag, integer, number};
 
@@ -39,7 +40,7 @@ docent_types::settings! {
         /// Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker
         replay_points: u32 = integer(64, 65_536), FromData("8192, and up to 32768 above 5 million positives", default_replay_points);
         /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
-        position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
+        position_bias: f64 = number(0.0, MAX_POSITION_BIAS), Fixed("0.5");
         /// Estimate the position bias instead, if at least 100 shown lists with a click are usable
         estimate_position_bias: bool = flag(), Fixed("true");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request

@@ -9,12 +9,11 @@ use crate::ranker::features::{BuiltInFeature, default_weights};
 use crate::ranker::{LoggedExample, ReplayedUser};
 use docent_model::arithmetic::{ln, power};
 use docent_model::ranker::RankingExample;
+use docent_types::click_model::MAX_POSITION_BIAS;
 
 /// The minimum number of shown lists for an estimate. With this many lists of ten items each, the
 /// standard error of the estimate is about 0.12.
 const MIN_LOGGED_EXAMPLES: usize = 100;
-/// The upper bound of the `position_bias` setting and of the estimate.
-pub(super) const MAX_BIAS: f64 = 2.0;
 /// Clips the inverse propensity, to bound the variance that a like from far down a list adds.
 const MAX_WEIGHT: f64 = 10.0;
 /// The feature that is overwritten with `-ln p` for the estimate. Its real value is constant within a list, so it has
@@ -43,7 +42,7 @@ pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
     initial.base[POSITION_COLUMN] = assumed as f32;
     let fitted = initial.fit(&examples.iter().collect::<Vec<_>>());
     let sum: f64 = examples.iter().map(|example| f64::from(fitted.weights_for(example.query)[POSITION_COLUMN])).sum();
-    (sum / examples.len() as f64).clamp(0.0, MAX_BIAS)
+    (sum / examples.len() as f64).clamp(0.0, MAX_POSITION_BIAS)
 }
 
 /// Sets the inverse propensity weight of each of a user's hits from its position.

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The number of weight vectors in a [`LinearRanker`].
 const TERM_COUNT: usize = 2;
 const PARAMETER_COUNT: usize = TERM_COUNT * FEATURE_COUNT;
+/// The penalty of a standard normal prior, which keeps weights finite and yields to a few examples.
+pub const WEAK_RIDGE_PENALTY: f64 = 1.0;
 /// A penalty that no data outweighs.
 const FIXED_WEIGHT_PENALTY: f64 = 1e9;
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
@@ -58,7 +60,7 @@ impl LinearRanker {
     /// current ones.
     #[must_use]
     pub fn fit(&self, examples: &[&RankingExample]) -> LinearRanker {
-        self.fit_with_prior(&WeightPrior { weights: *self, ridge_penalty: 1.0, fixed: &[] }, examples)
+        self.fit_with_prior(&WeightPrior { weights: *self, ridge_penalty: WEAK_RIDGE_PENALTY, fixed: &[] }, examples)
     }
 
     /// Returns the weights that minimize the loss of the examples under a prior. The search begins at the current

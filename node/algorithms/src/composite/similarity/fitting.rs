@@ -5,7 +5,7 @@ use super::{FOLD_IN_WEIGHT, GRAPH_WEIGHT, LIST_LEN, LOGIT_SCALE, TRANSITIONS_WEI
 use docent_model::blend::search::NdcgGain;
 use docent_model::blend::top_n;
 use docent_model::ranker::{
-    FEATURE_COUNT, FeatureVector, Hit, LinearRanker, QueryFeatures, RankingExample, WeightPrior,
+    FEATURE_COUNT, FeatureVector, Hit, LinearRanker, QueryFeatures, RankingExample, WEAK_RIDGE_PENALTY, WeightPrior,
 };
 use std::ops::Range;
 
@@ -129,7 +129,8 @@ fn maximize_likelihood(visits: &[VisitExample]) -> SimilarityWeights {
     let mut fixed = vec![FALLBACK];
     let mut ranker = initial;
     loop {
-        ranker = ranker.fit_with_prior(&WeightPrior { weights: initial, ridge_penalty: 1.0, fixed: &fixed }, &examples);
+        let prior = WeightPrior { weights: initial, ridge_penalty: WEAK_RIDGE_PENALTY, fixed: &fixed };
+        ranker = ranker.fit_with_prior(&prior, &examples);
         let mut fitted = ranker.weights_for(QueryFeatures::default());
         for index in &fixed {
             fitted[*index] = initial.base[*index];

@@ -6,7 +6,7 @@ use super::training::{has_mostly_shown_lists, ndcg_gain};
 use crate::ranker::ReplayedUser;
 use crate::ranker::features::BuiltInFeature;
 use docent_model::arithmetic::dot;
-use docent_model::ranker::{QueryFeatures, RankingExample};
+use docent_model::ranker::{QueryFeatures, RankingExample, WEAK_RIDGE_PENALTY};
 use docent_scoring::terms::cold_start::{self, is_untrained};
 use docent_scoring::terms::freshness::{
     AGE_FEATURE_COUNT, AgeVector, FreshnessWeights, UNTRAINED_MONTH_FEATURE, age_days, age_features,
@@ -14,7 +14,6 @@ use docent_scoring::terms::freshness::{
 use docent_scoring::{ItemEvidence, ModelScorer, QueryEvidence, TermParameters};
 use std::collections::BTreeMap;
 
-const RIDGE_PENALTY: f64 = 1.0;
 const MAX_NEWTON_ROUNDS: usize = 16;
 /// The passes of coordinate descent that solve one Newton step within the bounds.
 const COORDINATE_PASSES: usize = 500;
@@ -72,13 +71,13 @@ impl LossAtWeights {
     fn new(weights: AgeVector, examples: &[ScoredExample<'_>], user_count: usize) -> LossAtWeights {
         let mut sum = LossAtWeights {
             weights,
-            total: RIDGE_PENALTY * f64::from(dot(&weights, &weights)) / 2.0,
+            total: WEAK_RIDGE_PENALTY * f64::from(dot(&weights, &weights)) / 2.0,
             by_user: vec![0.0; user_count],
-            gradient: weights.map(|weight| RIDGE_PENALTY * f64::from(weight)),
+            gradient: weights.map(|weight| WEAK_RIDGE_PENALTY * f64::from(weight)),
             hessian: [[0.0; AGE_FEATURE_COUNT]; AGE_FEATURE_COUNT],
         };
         for (index, row) in sum.hessian.iter_mut().enumerate() {
-            row[index] = RIDGE_PENALTY;
+            row[index] = WEAK_RIDGE_PENALTY;
         }
         for example in examples {
             sum.add(example);

@@ -64,6 +64,9 @@ use std::sync::LazyLock;
 
 const _: () = assert!(MAX_FEATURES <= MAX_CUSTOM_FEATURES, "a feature vector must have room for all window features");
 
+/// The unit of the logarithmic scale of the features that estimate the chance of a repeat.
+const REPEAT_SHARE_UNIT: f32 = 0.05;
+
 /// Everything that is known about one candidate of one query.
 pub struct FeatureInput<'a> {
     pub query: &'a CompositeQuery,

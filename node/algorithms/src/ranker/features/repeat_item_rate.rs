@@ -1,6 +1,6 @@
 //! The share of the item's users who came back to it, on a logarithmic scale. It tells consumables from durables.
 
-use super::{FeatureInput, RankingFeature, log_scale};
+use super::{FeatureInput, REPEAT_SHARE_UNIT, RankingFeature, log_scale};
 
 /// The share is computed as if this many more users had not come back, so that it is small for a rare item.
 const SMOOTHING_USERS: f32 = 5.0;
@@ -10,5 +10,5 @@ pub(super) const FEATURE: RankingFeature =
 
 fn value(input: &FeatureInput<'_>) -> f32 {
     let share = input.item.repeaters as f32 / (input.item.positives as f32 + SMOOTHING_USERS);
-    input.scores.past_likes.map_or(0.0, |_| log_scale(share, 0.05))
+    input.scores.past_likes.map_or(0.0, |_| log_scale(share, REPEAT_SHARE_UNIT))
 }

@@ -10,7 +10,7 @@ use crate::channels::vectors::VectorChannel;
 use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
 use docent_model::parallel;
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, NDCG_CUTOFF, RankingExample};
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, MIN_FIT_EXAMPLES, NDCG_CUTOFF, RankingExample};
 use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_serving::algorithm::Contributions;
@@ -38,8 +38,6 @@ pub(super) const UNUSED_CHANNEL: BlendChannel =
 /// Weights with which the two models only order the items that are equally popular.
 const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
     [ChannelWeights { base: 1e-3, slope: 0.0 }, ChannelWeights { base: 1e-3, slope: 0.0 }, FULL_WEIGHT];
-/// With fewer users than this, a blend is kept even if popularity did better on them.
-const MIN_USERS_FOR_POPULARITY: f64 = 100.0;
 /// The share of the initial weights' NDCG that fitted weights must gain beyond doubt to replace them.
 ///
 /// The initial weights did well on six data sets, and a holdout is never quite like later traffic. Weights that gain
@@ -270,7 +268,7 @@ fn is_popularity_better(halves: &[Vec<BlendExample>; 2], cross_fitted: &[Blend; 
     for (examples, fitted) in halves.iter().zip(cross_fitted) {
         gain.add(ndcg_gains(fitted, &[MOSTLY_POPULARITY.to_vec()], examples, threads)[0]);
     }
-    gain.user_count >= MIN_USERS_FOR_POPULARITY && gain.mean() > 0.0
+    gain.user_count >= MIN_FIT_EXAMPLES as f64 && gain.mean() > 0.0
 }
 
 fn to_blend_example(blend: &Blend, example: &RankingExample) -> Result<BlendExample, TrainError> {

@@ -30,6 +30,9 @@ pub const TREE_DEPTH: usize = 4;
 pub const SPLITS_PER_TREE: usize = (1 << TREE_DEPTH) - 1;
 /// Rankers are compared by NDCG at this cutoff.
 pub const NDCG_CUTOFF: usize = 20;
+/// The number of examples that justify weights of their own. With this many lists of ten items, the position bias has a
+/// standard error of about 0.12.
+pub const MIN_FIT_EXAMPLES: usize = 100;
 
 /// One finite number for each feature.
 pub type FeatureVector = [f32; FEATURE_COUNT];

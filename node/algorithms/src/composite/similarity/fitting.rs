@@ -5,12 +5,13 @@ use super::{FOLD_IN_WEIGHT, GRAPH_WEIGHT, LIST_LEN, LOGIT_SCALE, TRANSITIONS_WEI
 use docent_model::blend::search::NdcgGain;
 use docent_model::blend::top_n;
 use docent_model::ranker::{
-    FEATURE_COUNT, FeatureVector, Hit, LinearRanker, QueryFeatures, RankingExample, WEAK_RIDGE_PENALTY, WeightPrior,
+    FEATURE_COUNT, FeatureVector, Hit, LinearRanker, MIN_FIT_EXAMPLES, QueryFeatures, RankingExample,
+    WEAK_RIDGE_PENALTY, WeightPrior,
 };
 use std::ops::Range;
 
-/// With fewer visits than this, about ten for each weight, the default score is kept.
-const MIN_VISITS: usize = 200;
+/// With fewer visits than this, the default score is kept. Each half of them is fitted by itself.
+const MIN_VISITS: usize = 2 * MIN_FIT_EXAMPLES;
 /// At none of these percentiles may the listed items have more likes than under the default score.
 const POPULARITY_PERCENTILES: [usize; 3] = [50, 80, 95];
 

@@ -8,12 +8,9 @@
 use crate::ranker::features::{BuiltInFeature, default_weights};
 use crate::ranker::{LoggedExample, ReplayedUser};
 use docent_model::arithmetic::{ln, power};
-use docent_model::ranker::RankingExample;
+use docent_model::ranker::{MIN_FIT_EXAMPLES, RankingExample};
 use docent_types::click_model::MAX_POSITION_BIAS;
 
-/// The minimum number of shown lists for an estimate. With this many lists of ten items each, the
-/// standard error of the estimate is about 0.12.
-const MIN_LOGGED_EXAMPLES: usize = 100;
 /// Clips the inverse propensity, to bound the variance that a like from far down a list adds.
 const MAX_WEIGHT: f64 = 10.0;
 /// The feature that is overwritten with `-ln p` for the estimate. Its real value is constant within a list, so it has
@@ -35,7 +32,7 @@ impl LoggedExample {
 pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
     let examples: Vec<RankingExample> =
         users.iter().flat_map(|user| &user.logged).map(LoggedExample::with_position_feature).collect();
-    if examples.len() < MIN_LOGGED_EXAMPLES {
+    if examples.len() < MIN_FIT_EXAMPLES {
         return assumed;
     }
     let mut initial = default_weights();
@@ -118,7 +115,7 @@ mod tests {
             weight_of_content(&users, 0.0) > -0.3,
             "without the correction, position bias is mistaken for relevance"
         );
-        users.truncate(MIN_LOGGED_EXAMPLES - 1);
+        users.truncate(MIN_FIT_EXAMPLES - 1);
         assert_eq!(estimate(&users, 0.5), 0.5);
     }
 }

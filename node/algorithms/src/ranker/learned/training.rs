@@ -15,7 +15,7 @@ use crate::ranker::travel_range::fit_travel_range;
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, LinearRanker, RankingExample, VisitRankers, WeightPrior};
+use docent_model::ranker::{FeatureVector, LinearRanker, MIN_FIT_EXAMPLES, RankingExample, VisitRankers, WeightPrior};
 use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
@@ -27,8 +27,6 @@ use std::sync::atomic::AtomicBool;
 
 /// With fewer users than this, no gain counts as significant, whatever its standard error.
 pub(crate) const MIN_REPLAYED_USERS: usize = MIN_COMPARED_USERS as usize;
-/// With fewer examples than this within visits or at their starts, one ranker is fitted for both.
-const MIN_EXAMPLES_PER_KIND: usize = 100;
 /// The pull towards the default weights. It matters only with a few hundred examples, where 16 did better than 1 on a
 /// validation split of ml-latest-small.
 const RIDGE_PENALTY: f64 = 12.0;
@@ -208,7 +206,7 @@ fn has_examples_of_both_kinds(users: &[ReplayedUser]) -> bool {
             .flat_map(ReplayedUser::all_examples)
             .filter(|example| example.query.is_visit_start == is_visit_start)
             .count()
-            >= MIN_EXAMPLES_PER_KIND
+            >= MIN_FIT_EXAMPLES
     })
 }
 

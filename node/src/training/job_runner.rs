@@ -473,6 +473,7 @@ fn live_baseline(
         algorithm: live.settings.algorithm.name.clone(),
         snapshot_positions,
         trained_until_ms: live.settings.imports.trained_until_ms(),
+        rating_weight: live.metrics.get(scoring::RATING_WEIGHT).map(|weight| *weight as f32),
     })
 }
 

@@ -259,7 +259,7 @@ impl ParentVersion {
 }
 
 /// The live version, with which the new model is compared.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LiveBaseline {
     pub version: u64,
     /// The name of the version's algorithm.
@@ -268,6 +268,8 @@ pub struct LiveBaseline {
     pub snapshot_positions: Vec<u64>,
     /// If it has imports, their trainers may also have seen any event before this time, in Unix milliseconds.
     pub trained_until_ms: Option<i64>,
+    /// The weight of its term `ratings`, if it has fitted one.
+    pub rating_weight: Option<f32>,
 }
 
 /// A paired comparison of the new model with the live version.

@@ -4,14 +4,13 @@
 //! `docent_model::blend` has the formula and the search for its weights.
 
 use super::features::FeatureInput;
-use super::rating_weight::fit_rating_weight;
+use super::rating_weight::{RatingPrior, fit_rating_weight};
 use super::{FittedRanker, ModelRanker, ReplayedUser};
 use crate::channels::vectors::VectorChannel;
 use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
 use docent_model::parallel;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, MIN_FIT_EXAMPLES, NDCG_CUTOFF, RankingExample};
-use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_serving::algorithm::Contributions;
 use docent_train::TrainError;
@@ -135,7 +134,7 @@ pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings
 pub(crate) fn fit_blend(
     users: &[ReplayedUser],
     settings: &AlgorithmSettings,
-    ratings: Option<&RatingModel>,
+    ratings: Option<RatingPrior>,
     threads: usize,
 ) -> Result<FittedRanker, TrainError> {
     let initial = initial_blend(users, settings)?;
@@ -197,7 +196,7 @@ pub(crate) fn fit_blend(
         cross_fitted: cross_fitted.map(ModelRanker::from_blend),
     };
     if let Some(ratings) = ratings {
-        fit_rating_weight(&mut fitted, users, ratings.popularity_z_score, threads);
+        fit_rating_weight(&mut fitted, users, ratings, threads);
     }
     Ok(fitted)
 }

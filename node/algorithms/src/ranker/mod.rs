@@ -23,7 +23,7 @@ pub mod features;
 pub(crate) mod learned;
 mod model_features;
 pub(crate) mod model_file;
-mod rating_weight;
+pub(crate) mod rating_weight;
 mod request_scorer;
 mod stored;
 mod travel_range;

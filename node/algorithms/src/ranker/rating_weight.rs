@@ -19,13 +19,17 @@ const MIN_POPULARITY_Z_SCORE: f32 = 3.0;
 /// Judges the scores of a request's candidates.
 type RequestMetric = fn(&ReplayedRequest, &[FeatureVector], &[f32]) -> f64;
 
-/// Sets the weight in all of `fitted`'s rankers. `popularity_z_score` is that of the version's rating model.
-pub(super) fn fit_rating_weight(
-    fitted: &mut FittedRanker,
-    users: &[ReplayedUser],
-    popularity_z_score: f32,
-    threads: usize,
-) {
+/// What is known about ratings apart from the replay.
+#[derive(Clone, Copy)]
+pub(crate) struct RatingPrior {
+    /// See [`docent_model::ratings::RatingModel::popularity_z_score`].
+    pub(crate) popularity_z_score: f32,
+    /// The live version's weight, if it has fitted one.
+    pub(crate) live_weight: Option<f32>,
+}
+
+/// Sets the weight in all of `fitted`'s rankers.
+pub(super) fn fit_rating_weight(fitted: &mut FittedRanker, users: &[ReplayedUser], prior: RatingPrior, threads: usize) {
     let terms = WEIGHTS.map(|rating_weight| TermParameters { rating_weight, ..fitted.ranker.terms().clone() });
     let replay = WeightReplay { users, rankers: &fitted.cross_fitted, terms: &terms, threads };
     let rated = replay.measure(|user| user.rated.as_slice(), ordered_pair_share);
@@ -39,7 +43,7 @@ pub(super) fn fit_rating_weight(
 
     // What users choose for themselves is personal, or favours good items. Otherwise it only tells what was shown.
     let is_personal = mean(&choices[0]) > (1.0 + NEGLIGIBLE_GAIN) * popularity_ndcg(users);
-    let are_choices_informative = is_personal || popularity_z_score >= MIN_POPULARITY_Z_SCORE;
+    let are_choices_informative = is_personal || prior.popularity_z_score >= MIN_POPULARITY_Z_SCORE;
     let recommended_count = users.iter().flat_map(|user| &user.rated).filter(|request| request.is_report_only).count();
     let is_mostly_recommended = 2 * recommended_count > rater_count;
 
@@ -51,13 +55,15 @@ pub(super) fn fit_rating_weight(
         let helps = mean(shares) > mean(&rated[0]) && ndcg_gain(shares, &chance).is_significant();
         let loses_choices =
             are_choices_informative && mean(&choices[index]) < (1.0 - MAX_CHOICE_LOSS) * mean(&choices[0]);
-        // The live version chose recommended items for their predicted ratings, which hides most of the gain.
-        let is_supported = is_mostly_recommended || (helps && !loses_choices);
-        if is_supported && !ndcg_gain(&shown[0], &shown[index]).is_significant() {
+        if helps && !loses_choices && !ndcg_gain(&shown[0], &shown[index]).is_significant() {
             allowed.push(index);
         }
     }
-    let chosen = last_unbeaten(&allowed, &rated);
+    // Lists that ratings have ordered cannot judge them. Their few items had about the same predicted rating, and
+    // the evaluated model lacks the newest ratings, which tell those items apart.
+    let kept_weight = prior.live_weight.filter(|weight| is_mostly_recommended && *weight > 0.0);
+    let kept = WEIGHTS.iter().position(|weight| Some(*weight) == kept_weight);
+    let chosen = kept.unwrap_or_else(|| last_unbeaten(&allowed, &rated));
 
     fitted.set_terms(&terms[chosen]);
     let values = [rater_count as f64, f64::from(WEIGHTS[chosen]), mean(&rated[chosen]), mean(&rated[0])];
@@ -170,11 +176,12 @@ mod tests {
 
     /// Returns the weight for users who choose the ranker's favourite, and of two rated items like the one at `liked`.
     fn fit(liked: u32, positives: [u32; 2], popularity_z_score: f32) -> f32 {
-        let user = ReplayedUser {
-            rated: Some(request(0.1, liked, positives)),
-            samples: vec![request(3.0, 0, positives)],
-            ..ReplayedUser::default()
-        };
+        fit_to(request(0.1, liked, positives), positives, RatingPrior { popularity_z_score, live_weight: Some(8.0) })
+    }
+
+    fn fit_to(rated: ReplayedRequest, positives: [u32; 2], prior: RatingPrior) -> f32 {
+        let user =
+            ReplayedUser { rated: Some(rated), samples: vec![request(3.0, 0, positives)], ..ReplayedUser::default() };
         let mut users = vec![user; 40];
         // Any weight costs these two their choice. That loss is tolerable, but too uncertain to be proven so.
         for undecided in &mut users[..2] {
@@ -185,7 +192,7 @@ mod tests {
         let ranker = ModelRanker::from_blend(Blend { channels: vec![channel; 3] });
         let cross_fitted = [ranker.clone(), ranker.clone()];
         let mut fitted = FittedRanker { ranker, cross_fitted, metrics: [].into(), standalone_gains: [].into() };
-        fit_rating_weight(&mut fitted, &users, popularity_z_score, 1);
+        fit_rating_weight(&mut fitted, &users, prior, 1);
         fitted.ranker.terms().rating_weight
     }
 
@@ -194,6 +201,14 @@ mod tests {
         assert_eq!(fit(1, [90, 10], 0.0), 32.0);
         assert_eq!(fit(1, [10, 90], 0.0), 2.0, "the choices are personal");
         assert_eq!(fit(1, [90, 10], 9.0), 2.0, "the choices favour good items");
+    }
+
+    #[test]
+    fn ratings_of_recommended_items_leave_the_live_weight_as_it_is() {
+        let rated = ReplayedRequest { is_report_only: true, ..request(0.1, 0, [90, 10]) };
+        for (live_weight, expected) in [(Some(8.0), 8.0), (None, 0.0)] {
+            assert_eq!(fit_to(rated.clone(), [90, 10], RatingPrior { popularity_z_score: 0.0, live_weight }), expected);
+        }
     }
 
     #[test]

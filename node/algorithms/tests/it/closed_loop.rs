@@ -89,6 +89,7 @@ fn nightly_plan(job_epoch: u64, metadata: &CollectionState) -> JobPlan {
         algorithm: "hybrid".into(),
         snapshot_positions: vec![live.version; 64],
         trained_until_ms: None,
+        rating_weight: None,
     });
     JobPlan { job_epoch, live_baseline, ..plan }
 }

@@ -22,7 +22,16 @@ async fn start_with_live_version(
     let live = cluster.run(JobPlan { job_epoch: 1, ..live_plan }).await.unwrap();
     cluster.serve(3, &algorithm, &live, catalog);
     cluster.states.push(data);
-    (cluster, LiveBaseline { version: 3, algorithm, snapshot_positions: vec![1; 64], trained_until_ms: None })
+    (
+        cluster,
+        LiveBaseline {
+            version: 3,
+            algorithm,
+            snapshot_positions: vec![1; 64],
+            trained_until_ms: None,
+            rating_weight: None,
+        },
+    )
 }
 
 /// Trains a version on `earlier_data` with `live_plan`, and then runs `new_plan` on `data` with that version live. The
@@ -99,8 +108,13 @@ async fn no_comparison_is_made_without_new_data_or_with_an_unloaded_live_version
     let (cluster, unchanged) =
         train_with_live_version(1, [&data, &data], [plan(single()), with_evaluation(plan(single()), true)]).await;
     assert_eq!((unchanged.comparison, unchanged.reports.len()), (None, 2));
-    let live_baseline =
-        LiveBaseline { version: 4, algorithm: "ials".into(), snapshot_positions: vec![0; 64], trained_until_ms: None };
+    let live_baseline = LiveBaseline {
+        version: 4,
+        algorithm: "ials".into(),
+        snapshot_positions: vec![0; 64],
+        trained_until_ms: None,
+        rating_weight: None,
+    };
     let plan = JobPlan { job_epoch: 3, live_baseline: Some(live_baseline), ..with_evaluation(plan(single()), true) };
     let outcome = cluster.run(plan).await.unwrap();
     assert_eq!((outcome.comparison, &outcome.reports), (None, &unchanged.reports));

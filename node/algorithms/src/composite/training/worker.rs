@@ -40,6 +40,7 @@ use crate::part::{ChannelSections, GlobalPart, ItemActivity, PartFormatError, Ve
 use crate::ranker::best_sellers::BestSellers;
 use crate::ranker::blend::{fit_blend, has_ease, initial_blend};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
+use crate::ranker::rating_weight::RatingPrior;
 use crate::ranker::{ModelRanker, RankerKind, ReplayedUser, SplitBoundaries};
 use crate::windows::{self, DailyLikes};
 use async_trait::async_trait;
@@ -571,9 +572,14 @@ impl CompositeWorker {
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
+        let live_weight = request.live_baseline.as_ref().and_then(|live| live.rating_weight);
+        let ratings = model
+            .ratings
+            .as_ref()
+            .map(|ratings| RatingPrior { popularity_z_score: ratings.popularity_z_score, live_weight });
         let work = move || match options {
-            Some(options) => fit_ranker(users, &options, imported, model.ratings.as_ref(), threads, &stop),
-            None => fit_blend(&users, &request.algorithm, model.ratings.as_ref(), threads),
+            Some(options) => fit_ranker(users, &options, imported, ratings, threads, &stop),
+            None => fit_blend(&users, &request.algorithm, ratings, threads),
         };
         let outcome = self.session.compute(work).await?;
         spiller.check_reads()?;

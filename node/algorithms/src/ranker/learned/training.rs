@@ -10,13 +10,12 @@ use super::imported::use_imported_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
 use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
-use crate::ranker::rating_weight::fit_rating_weight;
+use crate::ranker::rating_weight::{RatingPrior, fit_rating_weight};
 use crate::ranker::travel_range::fit_travel_range;
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, LinearRanker, MIN_FIT_EXAMPLES, RankingExample, VisitRankers, WeightPrior};
-use docent_model::ratings::RatingModel;
 use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
 use docent_scoring::TermParameters;
@@ -52,7 +51,7 @@ pub(crate) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
     options: &LearnedRankerOptions,
     imported: Option<TreeEnsemble>,
-    ratings: Option<&RatingModel>,
+    ratings: Option<RatingPrior>,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
@@ -88,7 +87,7 @@ pub(crate) fn fit_ranker(
     fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
     let Some(trees) = imported else {
         if let Some(ratings) = ratings {
-            fit_rating_weight(&mut fitted, &users, ratings.popularity_z_score, threads);
+            fit_rating_weight(&mut fitted, &users, ratings, threads);
         }
         let metrics = report::replay_metrics(&users, &fitted, threads);
         fitted.metrics.extend(metrics);

@@ -474,6 +474,7 @@ fn live_baseline(
         snapshot_positions,
         trained_until_ms: live.settings.imports.trained_until_ms(),
         rating_weight: live.metrics.get(scoring::RATING_WEIGHT).map(|weight| *weight as f32),
+        ratings_outweigh_choices: live.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES),
     })
 }
 

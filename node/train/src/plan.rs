@@ -270,6 +270,8 @@ pub struct LiveBaseline {
     pub trained_until_ms: Option<i64>,
     /// The weight of its term `ratings`, if it has fitted one.
     pub rating_weight: Option<f32>,
+    /// Whether its job found that what users rate only tells what they were shown.
+    pub ratings_outweigh_choices: bool,
 }
 
 /// A paired comparison of the new model with the live version.

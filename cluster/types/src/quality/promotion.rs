@@ -82,6 +82,13 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
     if !model.metrics.contains_key(RULES_METRIC) || model.is_content_only() {
         return measured;
     }
+    if is_retrained_on_own_ratings(model, live) {
+        return QualityVerdict::Inconclusive(format!(
+            "it has the settings of version {}, and users mostly rated what Docent chose, so held-out likes cannot \
+             compare the two",
+            live.version
+        ));
+    }
     if let Some(reason) = broken_data_reason(model, live) {
         return QualityVerdict::Worse(reason);
     }
@@ -104,6 +111,16 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
         ));
     }
     QualityVerdict::Worse(text)
+}
+
+/// Returns true if users rate whatever they are shown, and were mostly shown Docent's lists. Predicting their likes
+/// then means repeating the live version, whose mistakes the new ratings are there to correct.
+fn is_retrained_on_own_ratings(model: &RegisteredModel, live: &RegisteredModel) -> bool {
+    let follows_ratings = |version: &RegisteredModel| version.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES);
+    follows_ratings(model)
+        && follows_ratings(live)
+        && has_same_settings(model, live)
+        && model.holdout_exposure().recommended_share > 0.5
 }
 
 /// Returns true if the version gives up NDCG on purpose, by weighing ratings more than the live one. A broken model
@@ -281,6 +298,18 @@ mod tests {
             let mut collection = catalog(0);
             collection.models.get_mut(&5).unwrap().metrics = live.metrics;
             assert_eq!(collection.held_back_reason(&model).is_some(), expected, "{live_ndcg} and {live_weight}");
+        }
+    }
+
+    #[test]
+    fn ratings_of_the_live_versions_lists_do_not_hold_its_retraining_back() {
+        let follows_ratings = |model| with_metric(model, scoring::RATINGS_OUTWEIGH_CHOICES, 1.0);
+        let mut collection = catalog(0);
+        collection.models.get_mut(&5).unwrap().metrics = follows_ratings(retrained(0.2, 0.2, 1_000.0)).metrics;
+        for (recommended_share, expected) in [(0.9, false), (0.1, true)] {
+            let model = follows_ratings(retrained(0.01, 0.01, 1_010.0));
+            let model = with_metric(model, "exposure.recommended_share", recommended_share);
+            assert_eq!(collection.held_back_reason(&model).is_some(), expected, "{recommended_share}");
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct RatingPrior {
     pub(crate) popularity_z_score: f32,
     /// The live version's weight, if it has fitted one.
     pub(crate) live_weight: Option<f32>,
+    /// Whether the live version has the metric [`RATINGS_OUTWEIGH_CHOICES`].
+    pub(crate) live_outweighs_choices: bool,
 }
 
 /// Sets the weight in all of `fitted`'s rankers.
@@ -68,7 +70,8 @@ pub(super) fn fit_rating_weight(fitted: &mut FittedRanker, users: &[ReplayedUser
     fitted.set_terms(&terms[chosen]);
     let values = [rater_count as f64, f64::from(WEIGHTS[chosen]), mean(&rated[chosen]), mean(&rated[0])];
     fitted.metrics.extend(RATING_METRICS.map(str::to_owned).into_iter().zip(values));
-    if chosen > 0 && !are_choices_informative && !is_mostly_recommended {
+    let outweighs_choices = if is_mostly_recommended { prior.live_outweighs_choices } else { !are_choices_informative };
+    if chosen > 0 && outweighs_choices {
         fitted.metrics.insert(RATINGS_OUTWEIGH_CHOICES.to_owned(), 1.0);
     }
 }
@@ -176,10 +179,11 @@ mod tests {
 
     /// Returns the weight for users who choose the ranker's favourite, and of two rated items like the one at `liked`.
     fn fit(liked: u32, positives: [u32; 2], popularity_z_score: f32) -> f32 {
-        fit_to(request(0.1, liked, positives), positives, RatingPrior { popularity_z_score, live_weight: Some(8.0) })
+        let prior = RatingPrior { popularity_z_score, live_weight: Some(8.0), live_outweighs_choices: false };
+        fit_to(request(0.1, liked, positives), positives, prior).ranker.terms().rating_weight
     }
 
-    fn fit_to(rated: ReplayedRequest, positives: [u32; 2], prior: RatingPrior) -> f32 {
+    fn fit_to(rated: ReplayedRequest, positives: [u32; 2], prior: RatingPrior) -> FittedRanker {
         let user =
             ReplayedUser { rated: Some(rated), samples: vec![request(3.0, 0, positives)], ..ReplayedUser::default() };
         let mut users = vec![user; 40];
@@ -193,7 +197,7 @@ mod tests {
         let cross_fitted = [ranker.clone(), ranker.clone()];
         let mut fitted = FittedRanker { ranker, cross_fitted, metrics: [].into(), standalone_gains: [].into() };
         fit_rating_weight(&mut fitted, &users, prior, 1);
-        fitted.ranker.terms().rating_weight
+        fitted
     }
 
     #[test]
@@ -207,7 +211,11 @@ mod tests {
     fn ratings_of_recommended_items_leave_the_live_weight_as_it_is() {
         let rated = ReplayedRequest { is_report_only: true, ..request(0.1, 0, [90, 10]) };
         for (live_weight, expected) in [(Some(8.0), 8.0), (None, 0.0)] {
-            assert_eq!(fit_to(rated.clone(), [90, 10], RatingPrior { popularity_z_score: 0.0, live_weight }), expected);
+            let prior =
+                RatingPrior { popularity_z_score: 0.0, live_weight, live_outweighs_choices: live_weight.is_some() };
+            let fitted = fit_to(rated.clone(), [90, 10], prior);
+            assert_eq!(fitted.ranker.terms().rating_weight, expected);
+            assert_eq!(fitted.metrics.contains_key(RATINGS_OUTWEIGH_CHOICES), prior.live_outweighs_choices);
         }
     }
 

@@ -90,6 +90,7 @@ fn nightly_plan(job_epoch: u64, metadata: &CollectionState) -> JobPlan {
         snapshot_positions: vec![live.version; 64],
         trained_until_ms: None,
         rating_weight: None,
+        ratings_outweigh_choices: false,
     });
     JobPlan { job_epoch, live_baseline, ..plan }
 }

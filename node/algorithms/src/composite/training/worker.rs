@@ -572,11 +572,12 @@ impl CompositeWorker {
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
-        let live_weight = request.live_baseline.as_ref().and_then(|live| live.rating_weight);
-        let ratings = model
-            .ratings
-            .as_ref()
-            .map(|ratings| RatingPrior { popularity_z_score: ratings.popularity_z_score, live_weight });
+        let live = request.live_baseline.as_ref();
+        let ratings = model.ratings.as_ref().map(|ratings| RatingPrior {
+            popularity_z_score: ratings.popularity_z_score,
+            live_weight: live.and_then(|live| live.rating_weight),
+            live_outweighs_choices: live.is_some_and(|live| live.ratings_outweigh_choices),
+        });
         let work = move || match options {
             Some(options) => fit_ranker(users, &options, imported, ratings, threads, &stop),
             None => fit_blend(&users, &request.algorithm, ratings, threads),

@@ -103,7 +103,7 @@ const MIN_SECOND_COLLECTION_COUNTS: &[(ObservationKind, u64)] = &[
 ];
 const MIN_COUNTS_WITH_COLLECTIONS: &[(ObservationKind, u64)] =
     &[(ObservationKind::MetadataRemovals, 30), (ObservationKind::SleepingReplicasHit, 20)];
-/// The wall-clock time after which a run is considered hung and is killed.
+/// A run that has computed or been blocked for this long is considered hung and is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The result of a batch, printed as one line for the suite runner.
@@ -255,6 +255,7 @@ pub fn run_seed(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Si
 }
 
 /// Runs a command and returns its standard output and standard error. Kills it and fails if it exceeds the timeout.
+/// Waiting for a processor does not count, because simulations run at low priority beside other tests.
 fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<(String, String)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let id = child.id();
@@ -266,9 +267,14 @@ fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<(String, 
         let stderr_reader = scope.spawn(move || read_pipe(stderr));
 
         let mut waited = Duration::ZERO;
+        let mut queue_delay = Duration::ZERO;
         let poll_interval = Duration::from_millis(20);
         while child.try_wait()?.is_none() {
             if waited > timeout {
+                // The figure of a thread disappears when the thread ends.
+                queue_delay = queue_delay.max(run_queue_delay(id));
+            }
+            if waited > timeout + queue_delay {
                 child.kill()?;
                 child.wait()?;
                 bail!("process {id} hung for {} s and was killed", timeout.as_secs());
@@ -278,6 +284,19 @@ fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<(String, 
         }
         Ok((stdout_reader.join().unwrap_or_default(), stderr_reader.join().unwrap_or_default()))
     })
+}
+
+/// Returns the longest time for which a thread of the process has waited for a processor, or zero without Linux's
+/// scheduler statistics.
+fn run_queue_delay(process_id: u32) -> Duration {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{process_id}/task")) else { return Duration::ZERO };
+    let mut longest_ns = 0;
+    for thread in threads.flatten() {
+        let statistics = std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
+        let delay_ns = statistics.split_whitespace().nth(1).and_then(|field| field.parse().ok());
+        longest_ns = longest_ns.max(delay_ns.unwrap_or(0));
+    }
+    Duration::from_nanos(longest_ns)
 }
 
 /// Reads a child's pipe to its end.
@@ -358,4 +377,19 @@ fn try_schedule(program: &Path, seed: u64, schedule: &FaultSchedule, file: &Path
     let mut writer = std::fs::File::create(file)?;
     write!(writer, "{schedule}")?;
     run_seed(program, seed, Some(file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_is_blocked_or_never_stops_computing_is_killed() {
+        for script in ["exec sleep 600", "while :; do :; done"] {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]);
+            let error = run_with_timeout(command, Duration::from_millis(100)).unwrap_err();
+            assert!(error.to_string().contains("hung"), "{error}");
+        }
+    }
 }

@@ -19,7 +19,7 @@ mod user_exposure;
 
 pub(crate) use item_rate::{ItemOutcomes, ItemRate};
 pub(crate) use item_rows::{ItemRow, ItemRows};
-pub(crate) use model::ClickModel;
+pub(crate) use model::{ClickModel, ModelBasis};
 pub(crate) use proposals::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, ProposalKey, proposal_keys};
 pub use user_exposure::UserExposure;
 pub(crate) use user_exposure::{CategoryHash, MAX_ITEM_CATEGORIES, category_hash, item_payload};

@@ -413,9 +413,10 @@ impl ItemTable {
         self.popularity().wants_served_lists()
     }
 
-    /// Fits the click model to the counts that have been merged so far.
-    pub fn refit_click_model(&self) {
-        let model = self.popularity().fit_click_model();
+    /// Fits the click model to the counts that have been merged so far. `follows_ratings` says whether ratings outweigh
+    /// users' choices in the live version.
+    pub fn refit_click_model(&self, follows_ratings: bool) {
+        let model = self.popularity().fit_click_model(follows_ratings);
         let is_first = model.is_some() && !self.is_exposure_known();
         docent_runtime::threads::block_in_place_if(is_first, || self.popularity.write().set_click_model(model));
     }

@@ -12,6 +12,7 @@ use docent_serving::item_table::ItemTable;
 use docent_serving::shard_popularity::{ShardPopularity, may_be_truncated};
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
+use docent_types::quality::scoring::RATINGS_OUTWEIGH_CHOICES;
 use docent_types::{Keyspace, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +130,8 @@ impl PopularityRefresher {
         }
         let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
         block_in_place_if(table.has_many_unpublished_counts(), || table.publish_changed_counts());
-        table.refit_click_model();
+        let live = collection.live_model();
+        table.refit_click_model(live.is_some_and(|model| model.metrics.contains_key(RATINGS_OUTWEIGH_CHOICES)));
         for local in &item_replicas {
             local.items.serving.titles().clear_if_idle(now_ms);
             local.items.serving.record_count_fetch_round(is_complete);

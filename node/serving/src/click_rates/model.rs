@@ -40,6 +40,26 @@ const TRUSTED_PRECISION: f64 = 200.0;
 /// With this many conversions, mere clicks count half as much for the weights as they do at first.
 const HALF_WEIGHT_CONVERSIONS: f32 = 300.0;
 
+/// What the trained model's scores rest on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ModelBasis {
+    /// Likes, of which no list has caused this many.
+    Likes { organic_count: f32 },
+    /// The share of each item's ratings that are good (decision 0186).
+    Ratings,
+}
+
+impl ModelBasis {
+    /// Returns how far the model is *trusted*, from 0 to 1. Scores that were learned from the `conversions` of lists
+    /// are mostly a record of what was shown. A share of good ratings is not, whoever chose the rated items.
+    fn trust(self, conversions: f32) -> f32 {
+        match self {
+            ModelBasis::Likes { organic_count } => organic_count / (organic_count + conversions + HALF_TRUST_LIKES),
+            ModelBasis::Ratings => 1.0,
+        }
+    }
+}
+
 /// What is assumed about one weight before any list was clicked.
 struct WeightPrior {
     feature: ClickFeature,
@@ -192,12 +212,9 @@ impl Examination {
 
 impl ClickModel {
     /// Fits the model, or returns `None` if too little exposure is known.
-    ///
-    /// The trained model is *trusted* as far as it has learned from `organic_likes`, which no list has caused, and not
-    /// from the outcomes of lists. In the latter case its scores are mostly a record of what was shown.
     pub(crate) fn fit(
         catalog: &ExposureCounts,
-        organic_likes: f32,
+        basis: ModelBasis,
         usual_newcomer_ratio: Option<f32>,
     ) -> Option<ClickModel> {
         let clicks = ClicksByHistory::sum(catalog);
@@ -209,7 +226,7 @@ impl ClickModel {
         let conversion = ConversionRates::fit(catalog);
         let conversion_rate = conversion.map_or(1.0, |rates| rates.overall);
         let conversions = conversion_rate * from_count(named_cells(catalog).map(|(_, sums)| sums.clicks).sum());
-        let trust = organic_likes / (organic_likes + conversions + HALF_TRUST_LIKES);
+        let trust = basis.trust(conversions);
         let click_share = match conversion {
             Some(_) => (1.0 - trust) * HALF_WEIGHT_CONVERSIONS / (HALF_WEIGHT_CONVERSIONS + conversions),
             None => 1.0,

@@ -107,7 +107,8 @@ impl Site {
     }
 
     fn model(&self) -> ClickModel {
-        ClickModel::fit(&self.catalog, self.organic_likes, self.usual_newcomer_ratio).unwrap()
+        let basis = ModelBasis::Likes { organic_count: self.organic_likes };
+        ClickModel::fit(&self.catalog, basis, self.usual_newcomer_ratio).unwrap()
     }
 
     fn rate(&self, item: u32) -> f32 {
@@ -220,6 +221,13 @@ fn a_few_clicks_move_an_item_only_if_the_model_is_not_trusted() {
         site.rate(99)
     });
     assert!(untrusted > 1.5 && (trusted - 1.0).abs() < 0.05, "{untrusted} {trusted}");
+}
+
+#[test]
+fn a_model_that_follows_ratings_keeps_its_weight_although_lists_have_caused_all_likes() {
+    let site = Site { conversion_rate: 0.0, ..shop(0.0) };
+    let weight = |basis| ClickModel::fit(&site.catalog, basis, None).unwrap().weights[ClickFeature::ModelScore];
+    assert_eq!([ModelBasis::Likes { organic_count: 0.0 }, ModelBasis::Ratings].map(weight), [0.5, 1.0]);
 }
 
 #[test]

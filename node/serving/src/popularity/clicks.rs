@@ -2,8 +2,8 @@
 
 use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number};
 use crate::click_rates::{
-    CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex,
-    ProposalKey, UserExposure, item_payload, proposal_keys,
+    CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ModelBasis,
+    ProposalIndex, ProposalKey, UserExposure, item_payload, proposal_keys,
 };
 use docent_feedback::popularity_counts::PopularityCounts;
 use docent_index::prefetch;
@@ -98,13 +98,11 @@ impl PopularityIndex {
     }
 
     /// Fits the click model to the catalog's counts. Returns `None` while exposure is unknown.
-    pub(crate) fn fit_click_model(&self) -> Option<ClickModel> {
+    pub(crate) fn fit_click_model(&self, follows_ratings: bool) -> Option<ClickModel> {
+        let organic_count = unlisted_likes(&self.catalog_counts) as f32;
+        let basis = if follows_ratings { ModelBasis::Ratings } else { ModelBasis::Likes { organic_count } };
         let newcomer_rule = self.burst_rules.iter().find(|rule| rule.depth == HistoryDepth::OneVisit);
-        ClickModel::fit(
-            self.catalog_counts.exposure.as_ref()?,
-            unlisted_likes(&self.catalog_counts) as f32,
-            newcomer_rule.map(BurstRule::usual_odds),
-        )
+        ClickModel::fit(self.catalog_counts.exposure.as_ref()?, basis, newcomer_rule.map(BurstRule::usual_odds))
     }
 
     /// Replaces the click model. The first one costs a pass over all items.

@@ -70,7 +70,7 @@ fn add_exposure(table: &ItemTable) {
     }
     let counts = PopularityCounts { exposure: Some(Box::new(user.catalog)), ..PopularityCounts::default() };
     table.popularity.write().add_catalog_counts(&counts);
-    table.refit_click_model();
+    table.refit_click_model(false);
     assert!(table.is_exposure_known());
 }
 
